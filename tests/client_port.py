@@ -17,8 +17,8 @@ from kvd.base.after_reading import AfterReading
 from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
 from kvd.errors import KvdError, Unavailable, UnavailableReason
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.password_checks import PasswordChecks
-from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpcs
@@ -230,17 +230,17 @@ class FakeDiagnostics:
     def metrics(self) -> bytes:
         return b"# TYPE a gauge\na 1.0\n"
 
-    def disk_problem(self) -> str:
+    def describe_stuck_disk(self) -> str:
         return self.problem
 
     def set_log_level(self, level: str) -> bool:
         self.levels.append(level)
         return self.owns_log
 
-    def descriptors_max(self) -> int:
+    def file_descriptor_limit(self) -> int:
         return 1024
 
-    def memory(self) -> dict[str, int | bool]:
+    def memory_stats(self) -> dict[str, int | bool]:
         return {"Sys": 5, "EnableGC": True}
 
 
@@ -399,7 +399,7 @@ class Port:
             self.clock, AfterReading(self.clock), config, self._read_cost_clock
         )
         self.site = ClientPort(
-            ServedMember(
+            MemberContext(
                 config=config,
                 node=self.member,
                 v2=self.v2,
@@ -420,7 +420,7 @@ class Port:
             secret=b"secret of this process",
             make_root=self.make_root,
             rpcs=rpcs or self.make_rpcs(config),
-            names_of=lambda _transport: (),
+            certificate_names_of=lambda _transport: (),
             audit=audit,
         )
         if is_open:

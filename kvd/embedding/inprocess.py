@@ -21,7 +21,7 @@ from zope.interface import implementer
 
 from kvd.client.endpoints import normalize_endpoint
 from kvd.net.http.call_queue import CallQueue
-from kvd.net.http.calls import STOPPED, Call, CallRequest, header_lines
+from kvd.net.http.calls import STOPPED, Call, CallRequest, split_header_lines
 from kvd.net.http.exchange import Client, Response
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.store.v2.accounts import ROOT
@@ -212,7 +212,7 @@ class InProcessResponse:
     def _set_headers(self, status: int, headers: bytes) -> None:
         self.code = status
         self.phrase = RESPONSES.get(status, b"")
-        for name, value in header_lines(headers):
+        for name, value in split_header_lines(headers):
             self.headers.addRawHeader(name, value)
 
     def _resolve_response(self, result: Failure | InProcessResponse) -> None:

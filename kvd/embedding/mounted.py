@@ -14,7 +14,7 @@ from twisted.web.server import NOT_DONE_YET
 from zope.interface import implementer
 
 from kvd.net.http.call_queue import CallQueue
-from kvd.net.http.calls import Call, CallRequest, header_lines
+from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import Client, Response
 from kvd.net.http.response_framing import LENGTH_MAX, REASONS
@@ -157,8 +157,10 @@ class WebRequestResponseWriter:
         connection = response_headers.getRawHeaders(_CONNECTION, [])
         for name in (b"server", b"date", _CONNECTION):
             response_headers.removeHeader(name)
-        fields = [it for it in header_lines(headers) if it[0].lower() != _CONNECTION]
-        fields += [(b"Date", value) for value in dates] + header_lines(late)
+        fields = [
+            it for it in split_header_lines(headers) if it[0].lower() != _CONNECTION
+        ]
+        fields += [(b"Date", value) for value in dates] + split_header_lines(late)
         fields += [(_CONNECTION, value) for value in connection]
         for name, value in fields:
             response_headers.addRawHeader(name, value)

@@ -53,7 +53,7 @@ class BackupApi:
         if len(self._streams) >= STREAMS_MAX:
             return plain_error(429, "too many backups are in progress")
         applier = source.applier
-        lines = self._response_lines(
+        lines = self._iter_backup_lines(
             {"cluster_id": source.node.cluster_id, "point": point._asdict()},
             _checksum_chunks(applier.checksum()) if is_checksum else applier.snapshot(),
         )
@@ -69,7 +69,7 @@ class BackupApi:
         pinned.track_export(writer.stopped).addErrback(lambda _: outlet.abort())
         return writer
 
-    def _response_lines(
+    def _iter_backup_lines(
         self, header: object, chunks: Iterator[bytes]
     ) -> Iterator[bytes]:
         clock = self._source.clock

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 from twisted.internet.defer import Deferred
 
 from kvd.base.histogram import Histogram
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.request_counts import RequestCounts
-from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.admin.top_clients import TopClients
 from kvd.frontend.grpc.services import Services
 from kvd.frontend.v2.audit import Audit
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from twisted.web import server
     from twisted.web.resource import IResource
 
-    from kvd.net.http.bridge import Bridge
+    from kvd.net.http.bridge import ResourceBridge
 
 _BELOW_PREFIX: Final = f"{PREFIX}/"
 _BELOW_IMPORT: Final = "/v2/import/"
@@ -63,7 +63,8 @@ _BODY_BYTES_MAX: Final = (
 
 def _without_audit(handler: Handler, *, is_for_keys: bool = False) -> Handler:
     """
-    Return a handler unchanged. This replaces ``Audit.wrap`` if auditing is disabled.
+    Return a handler unchanged. This replaces ``Audit.wrap_handler`` if auditing is
+    disabled.
     """
     del is_for_keys
     return handler
@@ -84,19 +85,20 @@ class ClientPort(HttpPort):
     :param checks: the queue for password checks.
     :param secret: a per-process random key for hashing cached passwords.
     :param rpcs: the v3 RPC table. Calls to other methods are rejected.
-    :param names_of: returns the names in a connection's verified client certificate.
+    :param certificate_names_of: returns the names in a connection's verified client
+        certificate.
     :param audit: records v2 writes, or None if auditing is disabled.
     """
 
     def __init__(
         self,
-        member: ServedMember,
+        member: MemberContext,
         *,
         make_root: Callable[[ClientPort], IResource],
         checks: PasswordChecks,
         secret: bytes,
         rpcs: Rpcs,
-        names_of: Callable[[object], tuple[str, ...]],
+        certificate_names_of: Callable[[object], tuple[str, ...]],
         audit: Audit | None,
     ) -> None:
         config, clock, wall_time_ns = member.config, member.clock, member.wall_time_ns
@@ -107,7 +109,7 @@ class ClientPort(HttpPort):
             admission=member.admission,
         )
         self.member: Final = member
-        self._names_of = names_of
+        self._certificate_names_of = certificate_names_of
         self._has_v2 = config.enable_v2
         self._request_bytes_max = config.request_bytes_max
         self._make_root = make_root
@@ -138,10 +140,10 @@ class ClientPort(HttpPort):
             scheduler=self.scheduler,
         )
         # The audit log, if there is one, wraps all handlers that may change something.
-        self._audited = _without_audit if audit is None else audit.wrap
+        self._audited = _without_audit if audit is None else audit.wrap_handler
         self.keys = self._audited(self._keys.handle, is_for_keys=True)
         self._render_audited = self._audited(self.render)
-        self._foreign_write = self._audited(reject_cross_origin_write)
+        self._reject_cross_origin_write = self._audited(reject_cross_origin_write)
 
     def request_latencies(self) -> list[Histogram]:
         """
@@ -155,14 +157,14 @@ class ClientPort(HttpPort):
             *(one.durations for one in calls if "patient" not in one.method.traits),
         ]
 
-    def identify(self, client: Client, transport: object) -> Client:
+    def add_certificate_names(self, client: Client, transport: object) -> Client:
         """Return the client with the names from its TLS certificate added."""
-        return Client(client.address, self._names_of(transport))
+        return Client(client.address, self._certificate_names_of(transport))
 
     @property
-    def needs_user(self) -> bool:
+    def is_auth_enabled(self) -> bool:
         """Whether either API has authentication enabled."""
-        return self.authorization.protects_writes
+        return self.authorization.writes_require_auth
 
     async def is_from_root(self, request: Request) -> bool:
         """
@@ -170,14 +172,14 @@ class ClientPort(HttpPort):
 
         :raises Unavailable: too many password checks are queued.
         """
-        if not self.needs_user:
+        if not self.is_auth_enabled:
             return True
         found = self.roots.authenticate_root(
             request.headers.authorization, request.client
         )
         return (await found if isinstance(found, Deferred) else found) is not None
 
-    def http2_connection(self, client: Client) -> PortConnection:
+    def create_http2_connection(self, client: Client) -> PortConnection:
         """Create the HTTP/2 connection that serves a client's gRPC and HTTP calls."""
         return Http2Connection(self, client, self.services.receiver_for)
 
@@ -201,13 +203,13 @@ class ClientPort(HttpPort):
             return path, rejecting_handler, 0
         if line.method == "OPTIONS" and path != "*":
             return path, empty, 0
-        path_handler = None if line.clean else self.unclean_path_handler(line)
+        path_handler = None if line.clean else self.path_redirect_handler(line)
         if path_handler is not None:
             return path, path_handler, 0
         if not self._has_v2 and path.startswith(_PATHS_OF_V2):
             return path, not_found, 0
         if fields.origin and self._is_cross_origin_write(line, fields):
-            return path, self._foreign_write, 0
+            return path, self._reject_cross_origin_write, 0
         if path.startswith(_BELOW_PREFIX) or path == PREFIX:
             wants_form = fields.form and line.method in {"PUT", "POST"}
             limit = self._request_bytes_max if wants_form else 0
@@ -221,7 +223,7 @@ class ClientPort(HttpPort):
         # The web UI is audited too, because it can be used to guess passwords.
         return path, self._render_audited, _body_bytes_max(line.method, path)
 
-    def route_mounted(
+    def route_embedded_request(
         self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
     ) -> tuple[str, Handler, int]:
         """
@@ -267,10 +269,10 @@ class ClientPort(HttpPort):
         return await self._klein_bridge.render(request, web_request)
 
     @cached_property
-    def _klein_bridge(self) -> Bridge:
-        from kvd.net.http.bridge import Bridge  # noqa: PLC0415 -- a late import
+    def _klein_bridge(self) -> ResourceBridge:
+        from kvd.net.http.bridge import ResourceBridge  # noqa: PLC0415 -- a late import
 
-        return Bridge(self._make_root(self), self.clock)
+        return ResourceBridge(self._make_root(self), self.clock)
 
     def _is_cross_origin_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """
@@ -288,7 +290,7 @@ class ClientPort(HttpPort):
             self.gateway is None or not self.gateway.may_write(path)
         ):
             return False
-        is_checked = self.authorization.protects_writes and path != _LOG_LEVEL
+        is_checked = self.authorization.writes_require_auth and path != _LOG_LEVEL
         return not (is_checked and fields.authorization) and self.is_cross_origin(
             line, fields
         )

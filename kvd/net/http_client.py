@@ -232,7 +232,7 @@ def classify_failures(
     :param spent_seconds: how much of the timeout has already elapsed.
     """
 
-    def failed(failure: Failure, message: str = "") -> Failure:
+    def classify_failure(failure: Failure, message: str = "") -> Failure:
         if isinstance(failure.value, KvdError):
             return failure
         error = RequestNotSentError if was_not_sent(failure) else ResponseLostError
@@ -240,11 +240,15 @@ def classify_failures(
 
     def on_timeout(outcome: T | Failure, _: float) -> T | Failure:
         message = f"no response within {seconds:g} s"
-        return failed(outcome, message) if isinstance(outcome, Failure) else outcome
+        return (
+            classify_failure(outcome, message)
+            if isinstance(outcome, Failure)
+            else outcome
+        )
 
     if seconds is not None:
         deferred.addTimeout(max(0.0, seconds - spent_seconds), clock, on_timeout)
-    return cancellable(deferred, failed)
+    return cancellable(deferred, classify_failure)
 
 
 def was_not_sent(failure: Failure) -> bool:

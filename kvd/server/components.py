@@ -14,11 +14,11 @@ from kvd.base.process.late_imports import LateImports
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.frontend.admin.audit_log import AuditLog
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.admin.password_checks import LowPriorityThreads, PasswordChecks
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
-from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.admin.versions import version_document
+from kvd.frontend.admin.versions import version_json
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.member_report import METRICS
 from kvd.frontend.v2.audit import Audit as AuditOfV2
@@ -92,7 +92,7 @@ class Environment:
     The dependencies of a member that differ between production and tests.
 
     :ivar connect: creates an endpoint for a peer URL.
-    :ivar names_of: returns the names in a client's verified certificate.
+    :ivar certificate_names_of: returns the names in a client's verified certificate.
     :ivar certificates: returns each TLS certificate in use, and its days until expiry.
     :ivar handshakes: returns the number of TLS handshakes in progress on the busiest
         port, and the limit.
@@ -103,7 +103,7 @@ class Environment:
     reactor: Reactor
     after_reading: AfterReading
     connect: Connect
-    names_of: Callable[[object], tuple[str, ...]]
+    certificate_names_of: Callable[[object], tuple[str, ...]]
     certificates: Callable[[], Sequence[tuple[str, float]]] = tuple
     handshakes: Callable[[], tuple[int, int]] = lambda: (0, 0)
     wall_time_ns: Callable[[], int]
@@ -299,7 +299,7 @@ class Components:
             ),
             may_lead=self.raft.could_be_leader,
             cluster_info=self._describe_cluster,
-            version=partial(version_document, cluster, self.config),
+            version=partial(version_json, cluster, self.config),
             settings=PeerSettings(queue_bytes_max=self.config.peer_queue_bytes_max),
         )
 
@@ -421,9 +421,9 @@ class Components:
         )
 
     @cached_property
-    def served_member(self) -> ServedMember:
+    def member_context(self) -> MemberContext:
         """The interface through which the v2 API and the web UI access this member."""
-        return ServedMember(
+        return MemberContext(
             config=self.config,
             node=self.node,
             v2=self.v2,
@@ -431,7 +431,7 @@ class Components:
             auth=self.auth,
             cluster=self.cluster,
             diagnostics=ProcessDiagnostics(
-                metrics=lambda: self.metrics_page.page(),  # noqa: PLW0108 -- defer creation
+                metrics=lambda: self.metrics_page.render(),  # noqa: PLW0108 -- defer creation
                 set_log_level=self.process.set_log_level,
                 load=self.storage.load,
                 stuck_seconds=self.settings.request_timeout_seconds,
@@ -449,14 +449,14 @@ class Components:
         audit = None
         if self.audit_log is not None:
             audit = AuditOfV2(self.audit_log)
-            audit.on_expired(self.v2, self._should_audit_expiry)
+            audit.audit_key_expiry(self.v2, self._should_audit_expiry)
         site = self.environment.client_port(
-            member=self.served_member,
+            member=self.member_context,
             checks=self.checks,
             make_root=self._make_root_resource,
             secret=self.environment.secret,
             rpcs=self.v3_api.rpcs,
-            names_of=self.environment.names_of,
+            certificate_names_of=self.environment.certificate_names_of,
             audit=audit,
         )
         site.early = _PROBE_PREFIXES
@@ -476,10 +476,12 @@ class Components:
         if self.config.ui == "off":
             return None
         return WebUi(
-            member=self.served_member,
+            member=self.member_context,
             port=lambda: self.site,
             lease_seconds=self.v3_api.leases.seconds_left,
-            client_of=self.audit_log.client_of if self.audit_log else lambda _: "",
+            author_of_revision=self.audit_log.author_of_revision
+            if self.audit_log
+            else lambda _: "",
             metrics=lambda: self.metrics_page.values(METRICS),
             sync=lambda: self.storage.wal.slowest_sync if self.storage.wal else None,
             loop_lag=self.watchdog.longest_lag,

@@ -30,12 +30,17 @@ from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.static_files import redirect_to_ui, should_redirect_to_ui
 from kvd.frontend.v2.auth import AuthApi
 from kvd.frontend.v2.discovery_tokens import DiscoveryTokens
-from kvd.frontend.v2.imports import Imports
+from kvd.frontend.v2.imports import ImportApi
 from kvd.frontend.v2.members import MembersApi
 from kvd.frontend.v2.stats import StatsApi
 from kvd.net.http.common_responses import JSON, METRICS, method_not_allowed, plain_error
 from kvd.net.http.exchange import AnyResponse, PendingResponse, Response, RouteResult
-from kvd.net.http.resources import default_errors, endpoint, mapper, parsed
+from kvd.net.http.resources import (
+    endpoint,
+    kvd_request_of,
+    render_routing_error,
+    url_map_of,
+)
 from kvd.replica.archive.uploader import BackupSource
 from kvd.server.web_ui import WebUi
 
@@ -69,7 +74,7 @@ class HttpApi:
             member, port.authorization, port.authentication, port.scheduler
         )
         self._stats = StatsApi(member, port.started_ns)
-        self._imports = Imports(member, port.authorization, port.scheduler)
+        self._imports = ImportApi(member, port.authorization, port.scheduler)
         self._tokens = DiscoveryTokens(
             keys=port.keys,
             client_urls=member.config.advertise_client_urls,
@@ -88,7 +93,7 @@ class HttpApi:
 
         On kvd's own client port, these requests bypass Klein and this route.
         """
-        return self._port.keys(parsed(request))
+        return self._port.keys(kvd_request_of(request))
 
     @app.route("/v2/members", branch=True, strict_slashes=False)
     def members(self, request: Request) -> IResource:
@@ -101,7 +106,7 @@ class HttpApi:
     @endpoint
     def machines(self, request: Request) -> Response:
         """List the client URLs of all members, for old etcd clients."""
-        return _require_get_or_head(request) or self._members.machines()
+        return _require_get_or_head(request) or self._members.list_machines()
 
     @app.route("/v2/auth/", branch=True)
     def auth(self, request: Request) -> IResource:
@@ -119,13 +124,13 @@ class HttpApi:
         """
         Write a v2 key with client-supplied created and modified indexes (migration).
         """
-        return self._imports.handle(parsed(request))
+        return self._imports.handle(kvd_request_of(request))
 
     @app.route("/new", methods=["GET", "PUT", "POST"])
     @endpoint
     def new_discovery_token(self, request: Request) -> RouteResult:
         """Create a discovery token for a new cluster."""
-        return self._tokens.handle(parsed(request))
+        return self._tokens.handle(kvd_request_of(request))
 
     # -- the v3 API --
 
@@ -141,7 +146,7 @@ class HttpApi:
         """
         if self._port.gateway is None:
             raise NotFound
-        return self._port.gateway.handle(parsed(request))
+        return self._port.gateway.handle(kvd_request_of(request))
 
     # -- monitoring and administration --
 
@@ -155,7 +160,7 @@ class HttpApi:
     @endpoint
     def health(self, request: Request) -> RouteResult:
         """Run etcd's health check."""
-        return self._status.health(parsed(request))
+        return self._status.health(kvd_request_of(request))
 
     @app.route("/livez")
     @app.route("/livez/<check>")
@@ -163,7 +168,7 @@ class HttpApi:
     def livez(self, request: Request, check: str = "") -> RouteResult:
         """Run all liveness checks, or a single one."""
         return _require_get_or_head(request) or handle_livez(
-            self._member, parsed(request), check
+            self._member, kvd_request_of(request), check
         )
 
     @app.route("/readyz")
@@ -172,7 +177,7 @@ class HttpApi:
     def readyz(self, request: Request, check: str = "") -> RouteResult:
         """Run all readiness checks, or a single one."""
         return _require_get_or_head(request) or handle_readyz(
-            self._member, parsed(request), check
+            self._member, kvd_request_of(request), check
         )
 
     @app.route("/metrics")
@@ -197,7 +202,7 @@ class HttpApi:
         """
         port = self._port
         try:
-            if not await port.is_from_root(parsed(request)):
+            if not await port.is_from_root(kvd_request_of(request)):
                 return plain_error(401, "only a user with the root role sees clients")
         except Unavailable as error:
             return plain_error(503, str(error))
@@ -208,7 +213,7 @@ class HttpApi:
     @endpoint
     def log_level(self, request: Request) -> Response:
         """Change the log level."""
-        return put_log_level(self._member, parsed(request))
+        return put_log_level(self._member, kvd_request_of(request))
 
     @app.route("/backup/<any(snapshot, checksum):what>", methods=["GET"])
     @endpoint
@@ -217,7 +222,7 @@ class HttpApi:
         Stream a snapshot of the member's state for a backup, or only its checksum.
         """
         return Deferred.fromCoroutine(
-            self._backup.handle(parsed(request), is_checksum=what == "checksum")
+            self._backup.handle(kvd_request_of(request), is_checksum=what == "checksum")
         )
 
     # -- the web UI --
@@ -227,12 +232,12 @@ class HttpApi:
     @endpoint
     def ui_redirect(self, request: Request) -> Response:
         """Redirect browsers to the web UI."""
-        parsed_request = parsed(request)
+        parsed_request = kvd_request_of(request)
         if self._ui is None or not should_redirect_to_ui(
             parsed_request.method, parsed_request.path, parsed_request.headers
         ):
             raise NotFound
-        mount_point = quote(mapper(request).script_name.removesuffix("/"))
+        mount_point = quote(url_map_of(request).script_name.removesuffix("/"))
         return redirect_to_ui(mount_point.encode("ascii"))
 
     @app.route("/ui/", branch=True)
@@ -241,7 +246,7 @@ class HttpApi:
         """Serve the static files of the web UI."""
         if self._ui is None:
             raise NotFound
-        return self._ui.files.respond(parsed(request))
+        return self._ui.files.respond(kvd_request_of(request))
 
     @app.route("/ui/api/", branch=True)
     def ui_api(self, _request: Request) -> IResource:
@@ -250,10 +255,10 @@ class HttpApi:
             raise NotFound
         return self._ui.api.app.resource()
 
-    app.handle_errors(default_errors)
+    app.handle_errors(render_routing_error)
 
 
 def _require_get_or_head(request: Request) -> Response | None:
     """Return a 405 response unless the method is GET or HEAD."""
-    is_read = parsed(request).method in _READ_METHODS
+    is_read = kvd_request_of(request).method in _READ_METHODS
     return None if is_read else method_not_allowed(_READ_METHODS)

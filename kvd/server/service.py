@@ -300,9 +300,9 @@ class KvdService(PortService):
             reactor=self.reactor,
             after_reading=self._after_reading,
             connect=self._tls.connect,
-            names_of=self._tls.client.names_of,
-            certificates=self._tls.certificates,
-            handshakes=self._tls.handshakes,
+            certificate_names_of=self._tls.client.certificate_names_of,
+            certificates=self._tls.certificate_days_left,
+            handshakes=self._tls.handshake_usage,
             wall_time_ns=time.time_ns,
             randbelow=secrets.randbelow,
             random=secrets.SystemRandom().random,
@@ -393,7 +393,7 @@ class KvdService(PortService):
             error=error,
             advice=_recovery_advice(error, has_autopilot=self.config.autopilot),
         )
-        self._end()
+        self._exit_process()
 
     def _on_removed(self, reason: str) -> None:
         if self._autopilot is not None:
@@ -406,12 +406,12 @@ class KvdService(PortService):
             reason=reason,
             data=storage_settings(self.config).data_dir,
         )
-        self._end(EXIT_NO_RESTART)
+        self._exit_process(EXIT_NO_RESTART)
 
-    def _end(self, status: int = 1) -> None:
+    def _exit_process(self, status: int = 1) -> None:
         self._failed = True
         self.calls.close(STOPPED)
-        super()._end(status)
+        super()._exit_process(status)
 
     async def _stop(self) -> None:
         """

@@ -10,7 +10,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.base.histogram import Histogram, Peak
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.frontend.ui.cluster_survey import ClusterSurvey
@@ -40,17 +40,18 @@ class WebUi:
 
     :ivar port: returns the client port, which serves the UI and authenticates users.
     :ivar lease_seconds: returns the remaining TTL of a lease.
-    :ivar client_of: identifies the client that made a change, using the audit log.
+    :ivar author_of_revision: identifies the client that made a change, using the audit
+        log.
     :ivar metrics: reads the metrics named in ``METRICS``.
     :ivar sync: returns the slowest WAL fsync, or None while the WAL is not open.
     :ivar loop_lag: the longest delay of the event loop.
     :ivar latencies: returns the latency histograms of client requests.
     """
 
-    member: ServedMember
+    member: MemberContext
     port: Callable[[], ClientPort]
     lease_seconds: Callable[[int], Deferred[int]]
-    client_of: Callable[[int], str]
+    author_of_revision: Callable[[int], str]
     metrics: Callable[[], Metrics]
     sync: Callable[[], Peak | None]
     loop_lag: Peak
@@ -102,7 +103,7 @@ class WebUi:
             changes=self.changes,
             cluster=self.cluster,
             lease_seconds=self.lease_seconds,
-            client_of=self.client_of,
+            author_of_revision=self.author_of_revision,
         )
 
     @cached_property

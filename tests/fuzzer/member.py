@@ -132,7 +132,7 @@ class Socket:
     :ivar outgoing: what the member has written and the client has not read.
     """
 
-    bufferSize = 16 << 10  # as set by ``limit_buffers``
+    bufferSize = 16 << 10  # as set by ``shrink_transport_buffers``
 
     def __init__(self, member: Member, address: str) -> None:
         self._member = member

@@ -57,11 +57,11 @@ def new_member_environment(
 
 def _format_member(member: Member, *, is_leader: bool) -> str:
     """The member's line in ``member list``."""
-    normalize_peer_urls = ",".join(member.peer_urls)
-    if not member.started:
-        return f"{member.member_id}[unstarted]: peerURLs={normalize_peer_urls}"
+    peer_urls = ",".join(member.peer_urls)
+    if not member.has_started:
+        return f"{member.member_id}[unstarted]: peerURLs={peer_urls}"
     return (
-        f"{member.member_id}: name={member.name} peerURLs={normalize_peer_urls} "
+        f"{member.member_id}: name={member.name} peerURLs={peer_urls} "
         f"clientURLs={','.join(member.client_urls)} isLeader={str(is_leader).lower()}"
     )
 

@@ -98,7 +98,7 @@ def build_rows(
 
 def _state_cell(observed: Observation) -> str:
     if not observed.is_reachable:
-        return "unreachable" if observed.member.started else "unstarted"
+        return "unreachable" if observed.member.has_started else "unstarted"
     if observed.metric("etcd_server_is_learner"):
         return "learner"
     return observed.state or NOTHING
@@ -115,8 +115,8 @@ def _note_cell(observed: Observation) -> str:
 def _total_requests(observed: Observation, kind: str) -> float | None:
     """Return the number of reads or writes that a member has received in both APIs."""
     v2_methods, v3_methods = _REQUEST_METHODS[kind]
-    v2 = observed.total("etcd_http_received_total", method=v2_methods)
-    v3 = observed.total("grpc_server_started_total", grpc_method=v3_methods)
+    v2 = observed.sum_metric("etcd_http_received_total", method=v2_methods)
+    v3 = observed.sum_metric("grpc_server_started_total", grpc_method=v3_methods)
     return None if v2 is None or v3 is None else v2 + v3
 
 

@@ -199,7 +199,7 @@ class AuditLog:
         self._errors: dict[_ErrorKey, _ErrorLineRateLimit] = {}
         self._summary_call: IDelayedCall | None = None
         # Writes that need several audit lines and wait for buffer space, oldest first.
-        # Each item holds the arguments of a write_remaining() call.
+        # Each item holds the arguments of a write_continuation_lines() call.
         self._backlog: deque[tuple[Iterator[str], int, str, str]] = deque()
         self._backlog_bytes = 0
         self._drain_call: IDelayedCall | None = None
@@ -254,7 +254,7 @@ class AuditLog:
         :param fields: the JSON fields that describe the request.
         :param user: the authenticated user, or an empty string for an anonymous client.
         :param revision: the v3 revision that the request created, or 0. Its writer is
-            recorded for :meth:`client_of`.
+            recorded for :meth:`author_of_revision`.
         """
         if result == "ok" or self._may_log_error_line(
             (user, address, result), len(fields) + len(user) + _OTHER_FIELDS_BYTES
@@ -280,7 +280,7 @@ class AuditLog:
             self._end = f'{client},"result":"{result}"}}\n'
             self._client = _truncate_user_and_address(user, address)
         if revision:
-            self._record_client(revision, self._client)
+            self._store_revision_author(revision, self._client)
         line = f"{self._now}{fields}{self._end}".encode("utf-8", "backslashreplace")
         size = _LINE_BYTES + len(line)
         if result != "ok":
@@ -314,24 +314,24 @@ class AuditLog:
             client = ("", "", client[2])
         if self._summary_call is None and not self._is_closed:
             self._summary_call = self._clock.callLater(
-                SUMMARY_SECONDS, self._log_suppressed_counts
+                SUMMARY_SECONDS, self._log_suppressed_line_counts
             )
         errors = self._errors.setdefault(client, _ErrorLineRateLimit())
-        if errors.size < ERROR_BYTES_PER_SECOND and self._has_space_for_errors():
+        if errors.size < ERROR_BYTES_PER_SECOND and self._has_space_for_error_lines():
             errors.size += size
             return True
         errors.suppressed += 1
         return False
 
-    def _has_space_for_errors(self) -> bool:
+    def _has_space_for_error_lines(self) -> bool:
         return self._error_bytes < ERROR_BYTES_MAX
 
-    def _log_suppressed_counts(self) -> None:
+    def _log_suppressed_line_counts(self) -> None:
         """Log how many lines each client had suppressed, and reset the rate limits."""
         self._summary_call = None
-        if not (self._has_space_for_errors() or self._is_closed):
+        if not (self._has_space_for_error_lines() or self._is_closed):
             self._summary_call = self._clock.callLater(
-                SUMMARY_SECONDS, self._log_suppressed_counts
+                SUMMARY_SECONDS, self._log_suppressed_line_counts
             )
             return
         counted, self._errors = self._errors, {}
@@ -340,7 +340,7 @@ class AuditLog:
                 fields = f'"what":"suppressed","count":{errors.suppressed}'
                 self._buffer_line(fields, user, address, result, 0)
 
-    def write_remaining(
+    def write_continuation_lines(
         self, lines: Iterator[str], size: int, user: str, address: str
     ) -> None:
         """
@@ -358,9 +358,9 @@ class AuditLog:
             return
         self._backlog.append((chain((fields,), lines), size, user, address))
         self._backlog_bytes += size
-        self._drain_backlog()
+        self._buffer_waiting_lines()
 
-    def _drain_backlog(self) -> None:
+    def _buffer_waiting_lines(self) -> None:
         """
         Move waiting audit lines of large writes into the buffer until it is half full.
         """
@@ -378,22 +378,24 @@ class AuditLog:
                 delay = 0.0
                 break
         if self._backlog and self._drain_call is None and not self._is_closed:
-            self._drain_call = self._clock.callLater(delay, self._resume_backlog_drain)
+            self._drain_call = self._clock.callLater(
+                delay, self._resume_buffering_waiting_lines
+            )
 
-    def _resume_backlog_drain(self) -> None:
+    def _resume_buffering_waiting_lines(self) -> None:
         self._drain_call = None
-        self._drain_backlog()
+        self._buffer_waiting_lines()
 
-    def record_client(self, revision: int, user: str, address: str) -> None:
+    def record_revision_author(self, revision: int, user: str, address: str) -> None:
         """Record who caused a v3 revision that was not created by a client request."""
-        self._record_client(revision, _truncate_user_and_address(user, address))
+        self._store_revision_author(revision, _truncate_user_and_address(user, address))
 
-    def _record_client(self, revision: int, client: tuple[str, str]) -> None:
+    def _store_revision_author(self, revision: int, client: tuple[str, str]) -> None:
         if len(self._clients) >= CLIENTS_MIN:
             self._older_clients, self._clients = self._clients, {}
         self._clients[revision] = client
 
-    def client_of(self, revision: int) -> str:
+    def author_of_revision(self, revision: int) -> str:
         """Return the user and address that wrote a v3 revision, or an empty string."""
         client = self._clients.get(revision) or self._older_clients.get(revision)
         return " from ".join(filter(None, client or ()))
@@ -406,10 +408,10 @@ class AuditLog:
         for timer in (self._summary_call, self._drain_call):
             if timer is not None:
                 timer.cancel()
-        self._log_suppressed_counts()
+        self._log_suppressed_line_counts()
         # Raise the buffer limit, so that all audit lines that are still waiting fit.
         self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX
-        self._drain_backlog()
+        self._buffer_waiting_lines()
         last = b"".join(self._lines)
         # If no flush timer is pending, the worker thread is already writing the
         # buffered lines.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted
 from kvd.raft.messages import Role
@@ -13,14 +13,14 @@ from kvd.raft.status import RaftStatus
 _JSON = b"Content-Type: application/json; charset=utf-8\r\n"
 
 
-def handle_debug_vars(member: ServedMember) -> Response:
+def handle_debug_vars(member: MemberContext) -> Response:
     """Respond with a JSON object that has one debug variable per line."""
     diagnosis = member.diagnostics
     words = ",".join(quoted(word) for word in diagnosis.command_line)
-    memory = json.dumps(dict(diagnosis.memory()), separators=(",", ":"))
+    memory = json.dumps(dict(diagnosis.memory_stats()), separators=(",", ":"))
     lines = (
         f'"cmdline": [{words}]',
-        f'"file_descriptor_limit": {diagnosis.descriptors_max()}',
+        f'"file_descriptor_limit": {diagnosis.file_descriptor_limit()}',
         f'"memstats": {memory}',
         f'"raft.status": {_raft_status_json(member.node.status().raft)}',
     )

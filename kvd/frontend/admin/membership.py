@@ -70,7 +70,7 @@ class Membership:
         record = MemberRecord(member_id, "", peer_urls, (), stays_learner=stays_learner)
         return self._propose_change(kind, record, learners_max)
 
-    def move(
+    def update_peer_urls(
         self, member_id: int, peer_urls: tuple[str, ...]
     ) -> Deferred[MembershipResult]:
         """Update a member's peer URLs."""

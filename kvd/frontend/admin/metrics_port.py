@@ -8,7 +8,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.config import Config
-from kvd.net.http.common_responses import plain_error, sniffed_text
+from kvd.net.http.common_responses import go_style_text_response, plain_error
 from kvd.net.http.exchange import Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.port import HttpPort, not_found
@@ -35,7 +35,7 @@ def handle_while_starting(request: Request) -> Response:
     wait.
     """
     if f"{request.path}/".startswith("/livez/"):
-        return sniffed_text(b"ok\n")
+        return go_style_text_response(b"ok\n")
     return plain_error(503, "this member is starting; its log says what it waits for")
 
 
@@ -62,7 +62,7 @@ class MetricsPort(HttpPort):
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:  # noqa: ARG002 -- no header counts
         """Return the request's path, its handler, and a body size limit of 0."""
         path = line.path
-        elsewhere = self.unclean_path_handler(line)
+        elsewhere = self.path_redirect_handler(line)
         if elsewhere is not None:
             return path, elsewhere, 0
         is_known = path in PATHS or path.startswith(_CHECKS)

@@ -140,16 +140,16 @@ class PasswordChecks:
             dropped.deferred.errback(_queue_full_error())
         return deferred
 
-    def record_result(self, key: QueueKey, *, right: bool) -> None:
+    def record_login_result(self, key: QueueKey, *, is_correct: bool) -> None:
         """Record a login's result. A failure deprioritizes its address and its user."""
         for identity in _address_and_user_keys(key):
             self._suspects.pop(identity, None)
-            if not right:
+            if not is_correct:
                 self._suspects[identity] = None
         while len(self._suspects) > _SUSPECTS_MAX:
             self._suspects.popitem(last=False)
 
-    def _had_recent_failure(self, key: QueueKey) -> bool:
+    def _had_recent_failed_login(self, key: QueueKey) -> bool:
         return any(
             identity in self._suspects for identity in _address_and_user_keys(key)
         )
@@ -158,7 +158,7 @@ class PasswordChecks:
         while self._running < self._running_max and self._queues:
             # Serve the first queue whose client has no recent failed login, or else the
             # first queue.
-            key = min(self._queues, key=self._had_recent_failure)
+            key = min(self._queues, key=self._had_recent_failed_login)
             waiting = self._queues[key][0]
             self._dequeue_check(key, waiting)
             if key in self._queues:
@@ -186,7 +186,7 @@ class PasswordChecks:
         """
         Rank a client's queue for eviction. The highest rank has a check dropped first.
         """
-        return self._had_recent_failure(key), max(
+        return self._had_recent_failed_login(key), max(
             self._shares[identity] for identity in _address_and_user_keys(key)
         )
 

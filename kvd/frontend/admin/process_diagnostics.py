@@ -35,7 +35,7 @@ class ProcessDiagnostics:
     pauses: Sequence[Histogram] = ()
     command_line: Sequence[str] = attrs.field(factory=lambda: tuple(sys.argv))
 
-    def disk_problem(self) -> str:
+    def describe_stuck_disk(self) -> str:
         """
         Describe a stuck disk operation, or return an empty string if there is none.
         """
@@ -44,11 +44,11 @@ class ProcessDiagnostics:
             return ""
         return f"a disk operation has been running for {seconds:.0f} s"
 
-    def descriptors_max(self) -> int:
+    def file_descriptor_limit(self) -> int:
         """Return the process's limit on open file descriptors."""
         return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
-    def memory(self) -> Mapping[str, int | bool]:
+    def memory_stats(self) -> Mapping[str, int | bool]:
         """
         Return Python's memory statistics under the names of Go's ``runtime.MemStats``.
 

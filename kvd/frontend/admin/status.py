@@ -16,13 +16,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.request_counts import RequestCounts
-from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.admin.versions import version_document
+from kvd.frontend.admin.versions import version_json
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Request, Response
 from kvd.net.http.json_text import quoted
-from kvd.net.http.query import all_values
+from kvd.net.http.query import query_values_by_name
 
 # Deprecated names of checks, still accepted in the path and in ?exclude=.
 _DEPRECATED_CHECKS: Final = {"room": "disk_space"}
@@ -36,12 +36,12 @@ ALARMS: Final = {1: "NOSPACE", 2: "CORRUPT"}
 class StatusEndpoints:
     """Handles ``/version`` and ``/health``."""
 
-    _member: ServedMember
+    _member: MemberContext
     _counts: RequestCounts
 
     def version(self) -> Response:
         """Handle ``/version``: versions of the server and of the cluster."""
-        document = version_document(self._member.cluster, self._member.config)
+        document = version_json(self._member.cluster, self._member.config)
         return Response(200, common_responses.JSON, document)
 
     def health(self, request: Request) -> Response | Deferred[Response]:
@@ -52,7 +52,7 @@ class StatusEndpoints:
         linearizable read in time. ``?serializable=true`` checks only local state.
         """
         status = self._member.node.status()
-        options = all_values(request.query)
+        options = query_values_by_name(request.query)
         alarms = {ALARMS.get(kind, "UNKNOWN") for _, kind in self._member.v3.alarms}
         if status.out_of_space:
             alarms.add(ALARMS[1])
@@ -71,7 +71,7 @@ class StatusEndpoints:
         # health check reads a key.
         self._member.v2.stats.count_get(ok=True)
         self._counts.healthy += 1
-        return common_responses.sniffed_text(b'{"health":"true"}')
+        return common_responses.go_style_text_response(b'{"health":"true"}')
 
     def _unhealthy_response(self, reason: str) -> Response:
         """Return a 503 response. ``reason`` uses etcd 3.5's wording; 3.4 has none."""
@@ -87,7 +87,7 @@ class StatusEndpoints:
         return self._unhealthy_response("RANGE ERROR:context canceled")
 
 
-def handle_livez(member: ServedMember, request: Request, single: str) -> Response:
+def handle_livez(member: MemberContext, request: Request, single: str) -> Response:
     """
     Handle the ``/livez`` liveness probe, which fails only if a restart is needed.
 
@@ -95,14 +95,14 @@ def handle_livez(member: ServedMember, request: Request, single: str) -> Respons
     """
     checks = {
         "loop": "",
-        "disk": member.diagnostics.disk_problem(),
+        "disk": member.diagnostics.describe_stuck_disk(),
         "serializable_read": "",
     }
-    return _checks_response("livez", checks, request, single)
+    return _probe_response("livez", checks, request, single)
 
 
 def handle_readyz(
-    member: ServedMember, request: Request, single: str
+    member: MemberContext, request: Request, single: str
 ) -> Response | Deferred[Response]:
     """
     Handle the ``/readyz`` probe, which passes if the member serves reads and writes.
@@ -128,16 +128,16 @@ def handle_readyz(
         name: words if failed else "" for name, (failed, words) in checks.items()
     }
 
-    def respond(problem: str) -> Response:
-        return _checks_response("readyz", {**problems, _READ: problem}, request, single)
+    def build_response(problem: str) -> Response:
+        return _probe_response("readyz", {**problems, _READ: problem}, request, single)
 
     if not status.leader:
-        return respond(_NO_LEADER)
+        return build_response(_NO_LEADER)
     # Give the linearizable read the full request timeout, as etcd does. With a shorter
     # timeout, one slow disk would take every member out of a load balancer at once.
     read_index = member.node.read_index()
     return read_index.addCallbacks(lambda _: "", _describe_read_failure).addCallback(
-        respond
+        build_response
     )
 
 
@@ -148,7 +148,7 @@ def _describe_read_failure(failure: Failure) -> str:
     return "the client disconnected"
 
 
-def _checks_response(
+def _probe_response(
     name: str, checks: Mapping[str, str], request: Request, single: str
 ) -> Response:
     """
@@ -156,7 +156,7 @@ def _checks_response(
 
     Checks named by ``?exclude=`` are ignored. ``single`` selects one check.
     """
-    options = all_values(request.query)
+    options = query_values_by_name(request.query)
     if single:
         single = _DEPRECATED_CHECKS.get(single, single)
         if single not in checks:

@@ -35,7 +35,7 @@ def cluster_version(cluster: ClusterMachine, config: Config) -> str:
     return cluster.version
 
 
-def version_document(cluster: ClusterMachine, config: Config) -> bytes:
+def version_json(cluster: ClusterMachine, config: Config) -> bytes:
     """Return the JSON body of ``/version``."""
     server = config.reported_etcd_version
     decided = cluster_version(cluster, config) or "not_decided"

@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 from kvd.frontend.checks.observations import Observation
 
-ok, warning, problem = findings_about("backup")
+ok, warning, problem = finding_factories_for_topic("backup")
 LAG_SECONDS_USUAL: Final = 10.0
 LAG_SECONDS_MAX: Final = 60.0
 _LAG: Final = "kvd_backup_lag_seconds"

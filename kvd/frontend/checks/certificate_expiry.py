@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 from kvd.frontend.checks.observations import Observation
 
-ok, warning, problem = findings_about("certificates")
+ok, warning, problem = finding_factories_for_topic("certificates")
 WARN_DAYS: Final = 30.0  # the same threshold as the warning in the server log
 
 
@@ -17,7 +17,7 @@ def check_reported_certificates(
 ) -> Iterator[Finding]:
     """Report the client and peer certificates of members that expire soon."""
     for observation in observations:
-        days = observation.by_label("kvd_certificate_days_left", "file")
+        days = observation.metric_by_label("kvd_certificate_days_left", "file")
         for file, left in sorted(days.items()):
             if left <= WARN_DAYS:
                 yield check_days_left(

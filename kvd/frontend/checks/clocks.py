@@ -9,15 +9,15 @@ from typing import Final
 
 import attrs
 
-from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 
-ok, warning, problem = findings_about("clock")
+ok, warning, problem = finding_factories_for_topic("clock")
 NOTABLE_SECONDS: Final = 0.5
 BAD_SECONDS: Final = 5.0
 
 
 @attrs.frozen
-class DateSample:
+class DateHeaderSample:
     """
     The ``Date`` header of one response, which is truncated to whole seconds.
 
@@ -31,15 +31,15 @@ class DateSample:
 
 
 @attrs.frozen
-class OffsetRange:
+class ClockOffsetBounds:
     """Bounds on a clock's offset from the local clock in seconds; positive is ahead."""
 
     least: float
     most: float
 
-    def minus(self, other: OffsetRange) -> OffsetRange:
+    def relative_to(self, other: ClockOffsetBounds) -> ClockOffsetBounds:
         """Return the bounds on this clock's offset from another remote clock."""
-        return OffsetRange(self.least - other.most, self.most - other.least)
+        return ClockOffsetBounds(self.least - other.most, self.most - other.least)
 
     @property
     def minimum_skew(self) -> float:
@@ -60,7 +60,7 @@ def parse_date_header(headers: Mapping[str, str]) -> float | None:
         return None
 
 
-def clock_offset(samples: Sequence[DateSample]) -> OffsetRange | None:
+def clock_offset(samples: Sequence[DateHeaderSample]) -> ClockOffsetBounds | None:
     """
     Bound a member's clock offset by intersecting the ranges of several samples.
 
@@ -70,16 +70,18 @@ def clock_offset(samples: Sequence[DateSample]) -> OffsetRange | None:
         return None
     least = max(item.date - item.received_at for item in samples)
     most = min(item.date + 1 - item.sent_at for item in samples)
-    return OffsetRange(least, most) if least <= most else None
+    return ClockOffsetBounds(least, most) if least <= most else None
 
 
-def check_clocks(members: Mapping[str, Sequence[DateSample]]) -> Iterator[Finding]:
+def check_clocks(
+    members: Mapping[str, Sequence[DateHeaderSample]],
+) -> Iterator[Finding]:
     """
     Compare the members' clocks with each other and with the local clock.
 
     :param members: the ``Date`` samples by member name.
     """
-    known: dict[str, OffsetRange] = {}
+    known: dict[str, ClockOffsetBounds] = {}
     for name, samples in members.items():
         found = clock_offset(samples)
         if found is not None:
@@ -89,7 +91,7 @@ def check_clocks(members: Mapping[str, Sequence[DateSample]]) -> Iterator[Findin
                 f"{name}: the member's clock or this machine's jumped during the check",
                 "synchronize the clocks with NTP, which adjusts them gradually",
             )
-    apart = [(b, a, known[b].minus(known[a])) for a, b in combinations(known, 2)]
+    apart = [(b, a, known[b].relative_to(known[a])) for a, b in combinations(known, 2)]
     worst = max(apart, key=lambda item: item[2].minimum_skew, default=None)
     if worst is not None:
         yield _skew_finding(
@@ -106,7 +108,10 @@ def check_clocks(members: Mapping[str, Sequence[DateSample]]) -> Iterator[Findin
 
 
 def _skew_finding(
-    whose: str, who: str, between: OffsetRange, known: Mapping[str, OffsetRange]
+    whose: str,
+    who: str,
+    between: ClockOffsetBounds,
+    known: Mapping[str, ClockOffsetBounds],
 ) -> Finding:
     exact = max(item.most - item.least for item in known.values()) / 2
     bound = f"measured to within {exact:.1f} s"

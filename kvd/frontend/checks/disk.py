@@ -8,10 +8,10 @@ import secrets
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 from kvd.frontend.checks.observations import Observation, format_bytes
 
-ok, warning, problem = findings_about("disk")
+ok, warning, problem = finding_factories_for_topic("disk")
 PROBE_BYTES: Final = 4096
 PROBE_WRITES: Final = 100
 PROBE_SECONDS: Final = 5.0
@@ -113,7 +113,7 @@ def check_members_disks(observations: Sequence[Observation]) -> Iterator[Finding
     for observation in observations:
         name = observation.member.display_name
         # cumulative fsync counts by bucket bound
-        buckets = observation.by_label(_FSYNC, "le")
+        buckets = observation.metric_by_label(_FSYNC, "le")
         count = max(buckets.values(), default=0)
         if count >= PROBE_WRITES:
             wanted = count * 99 / 100

@@ -40,6 +40,6 @@ problem = partial(Finding, Level.PROBLEM)
 """Creates a finding for something that is broken or endangers data."""
 
 
-def findings_about(about: str) -> tuple[partial[Finding], ...]:
+def finding_factories_for_topic(about: str) -> tuple[partial[Finding], ...]:
     """Return :func:`ok`, :func:`warning` and :func:`problem`, bound to one topic."""
     return tuple(partial(Finding, level, about) for level in Level)

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from urllib.parse import urlsplit
 
 from kvd.base.gocompat.urls import normalize_ip
-from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 from kvd.frontend.checks.member import Member
 
-ok, warning, problem = findings_about("names")
+ok, warning, problem = finding_factories_for_topic("names")
 
 Resolve = Callable[[str], Sequence[str]]
 """A function that resolves a host name to its addresses, or raises OSError."""
@@ -64,7 +64,7 @@ def check_addresses(
     :param known: the resolved addresses by host. Other hosts are treated as literals.
     """
 
-    def all_addresses_are(url: str, what: str) -> bool:
+    def resolves_only_to(url: str, what: str) -> bool:
         host = host_of(url)
         return all(
             is_address_of_kind(address, what) for address in known.get(host, (host,))
@@ -72,7 +72,7 @@ def check_addresses(
 
     for member in members:
         for url in (*member.peer_urls, *member.client_urls):
-            if all_addresses_are(url, "is_unspecified"):
+            if resolves_only_to(url, "is_unspecified"):
                 yield problem(
                     f"{member.display_name} advertises {url}, a wildcard address that "
                     "others cannot connect to",
@@ -83,7 +83,7 @@ def check_addresses(
     inside = [
         member.display_name
         for member in members
-        if any(all_addresses_are(url, "is_loopback") for url in member.peer_urls)
+        if any(resolves_only_to(url, "is_loopback") for url in member.peer_urls)
     ]
     if len(inside) == len(members):
         yield warning(

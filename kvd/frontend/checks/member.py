@@ -21,7 +21,7 @@ class Member(NamedTuple):
     learner: bool | None = None
 
     @property
-    def started(self) -> bool:
+    def has_started(self) -> bool:
         return bool(self.name)
 
     @property

@@ -63,7 +63,7 @@ class Observation:
         found = self.metric(name)
         return None if found is None else int(found)
 
-    def total(self, name: str, **labels: Sequence[str]) -> float | None:
+    def sum_metric(self, name: str, **labels: Sequence[str]) -> float | None:
         """Sum the samples of a metric whose labels have one of the given values."""
         found = [
             value
@@ -75,7 +75,7 @@ class Observation:
         ]
         return sum(found) if found or self.metrics else None
 
-    def by_label(self, name: str, label: str) -> dict[str, float]:
+    def metric_by_label(self, name: str, label: str) -> dict[str, float]:
         """Return a metric's values, keyed by the value of one label."""
         return {
             dict(given)[label]: value
@@ -104,7 +104,7 @@ def unreachable_observation(
     member: Member, problems: Iterable[str], *, at_seconds: float
 ) -> Observation:
     """The observation of a member that cannot be reached."""
-    if not member.started:
+    if not member.has_started:
         problem = "the member has not been started yet"
     elif not member.client_urls:
         problem = "the member has not published any client URLs"
@@ -128,7 +128,7 @@ def replication_lag(
     for other in observations:
         if other.state != "leader":
             continue
-        own = other.by_label("kvd_follower_lag_entries", "To").get(member_id)
+        own = other.metric_by_label("kvd_follower_lag_entries", "To").get(member_id)
         if own is not None:
             return int(own)
         if member_id in other.lags:

@@ -44,7 +44,7 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
 def _check_authentication(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Warn if authentication is enabled for only one of the v2 and v3 APIs."""
     for seen in observations:
-        on = seen.by_label("kvd_authentication", "api")
+        on = seen.metric_by_label("kvd_authentication", "api")
         if set(on.values()) == {0, 1}:
             alone, other = sorted(on, key=lambda api: -on[api])
             yield warning(
@@ -111,7 +111,7 @@ def _check_majority(
 def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
     for seen in observations:
         name = seen.member.display_name
-        if not seen.member.started:
+        if not seen.member.has_started:
             votes = _is_learner(seen) is False
             counts = ", but it already counts toward the quorum" if votes else ""
             yield warning(
@@ -266,7 +266,7 @@ def _check_data_consistency(
 ) -> Iterator[Finding]:
     """Report data divergence that the members' corruption checks have detected."""
     names = {seen.member.member_id: seen.member.display_name for seen in observations}
-    reports = (seen.by_label("kvd_state_differs", "To") for seen in observations)
+    reports = (seen.metric_by_label("kvd_state_differs", "To") for seen in observations)
     odd = Counter(id_ for report in reports for id_ in report if report[id_])
     wrong = [names.get(id_, id_) for id_ in odd if odd[id_] > voters // 2]
     if wrong:

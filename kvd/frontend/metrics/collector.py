@@ -19,7 +19,7 @@ from kvd.frontend.client_port import ClientPort
 from kvd.frontend.metrics.exposition import (
     Sample,
     group_into_families,
-    limit_samples,
+    resource_limit_samples,
     unlabeled_samples,
 )
 from kvd.frontend.metrics.table import ETCD, OWN
@@ -110,14 +110,14 @@ class MemberCollector(Collector):
         yield from self._server_samples(raft)
         yield from self._request_samples()
         calls, config = self.site.services.counts, self.site.member.config
-        yield from call_samples(calls)
+        yield from grpc_call_samples(calls)
         yield from latency_samples(calls, is_extensive=config.metrics == "extensive")
         yield from self._v2_store_samples()
         yield from self._v3_store_samples()
         yield from self._consistency_samples(raft)
         yield from self._disk_samples()
         yield from self._network_samples(raft)
-        yield from self._queue_samples()
+        yield from self._queue_and_limit_samples()
         yield from self._process_samples()
         yield Sample("kvd_out_of_space", status.out_of_space)
         if (backup := self.runtime.uploader) is not None:
@@ -223,7 +223,7 @@ class MemberCollector(Collector):
             etcd_debugging_lease_renewed_total=self.lease_clock.renewed,
             etcd_debugging_server_lease_expired_total=self.lease_clock.expired,
         )
-        for api, is_on in self.site.authorization.enabled_by_api().items():
+        for api, is_on in self.site.authorization.auth_enabled_by_api().items():
             if api == "v3" or self.site.member.config.enable_v2:
                 yield Sample("kvd_authentication", is_on, (api,))
 
@@ -282,7 +282,7 @@ class MemberCollector(Collector):
                 to = (f"{follower.member_id:x}",)
                 yield Sample("kvd_follower_lag_entries", lag, to)
 
-    def _queue_samples(self) -> Iterator[Sample]:
+    def _queue_and_limit_samples(self) -> Iterator[Sample]:
         node, site = self.node, self.site
         config = site.member.config
         requests, size = node.proposals.queue_size
@@ -301,7 +301,7 @@ class MemberCollector(Collector):
             kvd_slow_requests_total=site.admission.slow_requests.count,
         )
         ledger = site.admission.ledger
-        yield from limit_samples(
+        yield from resource_limit_samples(
             {
                 "connections-max": (len(site.connections), site.connections_max),
                 "client-memory-bytes": (ledger.used_bytes, ledger.budget_bytes),
@@ -327,7 +327,7 @@ class MemberCollector(Collector):
             yield Sample("kvd_gc_pause_seconds", paused, (str(generation),))
 
 
-def call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
+def grpc_call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
     """Yield the gRPC call metrics, including those of methods not called yet."""
     for calls in counts:
         _, service, method = calls.method.path.split("/")
@@ -359,7 +359,7 @@ def latency_samples(
             both.counts = list(map(add, both.counts, durations.counts))
             both.total += durations.total
             if service in _TIMED_SERVICES and any(durations.counts):
-                labels = (_request_type(method), success)
+                labels = (_request_type_label(method), success)
                 yield Sample("etcd_server_request_duration_seconds", durations, labels)
         if is_extensive and any(both.counts):
             yield Sample(
@@ -367,7 +367,7 @@ def latency_samples(
             )
 
 
-def _request_type(method: str) -> str:
+def _request_type_label(method: str) -> str:
     """Return a method's name as the ``type`` label of etcd's metrics has it."""
     if method.startswith(("User", "Role")):
         return f"Auth{method}"

@@ -45,7 +45,7 @@ class MetricsPage:
         """Add a collector to the page."""
         self._registry.register(collector)
 
-    def page(self) -> bytes:
+    def render(self) -> bytes:
         """
         Render the metrics. Requests in the same reactor iteration share the result.
         """
@@ -100,7 +100,7 @@ def unlabeled_samples(**values: float | Histogram | None) -> Iterator[Sample]:
             yield Sample(name, value)
 
 
-def limit_samples(limits: Mapping[str, tuple[int, int]]) -> Iterator[Sample]:
+def resource_limit_samples(limits: Mapping[str, tuple[int, int]]) -> Iterator[Sample]:
     """
     Yield the usage and the limit of each configurable resource limit.
 

@@ -40,7 +40,7 @@ from kvd.frontend.ui.changes import (
     removes_directory,
 )
 from kvd.frontend.ui.index_times import STEP_MS, IndexTimes
-from kvd.frontend.ui.values import count_names_that_fit
+from kvd.frontend.ui.values import count_names_fitting_in_response
 from kvd.store.mvcc.change_log import RevisionSummary
 from kvd.store.state_machine import MissedChanges
 from kvd.store.v2.history import HistoryEvent
@@ -92,9 +92,9 @@ class _DirectoryQueue:
         while count < len(self.changes) and freed < wanted_bytes:
             freed += self.changes[count][7]
             count += 1
-        iter_newest_first = self.changes[count - 1]
-        self.since = max(self.since, iter_newest_first[1])
-        self.lost = iter_newest_first[0]
+        newest_evicted = self.changes[count - 1]
+        self.since = max(self.since, newest_evicted[1])
+        self.lost = newest_evicted[0]
         self.bytes -= freed
         del self.changes[:count]
 
@@ -241,7 +241,7 @@ class ChangeHistory:
         }
 
     @property
-    def bytes(self) -> int:
+    def used_bytes(self) -> int:
         """The memory that the recorded changes currently use, in bytes."""
         return sum([store_history.bytes for store_history in self._stores.values()])
 
@@ -272,10 +272,10 @@ class ChangeHistory:
     def store_history(self, root: Root) -> StoreHistory:
         """Record the pending changes, then return the history of one store."""
         while self.feed:
-            self._drain_batch()
+            self._record_next_batch()
         return self._stores[root]
 
-    def since(self, root: Root, path: str) -> int | None:
+    def complete_since_ms(self, root: Root, path: str) -> int | None:
         """
         Return the time since which a path's history is complete; None if nothing is
         lost.
@@ -290,7 +290,7 @@ class ChangeHistory:
             or None
         )
 
-    def lost(self, root: Root, path: str) -> int:
+    def last_missing_index(self, root: Root, path: str) -> int:
         """Return the highest index that may be missing from a path's history, or 0."""
         store_history = self.store_history(root)
         return max(
@@ -304,7 +304,7 @@ class ChangeHistory:
         complete. The directories with the largest history come first.
         """
         store_history = self.store_history(root)
-        first_known_ms = store_history.times.since or 0
+        first_known_ms = store_history.times.oldest_time_ms or 0
         queues = sorted(
             store_history.queues.values(), key=lambda queue: queue.bytes, reverse=True
         )
@@ -327,12 +327,16 @@ class ChangeHistory:
             changed = {name: changes[0][name] for name in ("time", "action")}
         elif modified:
             times = self.store_history(root).times
-            time_ms = times.time_of(modified)
-            changed = {"before": times.since} if time_ms is None else {"time": time_ms}
+            time_ms = times.time_of_index(modified)
+            changed = (
+                {"before": times.oldest_time_ms}
+                if time_ms is None
+                else {"time": time_ms}
+            )
         return {
             "changed": changed,
             "changes": changes,
-            "changes_since": self.since(root, path),
+            "changes_since": self.complete_since_ms(root, path),
         }
 
     def recent_changes(
@@ -354,7 +358,11 @@ class ChangeHistory:
             )
         ]
         found.sort(key=_index, reverse=True)
-        del found[count_names_that_fit((len(change[3]) for change in found), limit) :]
+        del found[
+            count_names_fitting_in_response(
+                (len(change[3]) for change in found), limit
+            ) :
+        ]
         return [change_json(root, change, text_max=LONG_BYTES) for change in found]
 
     def iter_newest_first(
@@ -399,18 +407,18 @@ class ChangeHistory:
         subscriber joins.
         """
         while self.feed:
-            self._drain_batch()
+            self._record_next_batch()
         self._notify_listener()
 
     def _on_timer(self) -> None:
         if self._call is None:
-            self._drain_feed()
+            self._record_pending_changes()
 
-    def _drain_feed(self) -> None:
+    def _record_pending_changes(self) -> None:
         self._call = None
-        self._drain_batch()
+        self._record_next_batch()
         if self.feed:
-            self._call = self._clock.callLater(0, self._drain_feed)
+            self._call = self._clock.callLater(0, self._record_pending_changes)
         else:
             self._notify_listener()
 
@@ -421,7 +429,7 @@ class ChangeHistory:
             if (undelivered or missed) and self._listener is not None:
                 self._listener(root, undelivered, missed)
 
-    def _drain_batch(self) -> None:
+    def _record_next_batch(self) -> None:
         """Record as many pending store changes as fit into one reactor iteration."""
         v2, v3 = self._stores["v2"], self._stores["v3"]
         number = taken = 0
@@ -452,7 +460,7 @@ class ChangeHistory:
         trimmed in the order in which they were created.
         """
         headroom = min(self._bytes_max // 16, _EVICTION_BYTES_MAX)
-        wanted = self.bytes + headroom - self._bytes_max
+        wanted = self.used_bytes + headroom - self._bytes_max
         stores = sorted(
             self._stores.values(), key=lambda store_history: -store_history.bytes
         )

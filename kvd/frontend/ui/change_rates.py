@@ -46,7 +46,7 @@ class ChangeRates:
         counts = self._spans[span] = {}
         return counts
 
-    def by_second(self, now: int) -> list[tuple[int, int]]:
+    def changes_by_second(self, now: int) -> list[tuple[int, int]]:
         """Return sorted (second, change count) pairs for the last five minutes."""
         return sorted(
             item for item in self._seconds.items() if item[0] > now - SECONDS_KEPT

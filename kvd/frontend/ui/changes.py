@@ -82,7 +82,7 @@ def change_from_v2_event(event: HistoryEvent) -> Change:
         flags,
         size,
     )
-    return change if is_plain else _drop_large_values(change, _file_size)
+    return change if is_plain else _drop_large_values(change, _v2_value_size)
 
 
 def changes_from_v3_revision(revision: RevisionSummary) -> list[Change]:
@@ -98,7 +98,7 @@ def changes_from_v3_revision(revision: RevisionSummary) -> list[Change]:
             changes.append((index, time_ms, action, path, now, before, 0, size))
         else:
             change = (index, time_ms, action, path, now, before, 0, size)
-            changes.append(_drop_large_values(change, _record_size))
+            changes.append(_drop_large_values(change, _v3_value_size))
     return changes
 
 
@@ -110,17 +110,17 @@ def changes_from_v3_history(
     return [
         _drop_large_values(
             (revision, 0, "put" if now else "delete", path, now, previous, 0, 0),
-            _record_size,
+            _v3_value_size,
         )
         for (revision, now), previous in zip(history, before, strict=False)
     ]
 
 
-def _file_size(file: File) -> int:
+def _v2_value_size(file: File) -> int:
     return len(file) - FILE_BYTES_MIN
 
 
-def _record_size(record: bytes) -> int:
+def _v3_value_size(record: bytes) -> int:
     return len(value_memoryview(record))
 
 

@@ -137,7 +137,7 @@ def explain_lost_leadership(
         if own is None or leadership.member_id not in names:
             continue
         for metric, why in _REASONS.items():
-            duration_ms = _longest_duration_near(leadership.end, own, metric)
+            duration_ms = _longest_stall_or_fsync_near(leadership.end, own, metric)
             if duration_ms >= SLOW_MS:
                 text = why.format(
                     names[leadership.member_id], format_seconds(duration_ms / 1000)
@@ -152,11 +152,13 @@ _REASONS: Final = {
 }
 
 
-def _longest_duration_near(time: int, samples: Samples, metric: SampledMetric) -> float:
+def _longest_stall_or_fsync_near(
+    time: int, samples: Samples, metric: SampledMetric
+) -> float:
     """Return the longest fsync or event-loop stall around ``time``, in ms."""
     step_ms = samples.step_seconds * 1000
     slowest = 0.0
-    for slot, duration_ms in enumerate(samples.column(metric), samples.first):
+    for slot, duration_ms in enumerate(samples.values_of(metric), samples.first):
         # The slow fsync or event-loop stall ended during this metric sample's interval,
         # so the end of the interval is the latest time at which it can have ended.
         end = (slot + 1) * step_ms

@@ -11,9 +11,9 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvd.base.process.logs import version_string
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.cluster_events import explain_lost_leadership
-from kvd.frontend.ui.cluster_survey import ClusterSurvey, SurveyResponse
+from kvd.frontend.ui.cluster_survey import ClusterSurvey, MemberStatusResponse
 from kvd.frontend.ui.endpoints import EndpointResult, Query
 from kvd.frontend.ui.formatting import capitalize_sentence
 from kvd.frontend.ui.health_summary import Health, HealthSummary, summarize_health
@@ -41,11 +41,11 @@ class ClusterPage:
 
     _log = Logger()
 
-    _member: ServedMember
+    _member: MemberContext
     _keys: KeyCounter
     _own: LocalReportBuilder
     _survey: ClusterSurvey
-    _before: tuple[float, Mapping[int, SurveyResponse]] = attrs.field(
+    _before: tuple[float, Mapping[int, MemberStatusResponse]] = attrs.field(
         init=False, default=(float("-inf"), {})
     )
     _checked: tuple[float, Sequence[Finding]] = attrs.field(
@@ -54,13 +54,13 @@ class ClusterPage:
 
     # -- The cluster endpoint ----------------------------------------------------------
 
-    async def cluster(self, query: Query) -> EndpointResult:
+    async def describe_cluster(self, query: Query) -> EndpointResult:
         """
         Describe the cluster between ``from`` and ``to``, by default the last hour.
         """
         now = self._member.now_ms
-        end = min(query.number("to", now), now)
-        begin = min(query.number("from", end - HOUR_MS), end)
+        end = min(query.int_param("to", now), now)
+        begin = min(query.int_param("from", end - HOUR_MS), end)
         window = choose_sample_window(begin, end, now=now)
         responses = await self._survey.poll_members(window)
         overview = self._build_overview(responses)
@@ -86,9 +86,9 @@ class ClusterPage:
                 "spare": verdict.spare,
                 "since": overview.leaderless_since,
             },
-            "leader": overview.leader(),
-            "members": overview.rows(),
-            "lanes": _timelines_json(overview, begin, end),
+            "leader": overview.leader_json(),
+            "members": overview.member_table_rows(),
+            "lanes": _member_timelines_json(overview, begin, end),
             "series": build_chart_series(window, samples, overview.names),
             "findings": [
                 {
@@ -98,7 +98,7 @@ class ClusterPage:
                     ),
                     "text": capitalize_sentence(item.advice),
                 }
-                for item in self._latest_findings()
+                for item in self._latest_check_results()
             ],
             "happened": [attrs.asdict(item) for item in events[:CLUSTER_EVENTS_MAX]],
             "cluster": {
@@ -111,7 +111,7 @@ class ClusterPage:
                 "size": self._member.v3.size,
                 "quota": own.int_metric("etcd_server_quota_backend_bytes"),
                 "version": version_string(),
-                "backup": _backup_json(overview),
+                "backup": _backup_status_json(overview),
                 "etcd_version": self._member.config.reported_etcd_version,
             },
         }
@@ -127,7 +127,7 @@ class ClusterPage:
         """
         overview = self._cached_overview()
         verdict = self._summarize_health(overview)
-        leader = overview.leader()
+        leader = overview.leader_json()
         return {
             "time": overview.now,
             "index": self._member.v2.index,
@@ -169,7 +169,7 @@ class ClusterPage:
                     "error while polling the members' status for the web UI",
                 )
             )
-        own = SurveyResponse(self._own.brief())
+        own = MemberStatusResponse(self._own.build_brief_report())
         return self._build_overview(
             {**self._survey.latest, self._member.node.member_id: own}
         )
@@ -177,7 +177,7 @@ class ClusterPage:
     # -- Helpers -----------------------------------------------------------------------
 
     def _build_overview(
-        self, responses: Mapping[int, SurveyResponse]
+        self, responses: Mapping[int, MemberStatusResponse]
     ) -> ClusterOverview:
         return ClusterOverview(
             status=self._member.node.status(),
@@ -202,7 +202,7 @@ class ClusterPage:
         )
         problems = [
             finding
-            for finding in self._latest_findings()
+            for finding in self._latest_check_results()
             if finding.level.value == "problem" and finding.about != "disk"
         ]
         if verdict.health is not Health.HEALTHY or not problems:
@@ -212,20 +212,20 @@ class ClusterPage:
         advice = capitalize_sentence(first.advice)
         return HealthSummary(Health.DEGRADED, f"{title}.", f"{advice}.", verdict.spare)
 
-    def _latest_findings(self) -> Sequence[Finding]:
+    def _latest_check_results(self) -> Sequence[Finding]:
         """Return the check results for the last poll of the members, problems first."""
         polled, found = self._checked
         if polled != self._survey.polled_at:
             # Imported lazily, so that the checks load only if someone opens the UI.
-            from kvd.frontend.ui.findings import findings  # noqa: PLC0415
+            from kvd.frontend.ui.findings import run_cluster_checks  # noqa: PLC0415
 
             seen = self._build_overview(self._survey.latest)
-            found = findings(seen, cluster_id=self._member.node.cluster_id)
+            found = run_cluster_checks(seen, cluster_id=self._member.node.cluster_id)
             self._checked = self._survey.polled_at, found
         return found
 
 
-def _backup_json(overview: ClusterOverview) -> dict[str, float] | None:
+def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:
     """Return the backup's lag and last success in ms, or None if it is disabled."""
     lags, times = (
         [
@@ -238,7 +238,7 @@ def _backup_json(overview: ClusterOverview) -> dict[str, float] | None:
     return {"lag": max(lags), "last": max(times, default=0)} if lags else None
 
 
-def _timelines_json(
+def _member_timelines_json(
     overview: ClusterOverview, begin: int, end: int
 ) -> list[dict[str, object]]:
     return [

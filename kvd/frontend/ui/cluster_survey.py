@@ -24,7 +24,7 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.member_report import (
     BAD_JSON,
     MemberReport,
@@ -34,7 +34,7 @@ from kvd.frontend.ui.member_report import (
 from kvd.frontend.ui.metric_rings import (
     CHUNK_SAMPLES_MAX,
     RINGS,
-    MetricRings,
+    MetricRingBuffers,
     Samples,
     SampleWindow,
     concatenate_samples,
@@ -51,7 +51,7 @@ CLOCK_TOLERANCE_MS: Final = 1_000
 
 
 @attrs.frozen
-class SurveyResponse:
+class MemberStatusResponse:
     """
     One member's response to a status poll.
 
@@ -77,13 +77,13 @@ class ClusterSurvey:
     :ivar known: the last report of each member, including unreachable members.
     """
 
-    _member: ServedMember
+    _member: MemberContext
     _own: Callable[[], MemberReport]
-    _rings: MetricRings
+    _rings: MetricRingBuffers
     lock: DeferredLock = attrs.field(init=False, factory=DeferredLock)
     _in_flight: set[int] = attrs.field(init=False, factory=set)
     _window: SampleWindow = attrs.field(init=False, factory=SampleWindow)
-    latest: Mapping[int, SurveyResponse] = attrs.field(init=False, factory=dict)
+    latest: Mapping[int, MemberStatusResponse] = attrs.field(init=False, factory=dict)
     polled_at: float = attrs.field(init=False, default=float("-inf"))
     known: dict[int, MemberReport] = attrs.field(init=False, factory=dict)
 
@@ -91,10 +91,12 @@ class ClusterSurvey:
         """
         Start serving other members' requests for status reports and metric samples.
         """
-        self._member.node.register_peer_rpc(REPORT, self._serve_report)
-        self._member.node.register_peer_rpc(SAMPLES, self._serve_samples)
+        self._member.node.register_peer_rpc(REPORT, self._serve_status_report)
+        self._member.node.register_peer_rpc(SAMPLES, self._serve_metric_samples)
 
-    async def poll_members(self, window: SampleWindow) -> Mapping[int, SurveyResponse]:
+    async def poll_members(
+        self, window: SampleWindow
+    ) -> Mapping[int, MemberStatusResponse]:
         """
         Query all members concurrently, and return their responses by member ID.
 
@@ -114,7 +116,7 @@ class ClusterSurvey:
                     consumeErrors=True,
                 )
                 samples = self._rings.read(window) if window.count else None
-                own = SurveyResponse(self._own(), samples)
+                own = MemberStatusResponse(self._own(), samples)
                 self.latest = {
                     own_id: own,
                     **dict(zip(others, responses, strict=True)),
@@ -129,7 +131,7 @@ class ClusterSurvey:
 
     async def _query_member(
         self, member_id: int, window: SampleWindow
-    ) -> SurveyResponse:
+    ) -> MemberStatusResponse:
         """Fetch one member's status report and its metric samples for ``window``."""
         try:
             report = decode_report(await self._send_request(member_id, REPORT, b""))
@@ -146,11 +148,11 @@ class ClusterSurvey:
                 data = await self._send_request(member_id, SAMPLES, body)
                 chunks.append(decode_samples(data, chunk))
         except DeferredTimeoutError:
-            return SurveyResponse()
+            return MemberStatusResponse()
         except PeerError:
-            return SurveyResponse(declined=True)
+            return MemberStatusResponse(declined=True)
         samples = concatenate_samples(chunks, first=window.first) if chunks else None
-        return SurveyResponse(report.adjust_for_clock_offset(ahead), samples)
+        return MemberStatusResponse(report.adjust_for_clock_offset(ahead), samples)
 
     def _send_request(self, member_id: int, kind: str, body: bytes) -> Deferred[bytes]:
         """
@@ -177,12 +179,12 @@ class ClusterSurvey:
 
     # -- Serving requests from peers ---------------------------------------------------
 
-    def _serve_report(self, _body: bytes) -> Deferred[bytes]:
+    def _serve_status_report(self, _body: bytes) -> Deferred[bytes]:
         # Building a status report needs the lazily imported metrics modules.
         imported = self._member.late_imports.wait()
         return imported.addCallback(lambda _: encode_report(self._own()))
 
-    def _serve_samples(self, body: bytes) -> Deferred[bytes]:
+    def _serve_metric_samples(self, body: bytes) -> Deferred[bytes]:
         """
         Serve a peer's request for one chunk of metric samples.
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from kvd.base.process.logs import version_string
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.endpoints import EndpointResult, Query
 from kvd.frontend.ui.viewer import Viewer
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.v2.tree import Directory
 
 
-def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
+def describe_current_user(member: MemberContext, query: Query) -> EndpointResult:
     """Return the viewer's identity and permissions, and this member's details."""
     viewer = query.viewer
     permissions = viewer.permissions
@@ -35,20 +35,20 @@ def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
         "version": version_string(),
         "etcd_version": member.config.reported_etcd_version,
         "roots": _visible_apis(member, viewer),
-        "home": _initial_api(member, viewer),
+        "home": _default_api_to_show(member, viewer),
         "hidden": _hidden_v3_keys_notice(member, viewer),
         # The browser uses this to correct for its own clock's offset.
         "time": member.now_ms,
     }
 
 
-def _visible_apis(member: ServedMember, viewer: Viewer) -> list[str]:
+def _visible_apis(member: MemberContext, viewer: Viewer) -> list[str]:
     if not member.config.enable_v2:
         return ["v3"]
     return ["v2"] if viewer.readable_v3_keys is None else ["v2", "v3"]
 
 
-def _initial_api(member: ServedMember, viewer: Viewer) -> str:
+def _default_api_to_show(member: MemberContext, viewer: Viewer) -> str:
     """Return the API that has the viewer's keys, preferring v3."""
     if not member.config.enable_v2:
         return "v3"
@@ -64,7 +64,7 @@ def _initial_api(member: ServedMember, viewer: Viewer) -> str:
     return "v2" if has_v2 and (is_v2_user or not has_v3) else "v3"
 
 
-def _hidden_v3_keys_notice(member: ServedMember, viewer: Viewer) -> str:
+def _hidden_v3_keys_notice(member: MemberContext, viewer: Viewer) -> str:
     """Return a notice that explains why v3 keys are hidden, or an empty string."""
     if viewer.readable_v3_keys is not None or not member.v3.count(EVERYTHING):
         return ""

@@ -76,7 +76,7 @@ def clean_path(path: str) -> str:
     return f"/{path.strip('/')}"
 
 
-def require_v3_keys(viewer: Viewer) -> ReadableKeys:
+def require_readable_v3_keys(viewer: Viewer) -> ReadableKeys:
     """
     Return the v3 keys that a viewer may read.
 
@@ -102,32 +102,32 @@ class Query:
     request: Request
     viewer: Viewer
 
-    def text(self, name: str, default: str = "") -> str:
+    def string_param(self, name: str, default: str = "") -> str:
         """Return a URL parameter as a string."""
         return self.params.get(name, default)
 
-    def flag(self, name: str) -> bool:
+    def bool_param(self, name: str) -> bool:
         """Return whether a URL parameter is ``true`` or ``1``."""
-        return self.text(name) in {"true", "1"}
+        return self.string_param(name) in {"true", "1"}
 
-    def path(self, name: str) -> str:
+    def path_param(self, name: str) -> str:
         """
         Return a URL parameter as a normalized v2 path.
 
         :raises QueryError: the viewer may read neither the path nor anything below it.
         """
-        path = clean_path(self.text(name))
-        if not self.viewer.readable_tree.can_see(path):
+        path = clean_path(self.string_param(name))
+        if not self.viewer.readable_tree.can_list(path):
             raise forbidden(self.viewer, path)
         return path
 
-    def number(self, name: str, default: int, *, maximum: int | None = None) -> int:
+    def int_param(self, name: str, default: int, *, maximum: int | None = None) -> int:
         """
         Return a URL parameter as an integer, capped at ``maximum``.
 
         :raises QueryError: the parameter is not a non-negative integer.
         """
-        text = self.text(name)
+        text = self.string_param(name)
         if not text:
             return default
         if len(text) > _DIGITS_MAX or not (text.isascii() and text.isdecimal()):
@@ -182,7 +182,7 @@ class Attachment:
     body: Value
 
     @property
-    def disposition(self) -> bytes:
+    def content_disposition(self) -> bytes:
         """The ``Content-Disposition`` header value, with the name percent-encoded."""
         name = self.name[-_FILE_NAME_MAX:]
         escaped = quote(name, safe="", errors="surrogateescape")

@@ -12,11 +12,16 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.frontend.ui.change_rates import SECONDS_KEPT
+from kvd.frontend.ui.change_summaries import (
+    Line,
+    change_or_summary_json,
+    path_of,
+    summarize_changes,
+)
 from kvd.frontend.ui.changes import LONG_BYTES, Change, Root, classify_change
-from kvd.frontend.ui.endpoints import EndpointResult, Query, require_v3_keys
-from kvd.frontend.ui.folding import Line, fold_changes, line_json, path_of
+from kvd.frontend.ui.endpoints import EndpointResult, Query, require_readable_v3_keys
 from kvd.frontend.ui.readable_keys import ReadableKeys
-from kvd.frontend.ui.values import count_names_that_fit
+from kvd.frontend.ui.values import count_names_fitting_in_response
 from kvd.frontend.ui.viewer import ReadableTree
 from kvd.net.admission.scheduler import Scheduler
 
@@ -31,7 +36,7 @@ _WAITING_MAX: Final = 1000
 
 
 @attrs.frozen
-class Scope:
+class ChangeFilter:
     """
     The subset of key changes that a viewer requested and may read.
 
@@ -51,34 +56,41 @@ class Scope:
         reads = self.readable_tree.can_read
         return [change for change in changes if reads(change[3])]
 
-    def may_count_directory(self, directory: str) -> bool:
+    def may_show_change_count(self, directory: str) -> bool:
         """Return whether a directory is below the requested path and fully readable."""
-        return self.covers(directory) and (
-            self.readable_tree is None or self.readable_tree.can_read_all(directory)
+        return self.includes_directory(directory) and (
+            self.readable_tree is None or self.readable_tree.can_read_subtree(directory)
         )
 
-    def covers(self, directory: str) -> bool:
+    def includes_directory(self, directory: str) -> bool:
         """
         Return whether a directory is at or below the path and visible to the viewer.
         """
         above = self.path if self.root == "v3" else f"{self.path.rstrip('/')}/"
         return (directory == self.path or directory.startswith(above)) and (
-            self.readable_tree is None or self.readable_tree.can_see(directory)
+            self.readable_tree is None or self.readable_tree.can_list(directory)
         )
 
 
-def parse_scope(query: Query) -> Scope:
+def parse_change_filter(query: Query) -> ChangeFilter:
     """
-    Build a :class:`Scope` from the ``below`` parameter and the viewer's permissions.
+    Build a :class:`ChangeFilter` from the ``below`` parameter and the viewer's
+    permissions.
 
     :raises QueryError: the viewer may not read anything below that path.
     """
     viewer = query.viewer
     if query.root == "v3":
-        keys = require_v3_keys(viewer)
-        return Scope("v3", query.text("below"), None if keys.can_read_all("") else keys)
-    return Scope(
-        "v2", query.path("below"), None if viewer.is_root else viewer.readable_tree
+        keys = require_readable_v3_keys(viewer)
+        return ChangeFilter(
+            "v3",
+            query.string_param("below"),
+            None if keys.can_read_subtree("") else keys,
+        )
+    return ChangeFilter(
+        "v2",
+        query.path_param("below"),
+        None if viewer.is_root else viewer.readable_tree,
     )
 
 
@@ -86,45 +98,49 @@ def parse_scope(query: Query) -> Scope:
 class EventsEndpoint:
     """Serves the recorded changes for the Events screen, one page at a time."""
 
-    memory: ChangeHistory
+    history: ChangeHistory
     scheduler: Scheduler
     wall_time_ns: Callable[[], int]
 
     def handle(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
         """Handle an ``events`` request, yielding to the reactor between batches."""
         return self.scheduler.queue_generator(
-            self._build_result(query, parse_scope(query))
+            self._build_result(query, parse_change_filter(query))
         )
 
     def _build_result(
-        self, query: Query, scope: Scope
+        self, query: Query, scope: ChangeFilter
     ) -> Generator[None, None, EndpointResult]:
         root, path = scope.root, scope.path
-        limit = query.number("limit", _LIMIT_MAX, maximum=_LIMIT_MAX)
-        first = query.number("from", 0)
-        before = query.number("before", 0)
-        if last := query.number("to", 0):
+        limit = query.int_param("limit", _LIMIT_MAX, maximum=_LIMIT_MAX)
+        first = query.int_param("from", 0)
+        before = query.int_param("before", 0)
+        if last := query.int_param("to", 0):
             before = min(before or last + 1, last + 1)
-        history = self.memory.store_history(root)
-        lines = LineCollector(
-            root, limit=limit, kinds=query.text("kinds"), single=bool(first or last)
+        history = self.history.store_history(root)
+        lines = EventListBuilder(
+            root,
+            limit=limit,
+            kinds=query.string_param("kinds"),
+            single=bool(first or last),
         )
-        for changes in self.memory.iter_newest_first(
+        for changes in self.history.iter_newest_first(
             root, below=path, before=before or None, after=max(0, first - 1)
         ):
             if not lines.add(scope.filter_readable(changes)):
                 break
             yield
-        more = lines.complete()
+        more = lines.finish_page()
         now = self.wall_time_ns() // 10**9
-        rate = history.rates.by_second(now)
+        rate = history.rates.changes_by_second(now)
         if path not in {"", "/"} or scope.readable_tree is not None:
-            rate = yield from self._count_per_second(scope, now)
+            rate = yield from self._count_changes_per_second(scope, now)
         text_max = min(LONG_BYTES, _TEXT_MAX // (2 * max(1, len(lines.found))))
         return {
             "index": history.index,
             "changes": [
-                line_json(root, line, text_max=text_max) for line in lines.found
+                change_or_summary_json(root, line, text_max=text_max)
+                for line in lines.found
             ],
             "more": more,
             "rate": [[second * 1000, count] for second, count in rate],
@@ -132,13 +148,13 @@ class EventsEndpoint:
             "back": self._history_start_times(scope),
         }
 
-    def _count_per_second(
-        self, scope: Scope, now: int
+    def _count_changes_per_second(
+        self, scope: ChangeFilter, now: int
     ) -> Generator[None, None, list[tuple[int, int]]]:
         """Count the selected key changes for each second of the last five minutes."""
         since = (now - SECONDS_KEPT) * 1000
         counts: Counter[int] = Counter()
-        for changes in self.memory.iter_newest_first(scope.root, below=scope.path):
+        for changes in self.history.iter_newest_first(scope.root, below=scope.path):
             counts.update(
                 [
                     change[1] // 1000
@@ -151,25 +167,27 @@ class EventsEndpoint:
             yield
         return sorted(item for item in counts.items() if item[0] * 1000 > since)
 
-    def _busiest_directories(self, scope: Scope, now: int) -> list[dict[str, object]]:
+    def _busiest_directories(
+        self, scope: ChangeFilter, now: int
+    ) -> list[dict[str, object]]:
         """Return the selected directories with the most changes in the last minute."""
         found: Iterator[dict[str, object]] = (
             {"path": path, "count": count}
-            for name, count in self.memory.store_history(
+            for name, count in self.history.store_history(
                 scope.root
             ).rates.busiest_directories(now)
-            if scope.may_count_directory(path := _display_path(scope.root, name))
+            if scope.may_show_change_count(path := _display_path(scope.root, name))
         )
         return list(islice(found, _DIRECTORIES_MAX))
 
-    def _history_start_times(self, scope: Scope) -> list[dict[str, object]]:
+    def _history_start_times(self, scope: ChangeFilter) -> list[dict[str, object]]:
         """
         Return how far back the history of each of the largest directories reaches.
         """
         found = [
             (since, path)
-            for name, since in self.memory.retention_by_directory(scope.root)
-            if scope.covers(path := _display_path(scope.root, name))
+            for name, since in self.history.retention_by_directory(scope.root)
+            if scope.includes_directory(path := _display_path(scope.root, name))
         ]
         return [
             {"path": path, "since": since}
@@ -186,7 +204,7 @@ def _display_path(root: Root, name: str) -> str:
     return "" if name == "/" else f"{name}/"
 
 
-class LineCollector:
+class EventListBuilder:
     """
     Collects the lines of the Events screen, summarizing each second's key changes.
 
@@ -216,29 +234,33 @@ class LineCollector:
             if not second:
                 second = -change[0]
             if second != self._second:
-                self._finish_current_second()
+                self._flush_changes_of_current_second()
                 self._second = second
                 if len(self.found) >= self._limit:
                     self._has_more = True
                     return False
             self._pending.append(change)
         if len(self._pending) > _WAITING_MAX and not self._single:
-            self._pending = self._summarize_pending()
+            self._pending = self._summarize_pending_changes()
         return True
 
-    def complete(self) -> bool:
+    def finish_page(self) -> bool:
         """Finish the page of event lines, and return whether any lines did not fit."""
-        self._finish_current_second()
+        self._flush_changes_of_current_second()
         found = self.found
-        count = count_names_that_fit((len(path_of(line)) for line in found), len(found))
+        count = count_names_fitting_in_response(
+            (len(path_of(line)) for line in found), len(found)
+        )
         if count < len(found):
             del found[count:]
             self._has_more = True
         return self._has_more
 
-    def _finish_current_second(self) -> None:
-        self.found += self._pending if self._single else self._summarize_pending()
+    def _flush_changes_of_current_second(self) -> None:
+        self.found += (
+            self._pending if self._single else self._summarize_pending_changes()
+        )
         self._pending = []
 
-    def _summarize_pending(self) -> list[Line]:
-        return fold_changes(self._root, self._pending, lines_max=LINES_PER_SECOND)
+    def _summarize_pending_changes(self) -> list[Line]:
+        return summarize_changes(self._root, self._pending, lines_max=LINES_PER_SECOND)

@@ -16,7 +16,7 @@ from kvd.frontend.ui.overview import ClusterOverview
 from kvd.store.membership.members import MemberRecord
 
 
-def findings(cluster: ClusterOverview, *, cluster_id: int) -> list[Finding]:
+def run_cluster_checks(cluster: ClusterOverview, *, cluster_id: int) -> list[Finding]:
     """Run the cluster checks, and return the problems followed by the warnings."""
     observations = [
         _observation_from_report(cluster, item, cluster_id=cluster_id)
@@ -44,7 +44,7 @@ _QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
 
 def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
     """Yield recovery advice for a lost quorum, naming the last leader if it is down."""
-    leader = cluster.unreachable_last_leader()
+    leader = cluster.last_leader_if_unreachable()
     if leader is not None:
         yield problem(
             "quorum",

@@ -27,7 +27,7 @@ class IndexTimes:
         self._times = array("q")
 
     @property
-    def since(self) -> int | None:
+    def oldest_time_ms(self) -> int | None:
         """
         The oldest time in the table in ms since the epoch, or None if it is empty.
         """
@@ -44,12 +44,12 @@ class IndexTimes:
         if len(self._times) >= PAIRS_MAX:
             self._downsample(time_ms)
 
-    def time_of(self, index: int) -> int | None:
+    def time_of_index(self, index: int) -> int | None:
         """
         Return the time at which an index was written, in ms since the epoch.
 
         The result is accurate to one minute or to 3 % of its age. It is None for writes
-        before :attr:`since`.
+        before :attr:`oldest_time_ms`.
         """
         at = bisect_right(self._indexes, index)
         return self._times[at - 1] if at else None

@@ -9,7 +9,7 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.readable_keys import prefix_interval
 from kvd.store.v2.tree import Directory, expand_directory_chain
 
@@ -30,7 +30,7 @@ class KeyCounter:
 
     _log = Logger()
 
-    def __init__(self, member: ServedMember) -> None:
+    def __init__(self, member: MemberContext) -> None:
         self._v2 = member.v2
         self._v3 = member.v3
         self._clock = member.clock

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from kvd.errors import Unavailable
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.frontend.ui.changes import LONG_BYTES, change_json, changes_from_v3_history
 from kvd.frontend.ui.endpoints import (
@@ -21,11 +21,11 @@ from kvd.frontend.ui.endpoints import (
     Query,
     QueryError,
     forbidden,
-    require_v3_keys,
+    require_readable_v3_keys,
 )
 from kvd.frontend.ui.v2_tree import V2Tree
 from kvd.frontend.ui.v3_tree import HISTORY_MAX, V3Tree
-from kvd.frontend.ui.values import count_names_that_fit
+from kvd.frontend.ui.values import count_names_fitting_in_response
 from kvd.frontend.v3.lease_clock import UNKNOWN
 from kvd.net.admission.scheduler import Scheduler
 
@@ -40,58 +40,63 @@ class KeysEndpoints:
 
     :ivar lease_seconds: queries the leader for a lease's remaining TTL, which is
         ``UNKNOWN`` if the lease does not exist.
-    :ivar client_of: returns the client that wrote a v3 revision, or an empty string.
+    :ivar author_of_revision: returns the client that wrote a v3 revision, or an empty
+        string.
     """
 
-    member: ServedMember
+    member: MemberContext
     scheduler: Scheduler
     history: ChangeHistory
     lease_seconds: Callable[[int], Deferred[int]]
-    client_of: Callable[[int], str]
+    author_of_revision: Callable[[int], str]
 
     @property
-    def v2(self) -> V2Tree:
+    def v2_tree(self) -> V2Tree:
         """A read-only view of the v2 tree."""
         return V2Tree(self.member.v2, self.member.wall_time_ns)
 
-    def children(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
+    def list_children(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
         """Return one page of a directory listing."""
         return self.scheduler.run_generator(self._list_children(query))
 
     def _list_children(self, query: Query) -> Steps:
         request = ListingQuery(
             self._readable_path(query, "of"),
-            after=query.text("after"),
-            match=query.text("match"),
-            limit=query.number("limit", LIMIT_MAX, maximum=LIMIT_MAX),
+            after=query.string_param("after"),
+            match=query.string_param("match"),
+            limit=query.int_param("limit", LIMIT_MAX, maximum=LIMIT_MAX),
         )
         if query.root == "v2":
-            listing = yield from self.v2.children(request, query.viewer.readable_tree)
+            listing = yield from self.v2_tree.list_children(
+                request, query.viewer.readable_tree
+            )
         else:
-            listing = yield from V3Tree(require_v3_keys(query.viewer)).children(request)
+            listing = yield from V3Tree(
+                require_readable_v3_keys(query.viewer)
+            ).list_children(request)
         return attrs.asdict(listing, recurse=False)
 
-    async def key(self, query: Query) -> EndpointResult:
+    async def describe_key(self, query: Query) -> EndpointResult:
         """
         Describe a key or directory. With ``quorum=true``, the read is linearizable.
         """
-        if query.flag("quorum"):
+        if query.bool_param("quorum"):
             await self.member.node.read_index()
         if query.root == "v2":
             found = self.scheduler.run_generator(self._describe_v2_key(query))
             return await found if isinstance(found, Deferred) else found
         path, tree = (
             self._readable_path(query, "path"),
-            V3Tree(require_v3_keys(query.viewer)),
+            V3Tree(require_readable_v3_keys(query.viewer)),
         )
         changes: list[dict[str, object]] = []
         if query.viewer.can_read_v3(path):
             changes = self._v3_changes(path, tree)
             if query.viewer.is_v3_root:
                 for change in changes:
-                    change["by"] = self.client_of(cast(int, change["index"]))
+                    change["by"] = self.author_of_revision(cast(int, change["index"]))
         try:
-            description = tree.key(path)
+            description = tree.describe_key(path)
         except QueryError as error:
             # The key may have been deleted, so include its history in the error.
             error.details["changes"] = changes
@@ -110,7 +115,7 @@ class KeysEndpoints:
         path, index = self._readable_path(query, "path"), self.member.v2.index
         readable = query.viewer.readable_tree
         try:
-            description = yield from self.v2.key(path, readable)
+            description = yield from self.v2_tree.describe_key(path, readable)
         except QueryError as error:
             if readable.can_read(path):
                 error.details["changes"] = self.history.recent_changes("v2", path)
@@ -132,7 +137,7 @@ class KeysEndpoints:
         return {
             "path": path,
             "index": index,
-            "asked_majority": query.flag("quorum"),
+            "asked_majority": query.bool_param("quorum"),
             **description,
             **self.history.describe_key_history(
                 query.root, path, modified if isinstance(modified, int) else 0
@@ -152,10 +157,12 @@ class KeysEndpoints:
         for change in changes_from_v3_history(path, tree.history(path)):
             if change[0] not in found:
                 result = change_json("v3", change, text_max=LONG_BYTES)
-                found[change[0]] = result | {"time": times.time_of(change[0])}
+                found[change[0]] = result | {"time": times.time_of_index(change[0])}
         newest = sorted(found, reverse=True)
         # Each change repeats the path, so a long path leaves space for fewer changes.
-        count = count_names_that_fit((len(path) for _ in newest), HISTORY_MAX)
+        count = count_names_fitting_in_response(
+            (len(path) for _ in newest), HISTORY_MAX
+        )
         return [found[index] for index in newest[:count]]
 
     def _v3_history_start(self, path: str) -> int | None:
@@ -164,11 +171,11 @@ class KeysEndpoints:
 
         Return None if no part of the key's history is missing.
         """
-        remembered = self.history.since("v3", path)
+        remembered = self.history.complete_since_ms("v3", path)
         compacted = self.member.v3.compacted_revision
         if remembered is None or not compacted:
             return None
-        time = self.history.store_history("v3").times.time_of(compacted)
+        time = self.history.store_history("v3").times.time_of_index(compacted)
         return remembered if time is None else min(remembered, time)
 
     async def lease_ttl(self, lease_id: int) -> dict[str, object]:
@@ -184,12 +191,16 @@ class KeysEndpoints:
             return {}
         return {} if seconds == UNKNOWN else {"ttl": seconds}
 
-    def value(self, query: Query) -> Attachment:
+    def download_value(self, query: Query) -> Attachment:
         """Return the raw value of a key as a download."""
         path = self._readable_path(query, "path")
         if query.root == "v2" and not query.viewer.readable_tree.can_read(path):
             raise forbidden(query.viewer, path)
-        tree = self.v2 if query.root == "v2" else V3Tree(require_v3_keys(query.viewer))
+        tree = (
+            self.v2_tree
+            if query.root == "v2"
+            else V3Tree(require_readable_v3_keys(query.viewer))
+        )
         value = tree.value(path)
         return Attachment(path.rstrip("/").rpartition("/")[2] or "value", value)
 
@@ -200,8 +211,11 @@ class KeysEndpoints:
         :raises QueryError: the viewer may read neither the path nor anything below it.
         """
         if query.root == "v3":
-            path, keys = query.text(name), require_v3_keys(query.viewer)
-            if not (keys.can_read(path) or keys.can_see(path)):
+            path, keys = (
+                query.string_param(name),
+                require_readable_v3_keys(query.viewer),
+            )
+            if not (keys.can_read(path) or keys.can_list(path)):
                 raise forbidden(query.viewer, path, read=())
             return path
-        return query.path(name)
+        return query.path_param(name)

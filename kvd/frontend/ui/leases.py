@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 import attrs
 from twisted.internet.defer import Deferred, gatherResults
 
-from kvd.frontend.ui.endpoints import EndpointResult, Query, require_v3_keys
+from kvd.frontend.ui.endpoints import EndpointResult, Query, require_readable_v3_keys
 from kvd.frontend.ui.readable_keys import ReadableKeys, prefix_interval
 from kvd.frontend.ui.v3_tree import decode_key
 from kvd.frontend.ui.values import PREVIEW_CHARACTERS, as_text
@@ -79,8 +79,8 @@ class LeasesEndpoint:
         return result
 
     def _collect_lease_rows(self, query: Query) -> Generator[None, None, Row]:
-        keys, is_root = require_v3_keys(query.viewer), query.viewer.is_v3_root
-        match = query.text("match")
+        keys, is_root = require_readable_v3_keys(query.viewer), query.viewer.is_v3_root
+        match = query.string_param("match")
         rows: list[Row] = []
         lock_names: dict[bytes, None] = {}  # an ordered set
         count = 0
@@ -132,7 +132,7 @@ def _describe_lock(keys: ReadableKeys, name: bytes) -> Row | None:
 
     As in etcd's lock recipe, every key under the name is part of the queue.
     """
-    if not keys.can_read_all(decode_key(name + b"/")):
+    if not keys.can_read_subtree(decode_key(name + b"/")):
         return None
     within = prefix_interval(name + b"/")
     count = keys.count(within)

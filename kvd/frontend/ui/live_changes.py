@@ -15,18 +15,18 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvd.frontend.ui.change_history import PathFilter
-from kvd.frontend.ui.changes import LONG_BYTES, REFRESHED, Change
-from kvd.frontend.ui.endpoints import encode_sse_event
-from kvd.frontend.ui.events import LINES_PER_SECOND, Scope
-from kvd.frontend.ui.folding import (
-    FoldedChanges,
+from kvd.frontend.ui.change_summaries import (
+    ChangeSummary,
     Line,
-    fold_changes,
+    change_or_summary_json,
     last_index_of,
-    line_json,
     parent_directory,
     path_of,
+    summarize_changes,
 )
+from kvd.frontend.ui.changes import LONG_BYTES, REFRESHED, Change
+from kvd.frontend.ui.endpoints import encode_sse_event
+from kvd.frontend.ui.events import LINES_PER_SECOND, ChangeFilter
 
 BYTES_PER_SECOND: Final = 50_000
 _TICKS: Final = 10  # live updates per second
@@ -40,24 +40,26 @@ _CHARACTER_BYTES: Final = 6
 class LiveChanges:
     """Summarizes and encodes the new key changes below one path, with a rate limit."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: ChangeFilter) -> None:
         self._scope = scope
         self._selection = PathFilter(scope.root, scope.path)
         self._second = 0
         self._lines_sent = 0  # lines sent in the current second
-        self._folds: dict[str, FoldedChanges] = {}
+        self._folds: dict[str, ChangeSummary] = {}
         self._budget_bytes = _BURST_BYTES
 
-    def select(self, changes: Sequence[Change]) -> list[Change]:
+    def select_readable_changes(self, changes: Sequence[Change]) -> list[Change]:
         """Return the readable changes at or below the path, excluding TTL refreshes."""
         selected = self._scope.filter_readable(self._selection.select(changes))
         return [change for change in selected if not change[6] & REFRESHED]
 
-    def message(self, changes: list[Change], *, index: int, missed: int = 0) -> bytes:
+    def encode_next_update(
+        self, changes: list[Change], *, index: int, missed: int = 0
+    ) -> bytes:
         """
         Encode the next live update.
 
-        :param changes: the result of :meth:`select`, oldest first.
+        :param changes: the result of :meth:`select_readable_changes`, oldest first.
         :param index: the store index up to which ``changes`` is complete.
         """
         self._budget_bytes = min(
@@ -85,7 +87,7 @@ class LiveChanges:
             self._lines_sent = 0
             self._folds = {}
         folds = self._folds
-        grown: dict[str, FoldedChanges] = {}
+        grown: dict[str, ChangeSummary] = {}
         rest: list[Change] = []
         for change in reversed(changes):
             known = folds.get(parent_directory(root, change[3]))
@@ -96,8 +98,8 @@ class LiveChanges:
                 grown[known.path] = known
         lines_max = max(1, LINES_PER_SECOND - self._lines_sent)
         single: list[Line] = []
-        for line in fold_changes(root, rest, lines_max=lines_max):
-            if not isinstance(line, FoldedChanges):
+        for line in summarize_changes(root, rest, lines_max=lines_max):
+            if not isinstance(line, ChangeSummary):
                 single.append(line)
             elif line.path in folds:
                 folds[line.path].add(line)
@@ -121,18 +123,22 @@ class LiveChanges:
         )
         # The lines exceed the byte budget even without values, so send one summary.
         if budget < 0:
-            summary = FoldedChanges(self._scope.path)
+            summary = ChangeSummary(self._scope.path)
             for change in changes:
                 summary.add(change)
             lines, budget = [summary], 0
         text_max = min(
             LONG_BYTES, budget // (2 * _CHARACTER_BYTES * max(1, len(lines)))
         )
-        encoded = [line_json(root, line, text_max=text_max) for line in lines]
-        return changes_message(encoded, index=index, count=len(changes), missed=missed)
+        encoded = [
+            change_or_summary_json(root, line, text_max=text_max) for line in lines
+        ]
+        return encode_changes_event(
+            encoded, index=index, count=len(changes), missed=missed
+        )
 
 
-def changes_message(
+def encode_changes_event(
     encoded: list[dict[str, object]], *, index: int, count: int, missed: int
 ) -> bytes:
     """

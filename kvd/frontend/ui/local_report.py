@@ -10,7 +10,7 @@ import attrs
 
 from kvd.base.process.allocator import resident_bytes
 from kvd.base.process.logs import version_string
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.ui.member_report import MemberReport, Metrics
 from kvd.frontend.ui.metric_rings import SampledMetric, SampleWindow
@@ -27,7 +27,7 @@ class LocalReportBuilder:
     :param metrics: returns the values of the metrics listed in ``METRICS``.
     """
 
-    _member: ServedMember
+    _member: MemberContext
     _sampler: MetricSampler
     _metrics: Callable[[], Metrics]
 
@@ -35,7 +35,7 @@ class LocalReportBuilder:
         """Build this member's full status report, including all metrics."""
         return self._build_report(self._metrics(), resident_bytes())
 
-    def brief(self) -> MemberReport:
+    def build_brief_report(self) -> MemberReport:
         """
         Build a reduced status report that is cheap enough to build every second.
 
@@ -74,14 +74,16 @@ class LocalReportBuilder:
             memory=memory,
             sync_ms=self._median_fsync_ms(now // 1000),
             metrics=metrics,
-            spans=self._sampler.history.spans,
-            notes=self._sampler.history.notes,
+            spans=self._sampler.history.state_intervals,
+            notes=self._sampler.history.incidents,
         )
 
     def _median_fsync_ms(self, second: int) -> float | None:
         window = SampleWindow(1, second - MEDIAN_WINDOW_SECONDS, MEDIAN_WINDOW_SECONDS)
         samples = self._sampler.rings.read(window)
         known = sorted(
-            value for value in samples.column(SampledMetric.SYNC_MS) if not isnan(value)
+            value
+            for value in samples.values_of(SampledMetric.SYNC_MS)
+            if not isnan(value)
         )
         return round(known[len(known) // 2], 2) if known else None

@@ -42,7 +42,7 @@ class Incident(Enum):
 
 
 @attrs.frozen
-class StateSpan:
+class PeerStateInterval:
     """
     An interval during which a member was observed in one state.
 
@@ -82,11 +82,11 @@ class MemberHistory:
 
     def __init__(self, began: int) -> None:
         self.began: Final = began
-        self._closed_spans: deque[StateSpan] = deque(maxlen=SPANS_MAX)
+        self._closed_spans: deque[PeerStateInterval] = deque(maxlen=SPANS_MAX)
         self._open_spans: dict[tuple[PeerState, int, int], int] = {}
         self._notes: deque[IncidentRecord] = deque(maxlen=NOTES_MAX)
 
-    def observe(
+    def record_peer_states(
         self,
         now: int,
         *,
@@ -114,24 +114,25 @@ class MemberHistory:
             present.add((PeerState.LEADS, leader, term))
         for key in self._open_spans.keys() - present:
             self._closed_spans.append(
-                StateSpan(*key, begin=self._open_spans.pop(key), end=now)
+                PeerStateInterval(*key, begin=self._open_spans.pop(key), end=now)
             )
         for key in present - self._open_spans.keys():
             self._open_spans[key] = now
 
-    def note(self, note: IncidentRecord) -> None:
+    def record_incident(self, note: IncidentRecord) -> None:
         """Record a one-time event such as a snapshot, dropping the oldest if full."""
         self._notes.append(note)
 
     @property
-    def spans(self) -> Sequence[StateSpan]:
+    def state_intervals(self) -> Sequence[PeerStateInterval]:
         """All recorded member-state intervals, with those that have not ended last."""
         present = [
-            StateSpan(*key, begin=begin) for key, begin in self._open_spans.items()
+            PeerStateInterval(*key, begin=begin)
+            for key, begin in self._open_spans.items()
         ]
         return [*self._closed_spans, *present]
 
     @property
-    def notes(self) -> Sequence[IncidentRecord]:
+    def incidents(self) -> Sequence[IncidentRecord]:
         """All recorded one-time events, such as snapshots, oldest first."""
         return list(self._notes)

@@ -14,7 +14,7 @@ from kvd.frontend.ui.member_history import (
     Incident,
     IncidentRecord,
     PeerState,
-    StateSpan,
+    PeerStateInterval,
 )
 
 Metrics: TypeAlias = Mapping[tuple[str, tuple[tuple[str, str], ...]], float]
@@ -77,7 +77,7 @@ class MemberReport:
     memory: int
     sync_ms: float | None = None
     metrics: Metrics = attrs.field(factory=dict, repr=False)
-    spans: Sequence[StateSpan] = attrs.field(default=(), repr=False)
+    spans: Sequence[PeerStateInterval] = attrs.field(default=(), repr=False)
     notes: Sequence[IncidentRecord] = attrs.field(default=(), repr=False)
 
     def metric(self, name: str, **labels: str) -> float | None:
@@ -171,7 +171,7 @@ def decode_report(data: bytes) -> MemberReport:
                 if isfinite(value)
             },
             spans=[
-                StateSpan(
+                PeerStateInterval(
                     PeerState(view),
                     _parse_int(member_id),
                     _parse_int(term),

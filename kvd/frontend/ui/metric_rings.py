@@ -84,7 +84,7 @@ class Samples:
     first: int
     columns: tuple[Sequence[float], ...]
 
-    def column(self, metric: SampledMetric) -> Sequence[float]:
+    def values_of(self, metric: SampledMetric) -> Sequence[float]:
         """Return the values of one metric."""
         return self.columns[metric]
 
@@ -118,13 +118,13 @@ def decode_samples(data: bytes, window: SampleWindow) -> Samples:
 def concatenate_samples(chunks: Sequence[Samples], *, first: int) -> Samples:
     """Concatenate consecutive chunks into samples that start at interval ``first``."""
     columns = tuple(
-        [value for chunk in chunks for value in chunk.column(metric)]
+        [value for chunk in chunks for value in chunk.values_of(metric)]
         for metric in SampledMetric
     )
     return Samples(chunks[0].step_seconds, first, columns)
 
 
-class _Ring:
+class _RingBuffer:
     """A ring buffer of samples at one resolution; new samples overwrite the oldest."""
 
     def __init__(self, step_seconds: int, length: int) -> None:
@@ -189,7 +189,7 @@ class _Ring:
         self._newest, self._seconds = slot, 0
 
 
-class MetricRings:
+class MetricRingBuffers:
     """
     The metric ring buffers of one member.
 
@@ -197,7 +197,9 @@ class MetricRings:
     """
 
     def __init__(self) -> None:
-        self._rings = {step: _Ring(step, length) for step, length in RINGS.items()}
+        self._rings = {
+            step: _RingBuffer(step, length) for step, length in RINGS.items()
+        }
 
     def add(self, second: int, sample: Sequence[float]) -> None:
         """

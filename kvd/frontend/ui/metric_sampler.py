@@ -12,9 +12,13 @@ from twisted.logger import Logger
 
 from kvd.base.histogram import Histogram, Peak
 from kvd.base.timers import Timers
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.member_history import Incident, IncidentRecord, MemberHistory
-from kvd.frontend.ui.metric_rings import MetricRings, SampledMetric, truncate_member_id
+from kvd.frontend.ui.metric_rings import (
+    MetricRingBuffers,
+    SampledMetric,
+    truncate_member_id,
+)
 from kvd.raft.messages import Role
 from kvd.replica.node.interfaces import MemberStatus
 
@@ -38,14 +42,14 @@ class MetricSampler:
 
     _log = Logger()
 
-    _member: ServedMember
+    _member: MemberContext
     _sync: Callable[[], Peak | None]
     _loop_lag: Peak
     _latencies: Callable[[], Iterable[Histogram]]
 
     def __attrs_post_init__(self) -> None:
         self._node = self._member.node
-        self.rings = MetricRings()
+        self.rings = MetricRingBuffers()
         self.history = MemberHistory(self._member.now_ms)
         failed = partial(
             self._log.failure,
@@ -137,7 +141,7 @@ class MetricSampler:
                 for member_id in member_ids:
                     self._record_incident(incident, about=member_id)
         self._members, self._voters = others, configuration.voters
-        self.history.observe(
+        self.history.record_peer_states(
             self._member.now_ms,
             leader=status.leader,
             term=status.raft.term,
@@ -149,7 +153,7 @@ class MetricSampler:
         self, incident: Incident, number: int = 0, *, about: int = 0
     ) -> None:
         member_id = about or self._node.member_id
-        self.history.note(
+        self.history.record_incident(
             IncidentRecord(self._member.now_ms, incident, member_id, number)
         )
 

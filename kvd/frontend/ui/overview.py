@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import attrs
 
 from kvd.frontend.ui.cluster_events import ClusterEvent, build_cluster_events
-from kvd.frontend.ui.cluster_survey import SurveyResponse
+from kvd.frontend.ui.cluster_survey import MemberStatusResponse
 from kvd.frontend.ui.health_summary import (
     CATCHING_UP_ENTRIES,
     ClusterState,
@@ -60,8 +60,8 @@ class ClusterOverview:
 
     _status: MemberStatus
     _records: Sequence[MemberRecord]
-    _responses: Mapping[int, SurveyResponse]
-    _before: Mapping[int, SurveyResponse]
+    _responses: Mapping[int, MemberStatusResponse]
+    _before: Mapping[int, MemberStatusResponse]
     _known: Mapping[int, MemberReport]
     now: int
     _former: Mapping[int, MemberRecord] = attrs.field(factory=dict)
@@ -90,7 +90,7 @@ class ClusterOverview:
             self.leaderships,
         )
         self.leaderless_since = (
-            None if self._status.leader else self._last_leader_time()
+            None if self._status.leader else self._time_leader_was_lost()
         )
         self._leader = self.reports.get(self._status.leader)
         commits = [item.commit for item in self.reports.values()]
@@ -129,17 +129,17 @@ class ClusterOverview:
             reachable=self.is_reachable(member_id),
             started=bool(record.name),
             free_bytes=int(free or 0) if is_full else None,
-            behind=self._lag_entries(member_id) or 0,
+            behind=self._replication_lag(member_id) or 0,
         )
 
-    def _last_leader_time(self) -> int:
+    def _time_leader_was_lost(self) -> int:
         return (
             self.leaderships[-1].end
             if self.leaderships
             else self.reports[self._own_id].began
         )
 
-    def _lag_entries(self, member_id: int) -> int | None:
+    def _replication_lag(self, member_id: int) -> int | None:
         """
         Return the number of committed entries that a member has not applied.
 
@@ -183,14 +183,14 @@ class ClusterOverview:
         voters = [item.member_id for item in self.records if not item.learner]
         return 2 * sum(map(self.is_reachable, voters)) <= len(voters)
 
-    def unreachable_last_leader(self) -> str | None:
+    def last_leader_if_unreachable(self) -> str | None:
         """
         Return the name of the last leader if it is now unreachable, otherwise None.
         """
         last = self.leaderships[-1].member_id if self.leaderships else 0
         return None if self.is_reachable(last) else self.names.get(last)
 
-    def leader(self) -> dict[str, object] | None:
+    def leader_json(self) -> dict[str, object] | None:
         """
         Describe the leader, its term and when it was elected; None if there is none.
         """
@@ -205,7 +205,7 @@ class ClusterOverview:
             "since": since[-1] if since else None,
         }
 
-    def rows(self) -> list[dict[str, object]]:
+    def member_table_rows(self) -> list[dict[str, object]]:
         """Return one row per member for the member table."""
         return [self._member_table_row(item) for item in self.records]
 
@@ -224,7 +224,7 @@ class ClusterOverview:
         if report is None:
             last = self._known.get(member_id)
             return {**row, "applied": last.applied if last else None}
-        behind = self._lag_entries(member_id)
+        behind = self._replication_lag(member_id)
         if behind is not None and behind > CATCHING_UP_ENTRIES:
             row["catching_up"] = {"done": self._commit - behind, "of": self._commit}
         return {

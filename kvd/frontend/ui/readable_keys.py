@@ -74,10 +74,10 @@ class ReadableKeys:
         key = encode_path(path)
         return self._ranges.contains_range((key, key + b"\0"))
 
-    def can_see(self, path: str) -> bool:
+    def can_list(self, path: str) -> bool:
         """Return whether the viewer may read any possible key in a directory."""
         return any(self._ranges.intersect_range(prefix_interval(encode_path(path))))
 
-    def can_read_all(self, path: str) -> bool:
+    def can_read_subtree(self, path: str) -> bool:
         """Return whether the viewer may read every key in a directory."""
         return self._ranges.contains_range(prefix_interval(encode_path(path)))

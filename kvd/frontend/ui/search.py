@@ -15,7 +15,7 @@ from kvd.frontend.ui.endpoints import (
     Query,
     bad_request,
     encode_sse_event,
-    require_v3_keys,
+    require_readable_v3_keys,
 )
 from kvd.frontend.ui.readable_keys import ReadableKeys, encode_path, prefix_interval
 from kvd.frontend.ui.v3_tree import decode_key, read_key_batch
@@ -64,17 +64,17 @@ class SearchEndpoint:
 
     def handle(self, query: Query) -> EventStream:
         """Handle a ``search`` request by streaming results as server-sent events."""
-        wanted = query.text("for").lower().rstrip("/")
+        wanted = query.string_param("for").lower().rstrip("/")
         if not wanted:
             raise bad_request("The search text is empty.")
         total, buffered_bytes = None, 0
         if query.root == "v3":
-            keys = require_v3_keys(query.viewer)
-            prefix = encode_path(query.text("below"))
+            keys = require_readable_v3_keys(query.viewer)
+            prefix = encode_path(query.string_param("below"))
             total = keys.count(prefix_interval(prefix))
             found = search_v3(keys, encode_path(wanted), prefix)
         else:
-            path = query.path("below")
+            path = query.path_param("below")
             found = search_v2(self.v2, wanted, path, query.viewer.readable_tree)
             buffered_bytes = FROZEN_BYTES
         events = encode_search_events(found, total)

@@ -65,7 +65,7 @@ def build_chart_series(
         ("loop_ms", SampledMetric.LOOP_MS),
     ):
         known = {
-            member_id: _comparable_values(item, metric)
+            member_id: _values_without_nan(item, metric)
             for member_id, item in samples.items()
         }
         worst = [max(values) for values in zip(*known.values(), strict=True)]
@@ -78,7 +78,7 @@ def build_chart_series(
         # The leader's sample holds the slowest follower's lag, so look up which
         # follower that was.
         if metric is SampledMetric.BEHIND:
-            code = samples[member_id].column(SampledMetric.BEHIND_MEMBER)[at]
+            code = samples[member_id].values_of(SampledMetric.BEHIND_MEMBER)[at]
             member_id = next(
                 (item for item in names if truncate_member_id(item) == code), 0
             )
@@ -91,8 +91,8 @@ _UNKNOWN: Final = -1.0
 """Marks an unknown value. Unlike ``nan``, it compares less than every real value."""
 
 
-def _comparable_values(samples: Samples, metric: SampledMetric) -> list[float]:
-    return [_UNKNOWN if isnan(value) else value for value in samples.column(metric)]
+def _values_without_nan(samples: Samples, metric: SampledMetric) -> list[float]:
+    return [_UNKNOWN if isnan(value) else value for value in samples.values_of(metric)]
 
 
 def _write_rates(samples: Sequence[Samples]) -> list[float]:
@@ -102,8 +102,8 @@ def _write_rates(samples: Sequence[Samples]) -> list[float]:
     # Each pair starts with an is-leader flag, so max() prefers the leader.
     columns = [
         zip(
-            [x == 1 for x in item.column(SampledMetric.LEADS)],
-            _comparable_values(item, SampledMetric.WRITES),
+            [x == 1 for x in item.values_of(SampledMetric.LEADS)],
+            _values_without_nan(item, SampledMetric.WRITES),
             strict=True,
         )
         for item in samples
@@ -113,7 +113,7 @@ def _write_rates(samples: Sequence[Samples]) -> list[float]:
 
 def _request_rates(samples: Sequence[Samples]) -> list[float]:
     """Return the sum of all members' known request rates at each sample time."""
-    columns = [item.column(SampledMetric.REQUESTS) for item in samples]
+    columns = [item.values_of(SampledMetric.REQUESTS) for item in samples]
     known = [[*filterfalse(isnan, rates)] for rates in zip(*columns, strict=True)]
     return [sum(rates) if rates else _UNKNOWN for rates in known]
 

@@ -46,8 +46,8 @@ from kvd.frontend.ui.viewer import Viewer
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.exchange import AnyResponse, Request, Response, StreamedResponse
 from kvd.net.http.long_responses import BodyWriter
-from kvd.net.http.query import add_query
-from kvd.net.http.resources import ResponseResource, endpoint, parsed
+from kvd.net.http.query import parse_query_into
+from kvd.net.http.resources import ResponseResource, endpoint, kvd_request_of
 from kvd.store.v2.commands import Principal
 from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.text import Value
@@ -77,7 +77,7 @@ class UiApi:
         the port opens, the member's keys and permissions may be stale, so no keys are
         served.
     :param lease_seconds: see :class:`kvd.frontend.ui.keys.KeysEndpoints`, which also
-        describes ``client_of``.
+        describes ``author_of_revision``.
     """
 
     app = Klein()
@@ -90,23 +90,25 @@ class UiApi:
         changes: ChangeHistory,
         cluster: ClusterPage,
         lease_seconds: Callable[[int], Deferred[int]],
-        client_of: Callable[[int], str],
+        author_of_revision: Callable[[int], str],
     ) -> None:
         self._port = port
         self._member = member = port.member
         self._scheduler = scheduler = port.scheduler
         self._cluster = cluster
-        self._keys = KeysEndpoints(member, scheduler, changes, lease_seconds, client_of)
+        self._keys = KeysEndpoints(
+            member, scheduler, changes, lease_seconds, author_of_revision
+        )
         self._leases = LeasesEndpoint(member.v3, port.admission, self._keys.lease_ttl)
         self._events = EventsEndpoint(changes, scheduler, member.wall_time_ns)
         self._search = SearchEndpoint(member.v2, scheduler)
         self._streams = LiveUpdateStreams(member, scheduler, changes, cluster)
         # Use separate counters, so that the UI does not affect /v2/stats/store.
-        self._authorization = port.authorization.with_stats(StoreStats())
+        self._authorization = port.authorization.with_store_stats(StoreStats())
 
     @app.route("/me", methods=["GET"])
     @endpoint
-    async def me(self, request: server.Request) -> AnyResponse:
+    async def current_user(self, request: server.Request) -> AnyResponse:
         """Describe the current user and member."""
         return await self._serve(
             request, partial(describe_current_user, self._member), early=True
@@ -114,43 +116,43 @@ class UiApi:
 
     @app.route("/cluster", methods=["GET"])
     @endpoint
-    async def cluster(self, request: server.Request) -> AnyResponse:
+    async def describe_cluster(self, request: server.Request) -> AnyResponse:
         """Describe the cluster."""
-        return await self._serve(request, self._cluster.cluster, early=True)
+        return await self._serve(request, self._cluster.describe_cluster, early=True)
 
     @app.route("/children", methods=["GET"])
     @endpoint
-    async def children(self, request: server.Request) -> AnyResponse:
+    async def list_children(self, request: server.Request) -> AnyResponse:
         """List one page of a directory."""
-        return await self._serve(request, self._keys.children)
+        return await self._serve(request, self._keys.list_children)
 
     @app.route("/key", methods=["GET"])
     @endpoint
-    async def key(self, request: server.Request) -> AnyResponse:
+    async def describe_key(self, request: server.Request) -> AnyResponse:
         """Describe a key."""
-        return await self._serve(request, self._keys.key)
+        return await self._serve(request, self._keys.describe_key)
 
     @app.route("/value", methods=["GET"])
     @endpoint
-    async def value(self, request: server.Request) -> AnyResponse:
+    async def download_value(self, request: server.Request) -> AnyResponse:
         """Download the value of a key."""
-        return await self._serve(request, self._keys.value)
+        return await self._serve(request, self._keys.download_value)
 
     @app.route("/leases", methods=["GET"])
     @endpoint
-    async def leases(self, request: server.Request) -> AnyResponse:
+    async def list_leases(self, request: server.Request) -> AnyResponse:
         """List leases and locks."""
         return await self._serve(request, self._leases.handle)
 
     @app.route("/clients", methods=["GET"])
     @endpoint
-    async def clients(self, request: server.Request) -> AnyResponse:
+    async def list_top_clients(self, request: server.Request) -> AnyResponse:
         """List the heaviest clients."""
         return await self._serve(request, self._top_clients)
 
     @app.route("/events", methods=["GET"])
     @endpoint
-    async def events(self, request: server.Request) -> AnyResponse:
+    async def list_key_changes(self, request: server.Request) -> AnyResponse:
         """List recent changes."""
         return await self._serve(request, self._events.handle)
 
@@ -162,12 +164,12 @@ class UiApi:
 
     @app.route("/stream", methods=["GET"])
     @endpoint
-    async def stream(self, request: server.Request) -> AnyResponse:
+    async def stream_live_updates(self, request: server.Request) -> AnyResponse:
         """Stream metrics and changes as server-sent events."""
         return await self._serve(request, self._streams.handle, early=True)
 
     @app.handle_errors(Exception)
-    def error(self, request: IRequest, failure: Failure) -> IResource:
+    def render_error(self, request: IRequest, failure: Failure) -> IResource:
         """Render any failure as JSON."""
         error = failure.value
         if isinstance(error, MethodNotAllowed):
@@ -209,7 +211,7 @@ class UiApi:
             provided that the request does not ask for keys.
         :raises QueryError: the request was rejected.
         """
-        request = parsed(web_request)
+        request = kvd_request_of(web_request)
         root, params = _read_query(request.query)
         needs_keys = not early or _KEY_PARAMETERS & set(params)
         if needs_keys and root == "v2" and not self._member.config.enable_v2:
@@ -229,7 +231,10 @@ class UiApi:
         if isinstance(result, EventStream):
             return StreamedResponse(200, _EVENTS, result.begin, cors=False)
         if isinstance(result, Attachment):
-            headers = b"%bContent-Disposition: %b\r\n" % (_FILE, result.disposition)
+            headers = b"%bContent-Disposition: %b\r\n" % (
+                _FILE,
+                result.content_disposition,
+            )
             return self._streamed_response(200, headers, result.body)
         return self._json_response(200, _JSON, result)
 
@@ -261,7 +266,7 @@ class UiApi:
             )
             of_v3 = "" if principal is None else principal.user
         is_known = bool(of_v2.user or of_v3)
-        if value and not is_known and self._authorization.protects_writes:
+        if value and not is_known and self._authorization.writes_require_auth:
             raise QueryError(401, "sign-in", "Incorrect user name or password.")
         return Viewer(of_v2, of_v3, request, auth, v3)
 
@@ -286,7 +291,7 @@ class UiApi:
 def _read_query(query: str) -> tuple[Root, Mapping[str, str]]:
     """Parse a query string into store and parameters, or raise ``QueryError``."""
     fields: dict[bytes, bytes] = {}
-    problem = add_query(fields, query)
+    problem = parse_query_into(fields, query)
     if problem:
         raise bad_request(f"Invalid query string: {problem}.")
     params = {decode_key(name): decode_key(value) for name, value in fields.items()}

@@ -56,7 +56,7 @@ class StaticFile:
         self._tag = sha256(self._body).hexdigest()[:20].encode("ascii")
 
     @cached_property
-    def _compressed(self) -> bytes:
+    def _gzipped_body(self) -> bytes:
         """The gzipped body, computed lazily because most members never serve the UI."""
         packer = zlib.compressobj(9, wbits=_GZIP)
         return packer.compress(self._body) + packer.flush()
@@ -76,7 +76,7 @@ class StaticFile:
         if not packed:
             return Response(200, headers, self._body, cors=False)
         headers += b"Content-Encoding: gzip\r\n"
-        return Response(200, headers, self._compressed, cors=False)
+        return Response(200, headers, self._gzipped_body, cors=False)
 
 
 class StaticFiles:

@@ -15,8 +15,13 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.timers import Timers
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.change_history import ChangeHistory
+from kvd.frontend.ui.change_summaries import (
+    change_count_of,
+    change_or_summary_json,
+    first_index_of,
+)
 from kvd.frontend.ui.changes import Change, Root, change_json, removes_directory
 from kvd.frontend.ui.cluster_page import ClusterPage
 from kvd.frontend.ui.endpoints import (
@@ -26,9 +31,8 @@ from kvd.frontend.ui.endpoints import (
     clean_path,
     encode_sse_event,
 )
-from kvd.frontend.ui.events import LineCollector, Scope, parse_scope
-from kvd.frontend.ui.folding import change_count_of, first_index_of, line_json
-from kvd.frontend.ui.live_changes import LiveChanges, changes_message
+from kvd.frontend.ui.events import ChangeFilter, EventListBuilder, parse_change_filter
+from kvd.frontend.ui.live_changes import LiveChanges, encode_changes_event
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http.exchange import BodySink
 
@@ -45,9 +49,9 @@ _KEY_CHANGES: Final = 3
 Key: TypeAlias = tuple[Root, str]
 
 
-def _watched_key(query: Query) -> Key | None:
+def _displayed_key(query: Query) -> Key | None:
     """Return the key that a tab displays, or None if there is no readable one."""
-    path, viewer = query.text("key"), query.viewer
+    path, viewer = query.string_param("key"), query.viewer
     if not path:
         return None
     if query.root == "v3":
@@ -57,7 +61,7 @@ def _watched_key(query: Query) -> Key | None:
 
 
 @attrs.define(eq=False)
-class TabStream:
+class BrowserTabStream:
     """
     The live update stream of one browser tab.
 
@@ -74,7 +78,7 @@ class TabStream:
 
     _streams: LiveUpdateStreams
     address: str
-    scope: Scope | None
+    scope: ChangeFilter | None
     key: Key | None
     _outlet: BodySink
     _missed: int = 0
@@ -102,7 +106,9 @@ class TabStream:
         """Report the number of missed changes once the client is reading again."""
         if self._missed:
             missed, self._missed = self._missed, 0
-            payload = changes_message([], index=self._index, count=0, missed=missed)
+            payload = encode_changes_event(
+                [], index=self._index, count=0, missed=missed
+            )
             self.send_changes(payload, index=self._index, count=missed)
 
     def stop(self) -> None:
@@ -120,7 +126,7 @@ class TabStream:
         self._outlet.abort()
 
 
-Group: TypeAlias = tuple[LiveChanges, dict[TabStream, None]]
+Group: TypeAlias = tuple[LiveChanges, dict[BrowserTabStream, None]]
 
 
 @attrs.define(eq=False, slots=False)
@@ -136,16 +142,16 @@ class LiveUpdateStreams:
 
     _log = Logger()
 
-    _member: ServedMember
+    _member: MemberContext
     _scheduler: Scheduler
-    _memory: ChangeHistory
+    _history: ChangeHistory
     _cluster: ClusterPage
 
     def __attrs_post_init__(self) -> None:
         self._permissions_version = self._current_permissions_version
-        self._tabs: dict[TabStream, None] = {}
-        self._groups: dict[Scope, Group] = {}
-        self._keys: dict[Key, dict[TabStream, None]] = {}
+        self._tabs: dict[BrowserTabStream, None] = {}
+        self._groups: dict[ChangeFilter, Group] = {}
+        self._keys: dict[Key, dict[BrowserTabStream, None]] = {}
         self._noticed_ms = 0
         self._timers = Timers(self._member.clock, self._on_error)
 
@@ -153,7 +159,7 @@ class LiveUpdateStreams:
         """Open a live update stream, or fail with 429 if there are too many."""
         params, address = query.params, query.request.client.address
         streams_max = self._member.config.ui_streams_max
-        if len(self._tabs) >= streams_max and not self._evict_from_busiest_client(
+        if len(self._tabs) >= streams_max and not self._evict_stream_of_busiest_client(
             address
         ):
             raise QueryError(
@@ -161,12 +167,12 @@ class LiveUpdateStreams:
                 "too-many",
                 "This member has too many live web UI connections (ui-streams-max).",
             )
-        after = query.number("after", 0) if params.get("after") else None
-        scope = parse_scope(query) if "below" in params else None
-        tab = partial(TabStream, self, address, scope, _watched_key(query))
+        after = query.int_param("after", 0) if params.get("after") else None
+        scope = parse_change_filter(query) if "below" in params else None
+        tab = partial(BrowserTabStream, self, address, scope, _displayed_key(query))
         return EventStream(lambda outlet: self._start_stream(tab(outlet), after))
 
-    def _evict_from_busiest_client(self, address: str) -> bool:
+    def _evict_stream_of_busiest_client(self, address: str) -> bool:
         """
         Close the oldest live update stream of the client address that has the most.
 
@@ -180,7 +186,9 @@ class LiveUpdateStreams:
         next(tab for tab in self._tabs if tab.address == busiest).abort()
         return True
 
-    def _start_stream(self, tab: TabStream, after: int | None) -> TabStream:
+    def _start_stream(
+        self, tab: BrowserTabStream, after: int | None
+    ) -> BrowserTabStream:
         """
         Send the cluster status to a new tab, and subscribe it to changes.
 
@@ -189,7 +197,7 @@ class LiveUpdateStreams:
         """
         self._close_all_if_permissions_changed()
         if not self._tabs:
-            self._memory.set_listener(self._broadcast_changes)
+            self._history.set_listener(self._broadcast_changes)
             self._noticed_ms = self._member.now_ms
             self._timers.every(METRICS_INTERVAL_SECONDS, self._broadcast_metrics)
         self._tabs[tab] = None
@@ -203,7 +211,7 @@ class LiveUpdateStreams:
                 self._send_missed_changes(tab, tab.scope, after)
         return tab
 
-    def remove_stream(self, tab: TabStream) -> None:
+    def remove_stream(self, tab: BrowserTabStream) -> None:
         """Unsubscribe a tab from all updates."""
         if tab not in self._tabs:
             return
@@ -217,7 +225,7 @@ class LiveUpdateStreams:
             if not self._groups[tab.scope][1]:
                 del self._groups[tab.scope]
         if not self._tabs:
-            self._memory.set_listener(None)
+            self._history.set_listener(None)
             self._timers.stop()
 
     def _close_all_if_permissions_changed(self) -> None:
@@ -246,7 +254,7 @@ class LiveUpdateStreams:
         now = self._member.wall_time_ns() // 10**9
         roots: tuple[Root, ...] = "v2", "v3"
         rate = sum(
-            self._memory.store_history(root).rates.changes_last_second(now)
+            self._history.store_history(root).rates.changes_last_second(now)
             for root in roots
         )
         return encode_sse_event(
@@ -270,7 +278,7 @@ class LiveUpdateStreams:
     ) -> None:
         """Send a store's new changes to the subscribed tabs."""
         self._close_all_if_permissions_changed()
-        index = self._memory.store_history(root).index
+        index = self._history.store_history(root).index
         # Most subscribed paths have no new changes. The changed paths are joined into
         # one string, so that a single substring search shows whether a subscription is
         # affected.
@@ -278,15 +286,19 @@ class LiveUpdateStreams:
         for scope, (live, tabs) in list(self._groups.items()):
             if scope.root != root:
                 continue
-            selected = live.select(changes) if f"\n{scope.path}" in paths else []
+            selected = (
+                live.select_readable_changes(changes)
+                if f"\n{scope.path}" in paths
+                else []
+            )
             if selected or missed:
-                message = live.message(selected, index=index, missed=missed)
+                message = live.encode_next_update(selected, index=index, missed=missed)
                 for tab in list(tabs):
                     tab.send_changes(message, index=index, count=len(selected) + missed)
         if self._keys:
-            self._notify_key_watchers(root, changes)
+            self._notify_tabs_showing_key(root, changes)
 
-    def _notify_key_watchers(self, root: Root, changes: Sequence[Change]) -> None:
+    def _notify_tabs_showing_key(self, root: Root, changes: Sequence[Change]) -> None:
         found: dict[str, list[Change]] = {}
         for change in changes:
             path = change[3]
@@ -310,14 +322,18 @@ class LiveUpdateStreams:
 
     # -- Reconnecting tabs -------------------------------------------------------------
 
-    def _send_missed_changes(self, tab: TabStream, scope: Scope, after: int) -> None:
+    def _send_missed_changes(
+        self, tab: BrowserTabStream, scope: ChangeFilter, after: int
+    ) -> None:
         """Send a reconnecting tab the changes that it missed, then subscribe it."""
         steps = self._send_history(tab, scope, after)
         caught_up = self._scheduler.queue_generator(steps)
         caught_up.addCallback(partial(self._subscribe, tab, scope))
         caught_up.addErrback(self._on_error)
 
-    def _subscribe(self, tab: TabStream, scope: Scope, after: int | None) -> None:
+    def _subscribe(
+        self, tab: BrowserTabStream, scope: ChangeFilter, after: int | None
+    ) -> None:
         """
         Subscribe a tab to new changes, first sending any that follow index ``after``.
         """
@@ -325,7 +341,7 @@ class LiveUpdateStreams:
             return
         # Flush pending changes to the other tabs first, or this tab would get them
         # twice.
-        self._memory.flush()
+        self._history.flush()
         if after is not None:
             for _ in self._send_history(tab, scope, after):
                 pass
@@ -334,30 +350,31 @@ class LiveUpdateStreams:
         self._groups[scope][1][tab] = None
 
     def _send_history(
-        self, tab: TabStream, scope: Scope, after: int
+        self, tab: BrowserTabStream, scope: ChangeFilter, after: int
     ) -> Generator[None, None, int]:
         """
         Send a tab the recorded changes after an index. Return the last index covered.
         """
         root = scope.root
-        index = self._memory.store_history(root).index
-        lost = self._memory.lost(root, scope.path)
-        lines = LineCollector(root, limit=CAUGHT_UP_LINES, kinds="", single=False)
-        for changes in self._memory.iter_newest_first(
+        index = self._history.store_history(root).index
+        lost = self._history.last_missing_index(root, scope.path)
+        lines = EventListBuilder(root, limit=CAUGHT_UP_LINES, kinds="", single=False)
+        for changes in self._history.iter_newest_first(
             root, below=scope.path, after=after
         ):
             if not lines.add(scope.filter_readable(changes)):
                 break
             yield
-        if lines.complete():
+        if lines.finish_page():
             lost = max(lost, first_index_of(lines.found[-1]) - 1)
         missed = max(0, lost - after)
         if lines.found or missed:
             payload = [
-                line_json(root, line, text_max=_CAUGHT_UP_TEXT) for line in lines.found
+                change_or_summary_json(root, line, text_max=_CAUGHT_UP_TEXT)
+                for line in lines.found
             ]
             count = sum(map(change_count_of, lines.found))
             tab.try_send(
-                changes_message(payload, index=index, count=count, missed=missed)
+                encode_changes_event(payload, index=index, count=count, missed=missed)
             )
         return index

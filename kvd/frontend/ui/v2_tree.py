@@ -10,7 +10,7 @@ import attrs
 from kvd.errors import RequestError
 from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, not_found_error
 from kvd.frontend.ui.values import (
-    count_names_that_fit,
+    count_names_fitting_in_response,
     full_value_json,
     value_preview_json,
 )
@@ -38,7 +38,7 @@ class V2Tree:
     _store: V2
     _wall_time_ns: Callable[[], int]
 
-    def children(
+    def list_children(
         self, query: ListingQuery, readable_tree: ReadableTree
     ) -> Generator[None, None, Listing]:
         """
@@ -53,7 +53,7 @@ class V2Tree:
         count, names = yield from self._select_page_names(
             directory, query, readable_tree
         )
-        shown = names[: count_names_that_fit(map(len, names), query.limit)]
+        shown = names[: count_names_fitting_in_response(map(len, names), query.limit)]
         above = path.rstrip("/")
         children = [
             self._listing_entry(
@@ -63,7 +63,7 @@ class V2Tree:
         ]
         return Listing(path, count, index, len(shown) < len(names), children)
 
-    def key(
+    def describe_key(
         self, path: str, readable_tree: ReadableTree
     ) -> Generator[None, None, dict[str, object]]:
         """
@@ -134,7 +134,7 @@ class V2Tree:
             if left < 0:
                 left = _STEP_NAMES
                 yield
-        return selector.count, selector.first()
+        return selector.count, selector.sorted_page_names()
 
     def _listing_entry(
         self, name: str, node: Node, path: str, readable_tree: ReadableTree
@@ -201,9 +201,9 @@ class _PageSelector:
         else:
             self._names += [name for name in names if name < last]
         if len(self._names) > 4 * self._limit:
-            self._last = self.first()[-1]
+            self._last = self.sorted_page_names()[-1]
 
-    def first(self) -> list[str]:
+    def sorted_page_names(self) -> list[str]:
         """
         Sort the candidate names, and keep and return only those that fit on the page.
         """

@@ -21,7 +21,7 @@ from kvd.frontend.ui.readable_keys import (
     prefix_interval,
 )
 from kvd.frontend.ui.values import (
-    count_names_that_fit,
+    count_names_fitting_in_response,
     full_value_json,
     value_preview_json,
 )
@@ -50,7 +50,7 @@ class V3Tree:
 
     store: ReadableKeys
 
-    def children(self, query: ListingQuery) -> Generator[None, None, Listing]:
+    def list_children(self, query: ListingQuery) -> Generator[None, None, Listing]:
         """
         List one page of a directory, yielding between steps.
 
@@ -69,7 +69,9 @@ class V3Tree:
                 left = _STEP_KEYS
                 yield
         shown = selector.page[
-            : count_names_that_fit((len(key) for key, _ in selector.page), query.limit)
+            : count_names_fitting_in_response(
+                (len(key) for key, _ in selector.page), query.limit
+            )
         ]
         children = [
             self._listing_entry(len(prefix), key, record) for key, record in shown
@@ -77,7 +79,7 @@ class V3Tree:
         more = len(shown) < len(selector.page)
         return Listing(query.directory, selector.count, index, more, children)
 
-    def key(self, path: str) -> dict[str, object]:
+    def describe_key(self, path: str) -> dict[str, object]:
         """
         Describe a key, or a directory and the number of keys below it.
 
@@ -238,7 +240,7 @@ def read_key_batch(
     :returns: the keys, the records, and the cost of scanning them in typical keys.
     """
     keys, records = store.scan(key_range, limit)
-    count = count_names_that_fit(map(len, keys), limit)
+    count = count_names_fitting_in_response(map(len, keys), limit)
     del keys[count:], records[count:]
     return keys, records, count + sum(map(len, keys)) // _USUAL_BYTES
 

@@ -62,7 +62,7 @@ def full_value_json(value: Value) -> dict[str, object]:
     return {**shown, "value": text}
 
 
-def count_names_that_fit(sizes: Iterable[int], limit: int) -> int:
+def count_names_fitting_in_response(sizes: Iterable[int], limit: int) -> int:
     """
     Return how many names fit into a response: ``limit``, or fewer if they are long.
 

@@ -58,20 +58,20 @@ class ReadableTree:
         whole, other = self._exact_paths, f"{path}/"
         return other.startswith(self._prefixes) or path in whole or other in whole
 
-    def can_see(self, path: str) -> bool:
+    def can_list(self, path: str) -> bool:
         """Return whether a path is readable, or is an ancestor of a readable path."""
         if self.can_read(path):
             return True
         below = _with_trailing_slash(path)
         return any(pattern.startswith(below) for pattern in self.permissions.read or ())
 
-    def can_read_all(self, path: str) -> bool:
+    def can_read_subtree(self, path: str) -> bool:
         """Return whether the viewer may read everything in a directory."""
         return self.visible_names_in(path) is None
 
     def visible_names_in(self, path: str) -> VisibleNames:
         """
-        Return the names in a directory for which :meth:`can_see` is true.
+        Return the names in a directory for which :meth:`can_list` is true.
 
         Pass the result to :func:`is_visible` to check many names quickly.
         """

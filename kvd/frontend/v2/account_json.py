@@ -27,7 +27,7 @@ _ROLE: Struct = {
 }
 
 
-class UserForm(NamedTuple):
+class UserRequestBody(NamedTuple):
     """A user as a client describes it in a request."""
 
     name: str
@@ -37,10 +37,10 @@ class UserForm(NamedTuple):
     revoke: tuple[str, ...]
 
     def __repr__(self) -> str:
-        return f"UserForm({self.name!r})"
+        return f"UserRequestBody({self.name!r})"
 
 
-def read_user(body: bytes, depth_max: int) -> UserForm:
+def read_user(body: bytes, depth_max: int) -> UserRequestBody:
     """
     Parse the body of a request that creates or changes a user.
 
@@ -48,7 +48,7 @@ def read_user(body: bytes, depth_max: int) -> UserForm:
     """
     document = json_struct.parse_first_document(body, depth_max=depth_max)
     fields = json_struct.unmarshal_struct(document, _USER)
-    return UserForm(
+    return UserRequestBody(
         fields.get("user", ""),
         fields.get("password", ""),
         _parse_string_list(fields, "roles"),

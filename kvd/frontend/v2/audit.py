@@ -39,23 +39,23 @@ class Audit:
     def __init__(self, log: AuditLog) -> None:
         self._log: Final = log
 
-    def wrap(self, handler: Handler, *, is_for_keys: bool = False) -> Handler:
+    def wrap_handler(self, handler: Handler, *, is_for_keys: bool = False) -> Handler:
         """
         Wrap a handler so that its requests are recorded in the audit log.
 
         :param is_for_keys: whether the handler serves ``/v2/keys``.
         """
         on_applied = (
-            self._on_key_applied if is_for_keys else self._on_non_key_write_applied
+            self._on_key_write_applied if is_for_keys else self._on_admin_write_applied
         )
 
-        def audited(
+        def audited_handler(
             request: Request,
         ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
             request.on_applied = on_applied
             result = handler(request)
             if isinstance(result, PendingResponse):
-                result.observe(self.record_response, request)
+                result.set_observer(self.record_response, request)
                 return result
             if isinstance(result, Deferred):
                 return result.addBoth(
@@ -64,9 +64,9 @@ class Audit:
             self.record_response(request, result, is_for_keys=is_for_keys)
             return result
 
-        return audited
+        return audited_handler
 
-    def _on_key_applied(self, request: Request, result: object) -> None:
+    def _on_key_write_applied(self, request: Request, result: object) -> None:
         """Record the change of a key, whether or not its client still waits."""
         if not isinstance(result, Event):
             return
@@ -81,7 +81,7 @@ class Audit:
             fields = f'{_POST}{json_string(key)},"index":{index}'
         self._log.write(fields, request.user, request.client.address, "ok")
 
-    def _on_non_key_write_applied(self, request: Request, result: object) -> None:
+    def _on_admin_write_applied(self, request: Request, result: object) -> None:
         """Record an applied import, or a change to users, roles or members."""
         if isinstance(result, (Event, AuthResult, MemberRecord)):
             request.on_applied = None
@@ -97,7 +97,7 @@ class Audit:
         self.record_response(request, response, is_for_keys=is_for_keys)
         return result
 
-    def on_expired(self, v2: V2, is_responsible: Callable[[int], bool]) -> None:
+    def audit_key_expiry(self, v2: V2, is_responsible: Callable[[int], bool]) -> None:
         """
         Record expired keys in the audit log.
 
@@ -105,13 +105,13 @@ class Audit:
             must write the record.
         """
 
-        def expired(event: Event) -> None:
+        def on_key_expired(event: Event) -> None:
             if is_responsible(event.time_ns):
                 gone = key_list_field("deleted", [event.node.key])
                 fields = f'"api":"v2","what":"expired"{gone},"index":{event.etcd_index}'
                 self._log.write(fields, "", "", "ok")
 
-        v2.on_expired(expired)
+        v2.on_expired(on_key_expired)
 
     def record_response(
         self,

@@ -18,7 +18,7 @@ from twisted.web.resource import IResource
 
 from kvd.base.gocompat.json_struct import BadDocumentError
 from kvd.errors import RequestError, Unavailable, invariant
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2 import account_json
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import DENIED, Authorization
@@ -28,8 +28,13 @@ from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Request, Response, RouteResult
 from kvd.net.http.json_text import join_into_chunks
 from kvd.net.http.long_responses import whole_or_incremental_response
-from kvd.net.http.query import add_query
-from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
+from kvd.net.http.query import parse_query_into
+from kvd.net.http.resources import (
+    ResponseResource,
+    endpoint,
+    kvd_request_of,
+    render_routing_error,
+)
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.accounts import (
     GUEST,
@@ -76,7 +81,7 @@ class AuthApi:
     app = Klein()
     _log = Logger()
 
-    _member: ServedMember
+    _member: MemberContext
     _authorization: Authorization
     _authentication: Authentication
     _scheduler: Scheduler
@@ -89,12 +94,12 @@ class AuthApi:
         is_known = path == [b"enable"] or path[0] in {b"users", b"roles"}
         if is_known and not self._member.cluster.version:
             text = "Not capable of accessing auth feature during rolling upgrades."
-            return ResponseResource(common_responses.message(500, text))
+            return ResponseResource(common_responses.json_error(500, text))
         return self.app.resource()
 
     @app.route("/enable", methods=["GET"])
     @endpoint
-    def status(self, _request: server.Request) -> RouteResult:
+    def get_auth_status(self, _request: server.Request) -> RouteResult:
         """Report whether authentication is enabled."""
         self._count_store_read(self._member.auth.written)
         enabled = "true" if self._member.auth.enabled else "false"
@@ -102,20 +107,20 @@ class AuthApi:
 
     @app.route("/enable", methods=["PUT", "DELETE"])
     @endpoint
-    def switch(self, request: server.Request) -> RouteResult:
+    def enable_or_disable(self, request: server.Request) -> RouteResult:
         """Enable (PUT) or disable (DELETE) authentication."""
-        http_request = parsed(request)
+        http_request = kvd_request_of(request)
         switch = partial(
             self._set_enabled, http_request, on=http_request.method == "PUT"
         )
-        return self._authorization.as_root(http_request, switch)
+        return self._authorization.require_root(http_request, switch)
 
     @app.route("/<any(users, roles):kind>", methods=["GET"], strict_slashes=False)
     @endpoint
     def list_accounts(self, request: server.Request, kind: str) -> RouteResult:
         """List all users or all roles."""
-        http_request = parsed(request)
-        return self._authorization.as_root(
+        http_request = kvd_request_of(request)
+        return self._authorization.require_root(
             http_request, lambda _: self._list_accounts(kind, http_request)
         )
 
@@ -125,21 +130,25 @@ class AuthApi:
         strict_slashes=False,
     )
     @endpoint
-    def account(self, request: server.Request, kind: str, name: str) -> RouteResult:
+    def handle_user_or_role(
+        self, request: server.Request, kind: str, name: str
+    ) -> RouteResult:
         """Get, create, update or delete a user or a role."""
         handle = self._handle_user if kind == "users" else self._handle_role
-        http_request = parsed(request)
-        return self._authorization.as_root(
+        http_request = kvd_request_of(request)
+        return self._authorization.require_root(
             http_request, lambda by: handle(by, name, http_request)
         )
 
     @app.route("/<any(users, roles):kind>/<name>/<path:rest>")
     @endpoint
-    def invalid_path(self, _request: server.Request, **_variables: str) -> Response:
+    def reject_invalid_path(
+        self, _request: server.Request, **_variables: str
+    ) -> Response:
         """Reject a name that contains a slash."""
-        return common_responses.message(400, "Invalid path")
+        return common_responses.json_error(400, "Invalid path")
 
-    app.handle_errors(default_errors)
+    app.handle_errors(render_routing_error)
 
     # -- lists --
 
@@ -147,7 +156,7 @@ class AuthApi:
         """List all users or roles. As in etcd, each one is read when it is rendered."""
         auth = self._member.auth
         self._count_store_read(auth.written)
-        if add_query({}, request.query):
+        if parse_query_into({}, request.query):
             return self._internal_error()
         if kind == "users":
             documents = map(self._user_json_parts, auth.user_names())
@@ -180,7 +189,7 @@ class AuthApi:
         user = self._get_user(name)
         if user is None:
             return self._message_response(404, f"auth: User {name} does not exist.")
-        if add_query({}, request.query):
+        if parse_query_into({}, request.query):
             return self._internal_error()
         roles = []
         for role_name in user.roles or ():
@@ -210,12 +219,16 @@ class AuthApi:
                 True
             )  # etcd reads the user once more before updating it
 
-        def put(password_hash: str) -> Deferred[AnyResponse]:
+        def propose_user(password_hash: str) -> Deferred[AnyResponse]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
             return self._propose_change(request, by, change)
 
-        hashed = self._authentication.hash(form.password, request.client.address)
-        response: Deferred[AnyResponse] = hashed.addCallbacks(put, self._on_failure)
+        hashed = self._authentication.hash_new_password(
+            form.password, request.client.address
+        )
+        response: Deferred[AnyResponse] = hashed.addCallbacks(
+            propose_user, self._on_failure
+        )
         return response
 
     # -- roles --
@@ -265,7 +278,7 @@ class AuthApi:
         self, request: Request, by: Principal, change: Change
     ) -> Deferred[AnyResponse]:
         is_full = self._member.auth.size >= ACCOUNTS_BYTES_MAX
-        if is_full and self._adds_account_data(change):
+        if is_full and self._grows_users_or_roles(change):
             full = self._message_response(
                 403, "auth: Users and roles have reached 1 MiB."
             )
@@ -276,7 +289,7 @@ class AuthApi:
             self._on_applied, self._on_failure, callbackArgs=(by, change)
         )
 
-    def _adds_account_data(self, change: Change) -> bool:
+    def _grows_users_or_roles(self, change: Change) -> bool:
         """
         Return whether a change creates a user or role, or grants something to one.
         """
@@ -311,7 +324,7 @@ class AuthApi:
                 parts = account_json.role_json_parts(role)
             case AuthResult():
                 return Response(
-                    200, common_responses.JSON + self._member.cluster_header, b""
+                    200, common_responses.JSON + self._member.cluster_id_header, b""
                 )
             case AuthRejection(status=401):
                 return DENIED
@@ -357,7 +370,7 @@ class AuthApi:
         return self._message_response(500, "Internal Server Error")
 
     def _message_response(self, status: int, text: str) -> Response:
-        return common_responses.message(status, text, self._member.cluster_header)
+        return common_responses.json_error(status, text, self._member.cluster_id_header)
 
     def _json_response(
         self, document: Iterator[str], status: int = 200
@@ -365,7 +378,7 @@ class AuthApi:
         return whole_or_incremental_response(
             self._scheduler,
             status,
-            common_responses.JSON + self._member.cluster_header,
+            common_responses.JSON + self._member.cluster_id_header,
             join_into_chunks(chain(document, ("\n",))),
             # The response shares the stored users and roles instead of copying them.
             buffered_bytes=0,

@@ -58,7 +58,7 @@ def read_credentials(value: bytes) -> Credentials | None:
 
 
 @attrs.define(eq=False)
-class _PendingCheck:
+class _PendingPasswordCheck:
     """A password check in flight, and the requests that are waiting for it."""
 
     waiters: dict[Deferred[Principal | None], Flow] = attrs.field(factory=dict)
@@ -100,7 +100,7 @@ class Authentication:
         # password, so that response times do not reveal which users exist.
         self._accepted = PasswordCache(secret, cache_max)
         self._rejected = PasswordCache(secret, cache_max)
-        self._in_flight: dict[bytes, _PendingCheck] = {}
+        self._in_flight: dict[bytes, _PendingPasswordCheck] = {}
 
     def authenticate(
         self, value: bytes, address: str, count_get: Callable[[bool], None]
@@ -121,9 +121,9 @@ class Authentication:
             return Principal(credentials.user, self._auth_index())
         if self._rejected.has(value, password_hash):
             return None
-        return self._wait_for_check(value, credentials, address)
+        return self._wait_for_password_check(value, credentials, address)
 
-    def hash(self, password: str, address: str) -> Deferred[str]:
+    def hash_new_password(self, password: str, address: str) -> Deferred[str]:
         """
         Hash a new password in etcd's format. An empty password has an empty hash.
 
@@ -135,12 +135,12 @@ class Authentication:
     def _password_hash_of(self, user: str) -> bytes:
         return self._find_hash(user).encode() or self._unknown_user_hash
 
-    def _wait_for_check(
+    def _wait_for_password_check(
         self, field: bytes, credentials: Credentials, address: str
     ) -> Deferred[Principal | None]:
-        check = self._in_flight.get(field) or _PendingCheck()
+        check = self._in_flight.get(field) or _PendingPasswordCheck()
 
-        def forget(waiter: Deferred[Principal | None]) -> None:
+        def cancel_wait(waiter: Deferred[Principal | None]) -> None:
             if check.waiters.pop(waiter, None) is None:
                 # The password check has finished, so there is nothing to cancel.
                 return
@@ -148,13 +148,13 @@ class Authentication:
                 self._in_flight.pop(field, None)
                 check.result.cancel()
 
-        waiter: Deferred[Principal | None] = Deferred(forget)
+        waiter: Deferred[Principal | None] = Deferred(cancel_wait)
         check.waiters[waiter] = self._scheduler.current_flow
         if check.result is None:
             self._in_flight[field] = check
             checking = self._verify_password(field, credentials, address)
             check.result = Deferred.fromCoroutine(checking)
-            check.result.addBoth(self._on_check_done, field, check)
+            check.result.addBoth(self._on_password_check_done, field, check)
         return waiter
 
     async def _verify_password(
@@ -164,18 +164,21 @@ class Authentication:
         Verify a password, repeating the check if the user's hash changed meanwhile.
         """
         user, password_hash, is_equal = credentials.user, b"", False
-        lane = queue_key_for(address, user)
+        queue_key = queue_key_for(address, user)
         while self._password_hash_of(user) != password_hash:
             password_hash = self._password_hash_of(user)
             compare = partial(password_matches, credentials.password, password_hash)
-            is_equal = await self._checks.run(compare, lane)
-        right = is_equal and password_hash != self._unknown_user_hash
-        self._checks.record_result(lane, right=right)
-        (self._accepted if right else self._rejected).add(field, password_hash)
-        return Principal(user, self._auth_index()) if right else None
+            is_equal = await self._checks.run(compare, queue_key)
+        is_correct = is_equal and password_hash != self._unknown_user_hash
+        self._checks.record_login_result(queue_key, is_correct=is_correct)
+        (self._accepted if is_correct else self._rejected).add(field, password_hash)
+        return Principal(user, self._auth_index()) if is_correct else None
 
-    def _on_check_done(
-        self, result: Principal | Failure | None, field: bytes, check: _PendingCheck
+    def _on_password_check_done(
+        self,
+        result: Principal | Failure | None,
+        field: bytes,
+        check: _PendingPasswordCheck,
     ) -> None:
         """
         Resume the requests that waited for this password check. There may be thousands,
@@ -185,7 +188,7 @@ class Authentication:
         user = result.user if isinstance(result, Principal) else ""
         password_hash, scheduler = self._password_hash_of(user), self._scheduler
 
-        def resume(waiter: Deferred[Principal | None]) -> None:
+        def resume_request(waiter: Deferred[Principal | None]) -> None:
             if not waiter.called:
                 # The password may have changed while the request was queued.
                 is_current = self._password_hash_of(user) == password_hash
@@ -195,10 +198,10 @@ class Authentication:
         for waiter, flow in waiters.items():
             if scheduler.can_run_now():
                 previous = scheduler.switch_flow(flow)
-                resume(waiter)
+                resume_request(waiter)
                 scheduler.switch_flow(previous)
             else:
-                scheduler.queue_task(partial(resume, waiter), flow)
+                scheduler.queue_task(partial(resume_request, waiter), flow)
 
 
 def _hash_password(password: str, cost: int) -> str:

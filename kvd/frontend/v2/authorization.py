@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.root_users import RootUsers
 from kvd.net.http import common_responses
@@ -20,12 +20,12 @@ from kvd.store.v2.stats import StoreStats
 
 AuthenticationResult: TypeAlias = Principal | Deferred[Principal | None] | None
 _GUEST = Principal()
-DENIED = common_responses.message(401, INSUFFICIENT)
+DENIED = common_responses.json_error(401, INSUFFICIENT)
 ONLY_V3 = (
     "authentication is enabled only for the v3 API, so only v3 root users can write "
     "through the v2 API"
 )
-_DENIED_BY_V3 = common_responses.message(401, f"{INSUFFICIENT}: {ONLY_V3}")
+_DENIED_BY_V3 = common_responses.json_error(401, f"{INSUFFICIENT}: {ONLY_V3}")
 
 
 class _CachedLogin(NamedTuple):
@@ -46,7 +46,7 @@ class Authorization:
 
     def __init__(
         self,
-        member: ServedMember,
+        member: MemberContext,
         roots: RootUsers,
         authentication: Authentication,
         stats: StoreStats,
@@ -58,18 +58,18 @@ class Authorization:
         self._authentication = authentication
         self._stats = stats
 
-    def with_stats(self, stats: StoreStats) -> Authorization:
+    def with_store_stats(self, stats: StoreStats) -> Authorization:
         """
         Return a copy that counts its reads of users and roles in different statistics.
         """
         return Authorization(self._member, self._roots, self._authentication, stats)
 
-    def enabled_by_api(self) -> dict[str, bool]:
+    def auth_enabled_by_api(self) -> dict[str, bool]:
         """Return whether authentication is enabled, for each of ``v2`` and ``v3``."""
         return {"v2": self._auth.enabled, "v3": self._v3.accounts.enabled}
 
     @property
-    def protects_writes(self) -> bool:
+    def writes_require_auth(self) -> bool:
         """True if either API has authentication enabled, so writes need permission."""
         return self._auth.enabled or self._v3.accounts.enabled
 
@@ -117,7 +117,7 @@ class Authorization:
             client.authenticated = _CachedLogin(value, found)
         return found
 
-    def allows(
+    def allows_key_access(
         self, principal: Principal | None, path: str, *, write: bool, recursive: bool
     ) -> bool:
         """
@@ -139,7 +139,7 @@ class Authorization:
         self._stats.gets_fail += missing
         return allowed
 
-    def as_root(
+    def require_root(
         self, request: Request, handle: Callable[[Principal], RouteResult]
     ) -> RouteResult:
         """
@@ -147,7 +147,7 @@ class Authorization:
         """
         self._count_store_read(self._auth.written)
         is_write = request.method not in {"GET", "HEAD"}
-        if not (self._auth.enabled or (is_write and self.protects_writes)):
+        if not (self._auth.enabled or (is_write and self.writes_require_auth)):
             return handle(_GUEST)
         principal = self.authenticate(request)
         if isinstance(principal, Deferred):
@@ -166,13 +166,13 @@ class Authorization:
         handle: Callable[[Principal], RouteResult],
     ) -> AnyResponse | Deferred[AnyResponse]:
         if principal is not None:
-            self.identify(request, principal)
+            self.attribute_to_user(request, principal)
         if principal is None or not self._auth.is_root(principal):
             return DENIED if self._auth.enabled else _DENIED_BY_V3
         # The cast is needed because mypy treats Deferred as invariant.
         return cast(AnyResponse | Deferred[AnyResponse], handle(principal))
 
-    def identify(self, request: Request, principal: Principal) -> None:
+    def attribute_to_user(self, request: Request, principal: Principal) -> None:
         """Attribute a request to its user, for the audit log and admission control."""
         request.user = principal.user
         if principal.user:
@@ -186,5 +186,5 @@ class Authorization:
 
 def _on_password_queue_full(failure: Failure) -> AnyResponse:
     if isinstance(failure.value, Unavailable):
-        return common_responses.message(500, f"etcdserver: {failure.value}")
+        return common_responses.json_error(500, f"etcdserver: {failure.value}")
     return failure  # type: ignore[return-value]  # propagate the failure

@@ -16,7 +16,13 @@ from twisted.internet.defer import Deferred
 
 from kvd.errors import ErrorCode, RequestError, invariant
 from kvd.net.http import common_responses
-from kvd.net.http.exchange import AnyResponse, Handler, Request, Response, as_chainable
+from kvd.net.http.exchange import (
+    AnyResponse,
+    Handler,
+    Request,
+    Response,
+    as_value_or_deferred,
+)
 from kvd.net.http.json_text import encode
 from kvd.net.http.query import form_fields
 
@@ -63,7 +69,7 @@ class DiscoveryTokens:
             request.is_http10,
         )
         write.client = request.client
-        written = as_chainable(self._keys(write))
+        written = as_value_or_deferred(self._keys(write))
         url = f"{self._client_urls[0]}{_REGISTRY_PATH}/{token}"
         if isinstance(written, Deferred):
             return written.addCallback(_token_response, url)
@@ -74,7 +80,9 @@ def _token_response(written: AnyResponse, url: str) -> Response:
     invariant(isinstance(written, Response), "a write returned a streaming response")
     assert isinstance(written, Response)  # noqa: S101 -- for the type checker
     return (
-        common_responses.sniffed_text(encode(url)) if written.status == 201 else written
+        common_responses.go_style_text_response(encode(url))
+        if written.status == 201
+        else written
     )
 
 

@@ -8,7 +8,7 @@ from typing import Final, cast
 from twisted.internet.defer import Deferred
 
 from kvd.errors import ErrorCode, RequestError, Unavailable, UnavailableReason
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.authorization import Authorization
 from kvd.frontend.v2.key_json import event_json
 from kvd.frontend.v2.key_params import PathLimits, parse_uint64, read_params
@@ -29,11 +29,11 @@ from kvd.store.v2.expiry import expiration_from_ttl
 PREFIX: Final = "/v2/import"
 
 
-class Imports:
+class ImportApi:
     """Serves imports, which only root may make (``docs/design/import.rst``)."""
 
     def __init__(
-        self, member: ServedMember, authorization: Authorization, scheduler: Scheduler
+        self, member: MemberContext, authorization: Authorization, scheduler: Scheduler
     ) -> None:
         self._member = member
         self._authorization = authorization
@@ -46,7 +46,7 @@ class Imports:
 
     def handle(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
         """Handle a PUT request for a path below :data:`PREFIX`."""
-        result = self._authorization.as_root(
+        result = self._authorization.require_root(
             request, partial(self._start_import, request)
         )
         return cast("AnyResponse | Deferred[AnyResponse]", result)
@@ -67,7 +67,7 @@ class Imports:
             if error.reason is UnavailableReason.FEATURE_LEVEL:
                 # Respond with 404, like this cluster's older members, which lack this
                 # endpoint.
-                return common_responses.message(404, error.reason.value)
+                return common_responses.json_error(404, error.reason.value)
             return unavailable_response(error, self._cluster_id)
         if isinstance(result, RequestError):
             return error_response(result, self._cluster_id)

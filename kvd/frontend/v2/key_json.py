@@ -43,7 +43,7 @@ def event_json_chunks(event: Event, *, now_ns: int) -> Iterator[bytes]:
 
     A chunk may be empty if its time was spent searching for a node to render.
     """
-    return join_into_chunks(_event_parts(event, event.time_ns or now_ns))
+    return join_into_chunks(_iter_event_json(event, event.time_ns or now_ns))
 
 
 def error_json(code: int, message: str, cause: str, index: int) -> bytes:
@@ -60,7 +60,7 @@ def error_json_chunks(
     """
     Yield the output of :func:`error_json` in chunks, for an error with a long cause.
     """
-    return join_into_chunks(_error_parts(code, message, cause, index))
+    return join_into_chunks(_iter_error_json(code, message, cause, index))
 
 
 def ttl_seconds(expiration_ns: int, *, now_ns: int) -> int:
@@ -69,16 +69,16 @@ def ttl_seconds(expiration_ns: int, *, now_ns: int) -> int:
     return -(-left // _SECOND)
 
 
-def _event_parts(event: Event, now_ns: int) -> Iterator[str]:
+def _iter_event_json(event: Event, now_ns: int) -> Iterator[str]:
     yield f'{{"action":"{event.action}","node":'
-    yield from _node_parts(event.node, now_ns)
+    yield from _iter_node_json(event.node, now_ns)
     if event.prev is not None:
         yield ',"prevNode":'
-        yield from _node_parts(event.prev, now_ns)
+        yield from _iter_node_json(event.prev, now_ns)
     yield "}\n"
 
 
-def _error_parts(
+def _iter_error_json(
     code: int, message: str, cause: str | Cause, index: int
 ) -> Iterator[str]:
     yield f'{{"errorCode":{code},"message":{quoted(message)},"cause":"'
@@ -99,10 +99,10 @@ def _node_json(node: NodeView, now_ns: int) -> str:
             f'"modifiedIndex":{node.modified_index},'
             f'"createdIndex":{node.created_index}}}'
         )
-    return "".join(_node_parts(node, now_ns))
+    return "".join(_iter_node_json(node, now_ns))
 
 
-def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
+def _iter_node_json(root: NodeView, now_ns: int) -> Iterator[str]:
     """Yield the JSON of a node and its children, using a stack instead of recursion."""
     # For each directory on the way down: its children not yet seen, and its closing
     # text.
@@ -121,14 +121,14 @@ def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
                 yield from escape_in_chunks(data)
                 fields = [
                     '"',
-                    *_fields_after_value(node, now_ns),
+                    *_dir_and_ttl_json_fields(node, now_ns),
                     *_index_json_fields(node),
                 ]
                 yield ",".join(fields) + "}"
             elif data is not None and node.expiration_ns is None:
                 yield separator + _node_json(node, now_ns)
             else:
-                fields = _fields_before_nodes(node, now_ns)
+                fields = _json_fields_before_children(node, now_ns)
                 if node.nodes is not None:
                     yield f"{separator}{{{','.join(fields)}"
                     above.append((children, ending))
@@ -150,17 +150,17 @@ def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
             separator = ","
 
 
-def _fields_before_nodes(node: NodeView, now_ns: int) -> list[str]:
+def _json_fields_before_children(node: NodeView, now_ns: int) -> list[str]:
     fields = []
     if node.key and node.key != "/":
         fields.append(f'"key":{quoted(node.key)}')
     value = node.value
     if value is not None:
         fields.append(f'"value":{quoted(value)}')
-    return fields + _fields_after_value(node, now_ns)
+    return fields + _dir_and_ttl_json_fields(node, now_ns)
 
 
-def _fields_after_value(node: NodeView, now_ns: int) -> list[str]:
+def _dir_and_ttl_json_fields(node: NodeView, now_ns: int) -> list[str]:
     fields = []
     if node.dir:
         fields.append('"dir":true')

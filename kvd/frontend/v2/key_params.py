@@ -9,7 +9,7 @@ from typing import Final
 from kvd.base.value_class import ValueClass
 from kvd.errors import ErrorCode, RequestError
 from kvd.net.http.exchange import Request
-from kvd.net.http.query import add_query, form_fields
+from kvd.net.http.query import form_fields, parse_query_into
 
 _TRUE = frozenset((b"1", b"t", b"T", b"TRUE", b"true", b"True"))
 _FALSE = frozenset((b"0", b"f", b"F", b"FALSE", b"false", b"False"))
@@ -92,7 +92,7 @@ def read_params(request: Request) -> KeyParams:
         fields = form_fields(request)
     elif request.query:
         fields = {}
-        problem = add_query(fields, request.query)
+        problem = parse_query_into(fields, request.query)
         if problem:
             raise RequestError(ErrorCode.INVALID_FORM, problem)
     else:

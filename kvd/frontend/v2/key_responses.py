@@ -7,7 +7,7 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from kvd.errors import ErrorCode, RequestError, Unavailable
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.key_json import (
     error_json,
     error_json_chunks,
@@ -59,7 +59,7 @@ ERRORS = {
 class KeyResponses:
     """Builds the HTTP responses of the v2 keys API."""
 
-    def __init__(self, member: ServedMember, scheduler: Scheduler) -> None:
+    def __init__(self, member: MemberContext, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self._cluster_id = f"{member.node.cluster_id:x}"
         # A large response is rendered over several reactor iterations, so its nodes
@@ -67,7 +67,7 @@ class KeyResponses:
         self._freeze = member.v2.freeze
         self._wall_time_ns = member.wall_time_ns
 
-    def event(
+    def build_event_response(
         self, status: int, headers: bytes, event: Event, *, bodiless: bool = False
     ) -> Response | Deferred[AnyResponse]:
         """
@@ -101,7 +101,9 @@ class KeyResponses:
             bodiless=bodiless,
         )
 
-    def error(self, error: RequestError) -> Response | Deferred[AnyResponse]:
+    def build_error_response(
+        self, error: RequestError
+    ) -> Response | Deferred[AnyResponse]:
         """
         Build an error response, which may be large if its cause quotes the client's
         input.

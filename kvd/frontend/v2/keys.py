@@ -11,8 +11,8 @@ from twisted.python.failure import Failure
 
 from kvd.base.value_class import ValueClass
 from kvd.errors import KvdError, RequestError, Unavailable, invariant
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.request_counts import RequestCounts
-from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.authorization import ONLY_V3, Authorization
 from kvd.frontend.v2.key_params import KeyParams, PathLimits, read_params
 from kvd.frontend.v2.key_responses import (
@@ -32,7 +32,7 @@ from kvd.net.http.exchange import (
     PendingResponse,
     Request,
     Response,
-    as_chainable,
+    as_value_or_deferred,
 )
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.replica.node.interfaces import AppliedResult
@@ -67,7 +67,7 @@ class Keys:
 
     def __init__(
         self,
-        member: ServedMember,
+        member: MemberContext,
         *,
         authorization: Authorization,
         watches: Watches,
@@ -108,7 +108,9 @@ class Keys:
             return method_not_allowed(_ALLOWED)
         if len(request.body) > LONG_BYTES:
             reading = read_long_form(self._scheduler, request)
-            return reading.addCallback(lambda read: as_chainable(self.handle(read)))
+            return reading.addCallback(
+                lambda read: as_value_or_deferred(self.handle(read))
+            )
         started_at = self._seconds() - self._scheduler.waited_seconds
         try:
             params = read_params(request)
@@ -116,7 +118,7 @@ class Keys:
             if len(path) > self._paths.safe_length:
                 self._paths.check(path)
         except RequestError as error:
-            return self._responses.error(error)
+            return self._responses.build_error_response(error)
         auth = self._auth
         # etcd reads its auth-enabled flag from the store for every keys request, so
         # count one read in the store statistics.
@@ -132,7 +134,7 @@ class Keys:
             return self._authenticate(request, parsed)
         if method in {"GET", "HEAD"}:
             return self._execute_request(request, parsed, None)
-        if self._authorization.protects_writes:
+        if self._authorization.writes_require_auth:
             return self._authenticate(request, parsed)
         self._received[method] += 1
         return self._write(request, parsed, None)
@@ -184,14 +186,14 @@ class Keys:
     def _authorize(
         self, principal: Principal | None, request: Request, parsed: _KeysRequest
     ) -> AnyResponse | Deferred[AnyResponse]:
-        allowed = self._authorization.allows(
+        allowed = self._authorization.allows_key_access(
             principal,
             request.path[len(PREFIX) :],
             write=parsed.method not in {"GET", "HEAD"},
             recursive=parsed.params.recursive,
         )
         if principal is not None:
-            self._authorization.identify(request, principal)
+            self._authorization.attribute_to_user(request, principal)
         is_on = self._auth.enabled
         if allowed:
             # A v2 log entry can name only a v2 user, so omit the user if only v3
@@ -222,7 +224,7 @@ class Keys:
         self._received[method] += 1
         if method in {"GET", "HEAD"}:
             return self._read(method, path, params, timing.started_at, timing)
-        return as_chainable(self._write(request, parsed, principal))
+        return as_value_or_deferred(self._write(request, parsed, principal))
 
     def _read(
         self,
@@ -246,7 +248,7 @@ class Keys:
             return self._with_slow_request_log(
                 response, method, path, started_at, timing
             )
-        response = self._responses.event(
+        response = self._responses.build_event_response(
             200, self._raft_headers(event.etcd_index), event, bodiless=method == "HEAD"
         )
         seconds = self._seconds() - started_at
@@ -340,7 +342,7 @@ class Keys:
         )
         return encode_command(command)
 
-    def applied(
+    def applied_write_response(
         self, applied: AppliedResult, parsed: _KeysRequest
     ) -> AnyResponse | Deferred[AnyResponse]:
         """Build the response to a write that has been applied."""
@@ -358,7 +360,7 @@ class Keys:
             if parsed.params.no_value_on_success and action in _NO_VALUE_ACTIONS:
                 body = b'{"action":"%b"}\n' % action.encode("ascii")
                 return Response(status, headers, body)
-            return self._responses.event(status, headers, event)
+            return self._responses.build_event_response(status, headers, event)
         invariant(
             isinstance(event, RequestError),
             "a v2 write returned neither an event nor an error",
@@ -389,7 +391,9 @@ class Keys:
         self._counts.count_failed(method, response.status)
         return response
 
-    def failed(self, error: KvdError, parsed: _KeysRequest) -> AnyResponse:
+    def failed_write_response(
+        self, error: KvdError, parsed: _KeysRequest
+    ) -> AnyResponse:
         """Build the response to a write whose proposal failed."""
         method = parsed.method
         self._log_if_slow(method, parsed.path, parsed.timing)
@@ -402,7 +406,7 @@ class Keys:
         self, method: str, error: RequestError
     ) -> AnyResponse | Deferred[AnyResponse]:
         self._counts.count_failed(method, ERRORS[error.code][0])
-        return self._responses.error(error)
+        return self._responses.build_error_response(error)
 
     def _raft_headers(self, etcd_index: int) -> bytes:
         """
@@ -438,7 +442,7 @@ class _PendingWrite:
     def proposal_applied(self, applied: AppliedResult) -> None:
         """Respond to the client with the result of its applied write."""
         try:
-            response = self._keys.applied(applied, self._parsed)
+            response = self._keys.applied_write_response(applied, self._parsed)
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
             _log.failure(
                 "internal error while handling a {method} request",
@@ -461,7 +465,7 @@ class _PendingWrite:
 
     def proposal_failed(self, error: KvdError) -> None:
         """Respond to the client with the error that its write failed with."""
-        self.response.deliver(self._keys.failed(error, self._parsed))
+        self.response.deliver(self._keys.failed_write_response(error, self._parsed))
 
 
 def _store_operation_for(method: str, params: KeyParams) -> Op:

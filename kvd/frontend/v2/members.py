@@ -18,14 +18,19 @@ from werkzeug.exceptions import MethodNotAllowed
 from kvd.base.gocompat import json_struct
 from kvd.base.gocompat.urls import BadUrlError, normalize_peer_urls
 from kvd.errors import ReconfigurationRejected, Unavailable
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.membership import Membership
-from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.authorization import Authorization
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import Request, Response, RouteResult
 from kvd.net.http.json_text import encode, quoted
-from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
+from kvd.net.http.resources import (
+    ResponseResource,
+    endpoint,
+    kvd_request_of,
+    render_routing_error,
+)
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.v2.commands import Principal
 
@@ -49,7 +54,7 @@ class MembersApi:
     app = Klein()
     _log = Logger()
 
-    def __init__(self, member: ServedMember, authorization: Authorization) -> None:
+    def __init__(self, member: MemberContext, authorization: Authorization) -> None:
         self._member = member
         self._authorization = authorization
         self._membership = Membership(
@@ -83,29 +88,29 @@ class MembersApi:
         self, request: server.Request, member_id: str = ""
     ) -> RouteResult:
         """Add a member (POST), change its peer URLs (PUT) or remove it (DELETE)."""
-        http_request = parsed(request)
+        http_request = kvd_request_of(request)
 
-        def change(by: Principal) -> Deferred[Response]:
+        def propose_change(by: Principal) -> Deferred[Response]:
             who = f"{by.user or 'a client'} at {http_request.client.address}"
             return Deferred.fromCoroutine(
                 self._propose_change(http_request, member_id, who)
             )
 
-        return self._authorization.as_root(http_request, change)
+        return self._authorization.require_root(http_request, propose_change)
 
     # Klein requires this signature.
     @app.handle_errors(MethodNotAllowed)
-    def wrong_method(self, request: object, failure: Failure) -> IResource:  # noqa: ARG002
+    def handle_wrong_method(self, request: object, failure: Failure) -> IResource:  # noqa: ARG002
         """List the allowed methods in etcd's order."""
         return ResponseResource(common_responses.method_not_allowed(ALLOWED))
 
-    app.handle_errors(default_errors)
+    app.handle_errors(render_routing_error)
 
-    def machines(self) -> Response:
+    def list_machines(self) -> Response:
         """Handle ``/v2/machines``: all client URLs, for old clients."""
         members = self._member.cluster.members()
         urls = sorted(url for member in members for url in member.client_urls)
-        return common_responses.sniffed_text(encode(", ".join(urls)))
+        return common_responses.go_style_text_response(encode(", ".join(urls)))
 
     # -- changes -----------------------------------------------------------------------
 
@@ -118,13 +123,13 @@ class MembersApi:
         method = request.method
         if not rest and method != "POST":
             return common_responses.plain_error(
-                405, "Method Not Allowed", self._member.cluster_header
+                405, "Method Not Allowed", self._member.cluster_id_header
             )
         depth_max = self._member.config.json_depth_max
         try:
             member_id = 0 if method == "POST" else read_member_id(rest)
             urls = () if method == "DELETE" else read_peer_urls(request, depth_max)
-        except BadFormError as error:
+        except BadMemberRequestError as error:
             return self._message_response(error.status, error.text)
         membership = self._membership.with_observer(request.audit_observer())
         try:
@@ -136,7 +141,7 @@ class MembersApi:
                     f"request from {who} to change the peer URLs of member "
                     f"{member_id:x} to {','.join(urls)}"
                 )
-                changed = await membership.move(member_id, urls)
+                changed = await membership.update_peer_urls(member_id, urls)
             else:
                 what = f"request from {who} to remove member {member_id:x}"
                 changed = await membership.remove(member_id)
@@ -150,7 +155,7 @@ class MembersApi:
             return self._rejection_response(changed, what)
         if method == "POST":
             return self._json_response(201, f"{_member_json(changed)}\n")
-        return Response(204, self._member.cluster_header, b"", framed=False)
+        return Response(204, self._member.cluster_id_header, b"", framed=False)
 
     def _rejection_response(self, rejection: RejectedChange, what: str) -> Response:
         """
@@ -169,10 +174,10 @@ class MembersApi:
         return self._message_response(500, "Internal Server Error")
 
     def _message_response(self, status: int, text: str) -> Response:
-        return common_responses.message(status, text, self._member.cluster_header)
+        return common_responses.json_error(status, text, self._member.cluster_id_header)
 
     def _json_response(self, status: int, document: str) -> Response:
-        headers = common_responses.JSON + self._member.cluster_header
+        headers = common_responses.JSON + self._member.cluster_id_header
         return Response(status, headers, encode(document))
 
 
@@ -197,7 +202,7 @@ def _list_json(texts: Iterable[str]) -> str:
 # -- Parsing membership requests -------------------------------------------------------
 
 
-class BadFormError(Exception):
+class BadMemberRequestError(Exception):
     """A membership request is invalid. The status and text are sent to the client."""
 
     def __init__(self, status: int, text: str) -> None:
@@ -210,33 +215,35 @@ def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
     """
     Parse a member's peer URLs from a JSON request body, and return them sorted.
 
-    :raises BadFormError: for the first problem that is found.
+    :raises BadMemberRequestError: for the first problem that is found.
     """
     shown = request.headers.get(b"content-type").decode("utf-8", "surrogateescape")
     kind = shown
     if ";" in shown:
         kind = shown.partition(";")[0].strip().lower()
     if kind != _JSON_TYPE:
-        raise BadFormError(415, f"Bad Content-Type {kind}, accept {_JSON_TYPE}")
+        raise BadMemberRequestError(
+            415, f"Bad Content-Type {kind}, accept {_JSON_TYPE}"
+        )
     if request.form_problem == TOO_LARGE:
-        raise BadFormError(413, "request body too large")
+        raise BadMemberRequestError(413, "request body too large")
     if request.form_problem:
-        raise BadFormError(400, request.form_problem)
+        raise BadMemberRequestError(400, request.form_problem)
     try:
         document = json_struct.parse_json(request.body, depth_max=depth_max)
         given = json_struct.unmarshal_struct(document, _BODY).get("peerURLs")
         return normalize_peer_urls(given or ())
     except (json_struct.BadDocumentError, BadUrlError) as error:
-        raise BadFormError(400, str(error)) from error
+        raise BadMemberRequestError(400, str(error)) from error
 
 
 def read_member_id(text: str) -> int:
     """
     Parse the hexadecimal member ID in a path.
 
-    :raises BadFormError: with status 404, if the ID is malformed.
+    :raises BadMemberRequestError: with status 404, if the ID is malformed.
     """
     found = _ID.fullmatch(text)
     if found is None:
-        raise BadFormError(404, f"No such member: {text}")
+        raise BadMemberRequestError(404, f"No such member: {text}")
     return int(found[1] or "0", 16)

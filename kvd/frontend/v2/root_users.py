@@ -13,7 +13,7 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.authentication import Authentication
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc.machine import V3
@@ -40,7 +40,7 @@ class RootUsers:
 
     def __init__(
         self,
-        member: ServedMember,
+        member: MemberContext,
         authenticate: Callable[[Callable[[str], str]], Authentication],
     ) -> None:
         self._auth: Final = member.auth

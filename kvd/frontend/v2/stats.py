@@ -10,11 +10,11 @@ from klein import Klein
 from twisted.web.server import Request
 
 from kvd.base.gocompat import strings
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted, rfc3339_nano
-from kvd.net.http.resources import default_errors, endpoint
+from kvd.net.http.resources import endpoint, render_routing_error
 from kvd.replica.node.raft_traffic import AppendRate, LatencyStats
 
 _SECOND_NS = 1_000_000_000
@@ -44,7 +44,7 @@ class StatsApi:
 
     app = Klein()
 
-    _member: ServedMember
+    _member: MemberContext
     _started_ns: int
 
     @app.route("/self", methods=["GET"])
@@ -64,19 +64,19 @@ class StatsApi:
             f'"leaderInfo":{{"leader":"{leader}",'
             f'"uptime":"{strings.format_duration(uptime_ns)}",'
             f'"startTime":"{_format_local_time(member.wall_time_ns() - uptime_ns)}"}},'
-            f"{self._append_stats_json('recv', traffic.received_appends)},"
-            f"{self._append_stats_json('send', traffic.sent_appends)}}}"
+            f"{self._append_entries_stats_json('recv', traffic.received_appends)},"
+            f"{self._append_entries_stats_json('send', traffic.sent_appends)}}}"
         )
 
     @app.route("/leader", methods=["GET"])
     @endpoint
-    def leader(self, _request: Request) -> Response:
+    def leader_stats(self, _request: Request) -> Response:
         """
         Handle ``/v2/stats/leader``: latencies of the followers; 403 if this member does
         not lead.
         """
         if not self._member.node.status().is_leader:
-            return common_responses.message(403, "not current leader")
+            return common_responses.json_error(403, "not current leader")
         followers = {
             f"{member_id:x}": _follower_latency_json(latency)
             for member_id, latency in self._member.node.traffic.followers.items()
@@ -89,16 +89,16 @@ class StatsApi:
 
     @app.route("/store", methods=["GET"])
     @endpoint
-    def store(self, _request: Request) -> Response:
+    def store_stats(self, _request: Request) -> Response:
         """Handle ``/v2/stats/store``: operations on the v2 store."""
         counted = zip(_COUNTERS, self._member.v2.stats.values(), strict=True)
         return _json_response(
             "{" + ",".join(f'"{name}":{n}' for name, n in counted) + "}"
         )
 
-    app.handle_errors(default_errors)
+    app.handle_errors(render_routing_error)
 
-    def _append_stats_json(self, direction: str, rate: AppendRate) -> str:
+    def _append_entries_stats_json(self, direction: str, rate: AppendRate) -> str:
         """
         Render the count and nonzero rates of append messages in one direction as JSON.
         """

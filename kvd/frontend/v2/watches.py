@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 from twisted.logger import Logger
 
 from kvd.errors import ErrorCode, RequestError
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.key_json import event_json, event_json_chunks
 from kvd.frontend.v2.key_responses import error_response, estimate_event_size
 from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
@@ -41,7 +41,7 @@ class ChunkedEvent:
         self._chunks = chunks
         self.size = size
 
-    def begin(self) -> Iterator[bytes]:
+    def iter_chunks(self) -> Iterator[bytes]:
         """Return a new iterator over all chunks, for one more watcher."""
         self._chunks, chunks = tee(self._chunks)
         return chunks
@@ -57,7 +57,7 @@ class Watches:
     :ivar backlog_max: maximum number of events queued for a client that is not reading.
     """
 
-    def __init__(self, member: ServedMember, scheduler: Scheduler) -> None:
+    def __init__(self, member: MemberContext, scheduler: Scheduler) -> None:
         self._store = member.v2
         self._cluster_id = f"{member.node.cluster_id:x}"
         self._wall_time_ns = member.wall_time_ns
@@ -102,7 +102,7 @@ class Watches:
         )
         self.watcher_count += 1
         watch.flow.watchers += 1
-        return StreamedResponse(200, headers(watch.watched.index), watch.begin)
+        return StreamedResponse(200, headers(watch.watched.index), watch.start_sending)
 
     def render(self, event: Event) -> Rendered:
         """Render an event, once for all watchers."""
@@ -160,7 +160,7 @@ class Watch:
         self._is_scheduled = False  # a write to the client is already scheduled
         self._is_ending = False  # end the watch once the large event has been sent
 
-    def begin(self, outlet: BodySink) -> Watch:
+    def start_sending(self, outlet: BodySink) -> Watch:
         """Start sending events, after the response headers have been sent."""
         self._outlet = outlet
         hit = self.watched.event
@@ -194,7 +194,7 @@ class Watch:
             and not outlet.is_blocked
             and not self._backlog
             and self._chunks is None
-            and self._has_time_to_send(rendered)
+            and self._can_send_without_yielding(rendered)
         ):
             self._send(outlet, rendered)
             return
@@ -218,7 +218,7 @@ class Watch:
         # after the last event that it received.
         backlog.clear()
         if outlet is not None:
-            self._end_after_event(outlet)
+            self._end_after_current_event(outlet)
         else:
             backlog.append(None)
 
@@ -237,7 +237,7 @@ class Watch:
             if (
                 self._chunks is not None
                 or not backlog
-                or not self._has_time_to_send(backlog[0])
+                or not self._can_send_without_yielding(backlog[0])
             ):
                 if not self._is_scheduled:
                     self._is_scheduled = True
@@ -265,9 +265,9 @@ class Watch:
     def finish(self) -> None:
         """End the response after the event that is being sent."""
         if self._outlet is not None:
-            self._end_after_event(self._outlet)
+            self._end_after_current_event(self._outlet)
 
-    def _has_time_to_send(self, rendered: Rendered | None) -> bool:
+    def _can_send_without_yielding(self, rendered: Rendered | None) -> bool:
         return rendered is None or (
             isinstance(rendered, bytes)
             and self._watches.scheduler.has_time_left(
@@ -318,14 +318,14 @@ class Watch:
         if rendered is None:
             self._end(outlet)
         elif isinstance(rendered, ChunkedEvent):
-            self._chunks = rendered.begin()
+            self._chunks = rendered.iter_chunks()
             self._chunked_event_bytes = rendered.size
         elif self._stream:
             outlet.send(rendered)
         else:
             self._end(outlet, rendered)
 
-    def _end_after_event(self, outlet: BodySink) -> None:
+    def _end_after_current_event(self, outlet: BodySink) -> None:
         """End the stream as soon as possible without truncating an event."""
         if self._chunks is None:
             self._end(outlet)

@@ -118,7 +118,7 @@ class Audit:
             if is_responsible(time_ns):
                 lease = f'"api":"v3","what":"lease expired","id":"{lease_id:x}"'
                 self.record_applied_request(lease, revision, "", "")
-                self.log.record_client(
+                self.log.record_revision_author(
                     revision, f"the expiry of lease {lease_id:x}", ""
                 )
 
@@ -183,7 +183,7 @@ class Audit:
         lines = _iter_audit_lines(fields, changes, revision)
         self.log.write(next(lines), user, address, "ok", revision)
         size = 2 * changes.total_key_bytes() + _CHANGE_BYTES * len(changes)
-        self.log.write_remaining(lines, size, user, address)
+        self.log.write_continuation_lines(lines, size, user, address)
 
 
 def _iter_audit_lines(fields: str, changes: ChangeMap, revision: int) -> Iterator[str]:

@@ -104,7 +104,7 @@ class Auth:
             is_correct = await self._checks.run(
                 partial(password_matches, password, password_hash), queue_key
             )
-            self._checks.record_result(queue_key, right=is_correct)
+            self._checks.record_login_result(queue_key, is_correct=is_correct)
             if not is_correct:
                 raise RequestRejected(rpc_errors.AUTH_FAILED)
             self._password_cache.add(password, password_hash)

@@ -80,7 +80,9 @@ class Cluster:
     ) -> Encoded:
         peer_urls = _parse_peer_urls(request.peerURLs)
         _raise_if_rejected(
-            await self._audited_membership(caller).move(request.ID, peer_urls)
+            await self._audited_membership(caller).update_peer_urls(
+                request.ID, peer_urls
+            )
         )
         return self._member_list_response(pb.MemberUpdateResponse)
 

@@ -389,7 +389,9 @@ def _client_identity(request: Request) -> Client:
     """
     client = request.client
     names = (
-        client.names if client.names and request.headers.claims_certificate() else ()
+        client.names
+        if client.names and request.headers.requests_certificate_auth()
+        else ()
     )
     return Client(client.address, names, client.flow)
 

@@ -247,7 +247,7 @@ class GatewayStream:
         """Whether no response is queued or being rendered."""
         return not self._waiting and self._line is None and self._rendering is None
 
-    def begin(self, outlet: BodySink) -> GatewayStream:
+    def start_body(self, outlet: BodySink) -> GatewayStream:
         """Start sending the body, after the response headers have been sent."""
         self._outlet = outlet
         self._write_responses()
@@ -276,7 +276,7 @@ class GatewayStream:
         """
         if not self.http_response.called and self._waiting:
             self.http_response.callback(
-                StreamedResponse(200, self._headers, self.begin)
+                StreamedResponse(200, self._headers, self.start_body)
             )
             return
         outlet = self._outlet

@@ -96,14 +96,18 @@ class AdmissionControl:
         """
         return list(self._principals.values())
 
-    def open_flow(
-        self, address: str, names: tuple[str, ...] = (), *, needs_user: bool = False
+    def track_connection(
+        self,
+        address: str,
+        names: tuple[str, ...] = (),
+        *,
+        is_auth_enabled: bool = False,
     ) -> Flow:
         """
         Create the :class:`Flow` that tracks a new connection's CPU time and memory.
 
         :param names: the names in the client's verified certificate.
-        :param needs_user: whether authentication is enabled. A client without a
+        :param is_auth_enabled: whether authentication is enabled. A client without a
             certificate then has low priority until it authenticates.
         """
         root = self.scheduler.root
@@ -111,7 +115,7 @@ class AdmissionControl:
             return Flow(
                 self._get_or_create_principal(f"user {names[0]}", root), address
             )
-        if needs_user:
+        if is_auth_enabled:
             name = f"unauthenticated {client_network(address)}"
             return Flow(
                 self._get_or_create_principal(name, self._unauthenticated), address

@@ -32,7 +32,7 @@ _HEADER_NAME: Final = re.compile(rb"[a-z0-9-]{1,64}")
 _SHOWN_PATH_MAX: Final = 1024
 
 
-class Bridge:
+class ResourceBridge:
     """Serves a resource from kvd's HTTP/1, HTTP/2 and in-process connections."""
 
     def __init__(self, root: IResource, clock: IReactorTime) -> None:
@@ -46,10 +46,12 @@ class Bridge:
         """
         if request is not None:
             return dispatch(self._site.resource, request, parsed)
-        request = self._web_request(parsed)
-        return dispatch(self._site.resource, request, parsed).addBoth(_close, request)
+        request = self._build_twisted_request(parsed)
+        return dispatch(self._site.resource, request, parsed).addBoth(
+            _finish_request, request
+        )
 
-    def _web_request(self, parsed: exchange.Request) -> Request:
+    def _build_twisted_request(self, parsed: exchange.Request) -> Request:
         """
         Build a ``twisted.web`` request.
 
@@ -73,7 +75,9 @@ class Bridge:
         return request
 
 
-def _close(result: AnyResponse | Failure, request: Request) -> AnyResponse | Failure:
+def _finish_request(
+    result: AnyResponse | Failure, request: Request
+) -> AnyResponse | Failure:
     """Notify the request's observers, and release the request's path and headers."""
     if not request.finished:
         if isinstance(result, Failure):

@@ -56,6 +56,6 @@ class CallQueue:
             self._waiting[call] = None
             call.set_owner(self)
 
-    def call_ended(self, call: Call) -> None:
+    def on_call_finished(self, call: Call) -> None:
         """Remove a finished request from the queue."""
         self._waiting.pop(call, None)

@@ -34,7 +34,7 @@ from kvd.net.http.exchange import (
     Handler,
     Request,
     Response,
-    as_chainable,
+    as_value_or_deferred,
 )
 from kvd.net.http.headers import BadRequestError, HeaderBlock, HeaderBlockCache
 from kvd.net.http.request_line import RequestLine, parse_request_line
@@ -145,7 +145,7 @@ class Call:
         """Whether an ``HttpPort`` has started to serve the request."""
         return self._server is not None
 
-    def starts_with(self, starts: tuple[bytes, ...]) -> bool:
+    def request_line_starts_with(self, starts: tuple[bytes, ...]) -> bool:
         """Return whether the request line would start with one of these prefixes."""
         request = self._request
         return (b"%b %b " % (request.method, request.target)).startswith(starts)
@@ -171,7 +171,7 @@ class Call:
         self.is_blocked = True
         if self._server is not None and not self._finished:
             self._reserve_memory(self._server, SMALL_BYTES).start_stall_timer()
-            self._server.client_blocked(self)
+            self._server.monitor_stalled_client(self)
 
     def track_unsent_bytes(self, now: float) -> bool:
         """
@@ -222,14 +222,14 @@ class Call:
         """
         self._owner = owner
 
-    def begin(self, server: HttpPort) -> None:
+    def start(self, server: HttpPort) -> None:
         """
         Serve the request now, or queue it if other clients are waiting for CPU time.
         """
         if self._finished or self._flow is not None:
             return
         client = self._request.client
-        self._flow = client.flow or server.open_flow(client)
+        self._flow = client.flow or server.track_connection(client)
         self._flow.requests += 1
         self._run_task = partial(self._run_handler, server)
         server.scheduler.run_or_queue_request(self._flow, self._run_task)
@@ -240,7 +240,7 @@ class Call:
             handler, request = self._parse_and_route(server)
             self._parsed_request = request
             self._origin = request.headers.origin
-            response = as_chainable(handler(request))
+            response = as_value_or_deferred(handler(request))
         except BadRequestError as rejection:
             response = _rejection_response(rejection)
         except Exception:  # noqa: BLE001 -- log it and respond with 500
@@ -313,11 +313,13 @@ class Call:
         :raises RequestRejected: the request is malformed.
         """
         call = self._request
-        line, block = _parse_head(server, call)
+        line, block = _parse_request_line_and_headers(server, call)
         if call.web_request is None:
             path, handler, limit = server.route(line, block)
         else:
-            path, handler, limit = server.route_mounted(line, block, call.web_request)
+            path, handler, limit = server.route_embedded_request(
+                line, block, call.web_request
+            )
         request = Request(line.method, path, line.query, block, line.is_http10)
         request.client = call.client
         if call.client.flow is None:
@@ -345,7 +347,7 @@ class Call:
                 "WebSocket needs a direct HTTP/1.1 connection to a member's client URL"
             )
             response = common_responses.plain_error(501, text)
-        cors = server.framing.cors(self._origin) if response.cors else b""
+        cors = server.framing.cors_headers(self._origin) if response.cors else b""
         if isinstance(response, Response):
             self._mark_finished()
             self._sink.write_response(response, cors)
@@ -396,24 +398,24 @@ class Call:
             if self._request.client.flow is None:
                 self._flow.close()
         if self._owner is not None:
-            self._owner.call_ended(self)
+            self._owner.on_call_finished(self)
 
 
 def body_bytes_max(server: HttpPort, request: CallRequest) -> int:
     """Return the body size limit of a request's route, or 0 if it takes no body."""
     try:
-        return server.route(*_parse_head(server, request))[2]
+        return server.route(*_parse_request_line_and_headers(server, request))[2]
     except BadRequestError:
         return 0
 
 
-def header_lines(headers: bytes) -> list[tuple[bytes, bytes]]:
+def split_header_lines(headers: bytes) -> list[tuple[bytes, bytes]]:
     """Split encoded response headers into (name, value) pairs."""
     lines = (line.partition(b": ") for line in headers.split(b"\r\n") if line)
     return [(name, value) for name, _, value in lines]
 
 
-def _parse_head(
+def _parse_request_line_and_headers(
     server: HttpPort, request: CallRequest
 ) -> tuple[RequestLine, HeaderBlock]:
     """

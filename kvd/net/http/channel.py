@@ -42,13 +42,18 @@ from kvd.net.http.exchange import (
 from kvd.net.http.headers import BadRequestError
 from kvd.net.http.request_line import Http2PrefaceError
 from kvd.net.http.request_parser import RequestParser
-from kvd.net.http.response_framing import CONTINUE, LAST_CHUNK, chunk, encode_rejection
+from kvd.net.http.response_framing import (
+    CONTINUE,
+    LAST_CHUNK,
+    encode_chunk,
+    encode_rejection,
+)
 from kvd.net.http.write_buffer import (
     Transport,
     WriteBuffer,
     is_secure,
-    limit_buffers,
     replace_protocol,
+    shrink_transport_buffers,
 )
 
 if TYPE_CHECKING:
@@ -112,14 +117,14 @@ class Connection:
 
     def connectionMade(self) -> None:
         self._buffer = WriteBuffer(self._transport)
-        self._client = self._port.identify(self._client, self._transport)
-        self._client.flow = self._flow = self._port.open_flow(self._client)
+        self._client = self._port.add_certificate_names(self._client, self._transport)
+        self._client.flow = self._flow = self._port.track_connection(self._client)
         ledger = self._port.admission.ledger
         self._request_memory = ledger.reserve(self._flow, self._cancel_request)
         self._unsent_memory = ledger.reserve(self._flow, self._cancel_response)
         self._parser.secure = is_secure(self._transport)
-        limit_buffers(self._transport)
-        if self._port.admit(self):
+        shrink_transport_buffers(self._transport)
+        if self._port.admit_connection(self):
             self._transport.registerProducer(self, True)
         else:
             self._closing = True
@@ -187,7 +192,7 @@ class Connection:
         self.is_blocked = True
         self._unsent_memory.resize(self._buffer.written_bytes + SMALL_BYTES)
         self._unsent_memory.start_stall_timer()
-        self._port.client_blocked(self)
+        self._port.monitor_stalled_client(self)
 
     def resumeProducing(self) -> None:
         self.is_blocked = False
@@ -253,7 +258,7 @@ class Connection:
         """Whether there is no request, or only one that is waiting for an event."""
         parser = self._parser
         if self._request is None:
-            return not (parser.is_reading_body or parser.unread)
+            return not (parser.is_reading_body or parser.unparsed_bytes)
         return not self.has_request_in_progress
 
     # -- Admission control -------------------------------------------------------------
@@ -292,12 +297,14 @@ class Connection:
             return False
         if self._yielded or self._closing:
             return False
-        return self._port.is_open or self._parser.starts_with(self._port.early)
+        return self._port.is_open or self._parser.request_line_starts_with(
+            self._port.early
+        )
 
     def _process_requests(self) -> None:
         """Serve buffered requests now, or queue them if other clients are waiting."""
         scheduler = self._scheduler
-        if not self._parser.unread:
+        if not self._parser.unparsed_bytes:
             self._buffer.flush()
             if not self._closing:
                 self._wait_for_more_input()
@@ -312,19 +319,19 @@ class Connection:
             self._buffer.flush()
             self._limit_read_ahead()
 
-    def _must_yield(self) -> bool:
+    def _must_yield_cpu(self) -> bool:
         """
         Return whether a pipelined request must wait to let other clients use the CPU.
         """
-        if self._request is not None or not self._parser.unread:
+        if self._request is not None or not self._parser.unparsed_bytes:
             return False
         return not self._scheduler.has_time_left()
 
     def _yield_to_other_clients(self) -> None:
         self._yielded = True
-        self._scheduler.queue_task(self._on_scheduled, self._flow)
+        self._scheduler.queue_task(self._resume_after_yield, self._flow)
 
-    def _on_scheduled(self) -> None:
+    def _resume_after_yield(self) -> None:
         self._yielded = False
         if self._can_start_request():
             self._serve_requests()
@@ -337,16 +344,18 @@ class Connection:
         is_pipelined = False
         try:
             while self._request is None and not self.is_blocked and not self._closing:
-                if not is_open and not parser.starts_with(self._port.early):
+                if not is_open and not parser.request_line_starts_with(
+                    self._port.early
+                ):
                     break
-                parsed = parser.next()
+                parsed = parser.next_request()
                 if parsed is None:
                     break
                 self._start_request(parsed.handler, parsed.request, unread=parsed.last)
                 # Check whether to yield the CPU to other clients only between pipelined
                 # requests. Clients that do not pipeline then avoid the cost of reading
                 # the clock.
-                if is_pipelined and self._must_yield():
+                if is_pipelined and self._must_yield_cpu():
                     self._yield_to_other_clients()
                     break
                 is_pipelined = True
@@ -386,9 +395,9 @@ class Connection:
             self._limit_read_ahead()
             return
         if self._input_ended:
-            self._finish_input()
+            self._handle_end_of_input()
             return
-        needed = parser.needed_bytes
+        needed = parser.memory_needed_bytes
         if needed > SMALL_BYTES and not self._reserve_memory(needed):
             self._port.clear_timeout(self)
             self._pause_reading()
@@ -402,7 +411,7 @@ class Connection:
                 parser.continue_due = False
                 self._transport.write(CONTINUE)
             self._port.start_request_timeout(self, body=True)
-        elif parser.unread:
+        elif parser.unparsed_bytes:
             self._port.start_request_timeout(self, body=False)
         elif self._settings.idle_timeout:
             self._port.start_idle_timeout(self)
@@ -410,10 +419,10 @@ class Connection:
             self._paused = False
             self._transport.resumeProducing()
 
-    def _finish_input(self) -> None:
+    def _handle_end_of_input(self) -> None:
         """Respond to a request truncated by the end of input, if any, or else close."""
         try:
-            parsed = self._parser.end()
+            parsed = self._parser.end_of_input()
         except BadRequestError as rejection:
             self._reject_request(rejection)
             return
@@ -431,7 +440,7 @@ class Connection:
         return True
 
     def _limit_read_ahead(self) -> None:
-        if self._parser.unread > _READ_AHEAD_MAX:
+        if self._parser.unparsed_bytes > _READ_AHEAD_MAX:
             self._pause_reading()
 
     def _pause_reading(self) -> None:
@@ -470,7 +479,7 @@ class Connection:
             response = INTERNAL_ERROR
         if isinstance(response, PendingResponse):
             self._pending_response = response
-            response.listen(self._on_pending_response)
+            response.set_listener(self._on_pending_response)
         # Test for Response first: it is the common case, and isinstance() is slow for
         # Deferred.
         elif isinstance(response, Response) or not isinstance(response, Deferred):
@@ -527,13 +536,17 @@ class Connection:
             or request.is_http10
             or request.method == "HEAD"
         ):
-            data, self._close_after_response = self._framing.encode_uncommon_response(
-                response, request, last=self._close_after_response
+            data, self._close_after_response = (
+                self._framing.encode_special_case_response(
+                    response, request, last=self._close_after_response
+                )
             )
             self._buffer.put(data)
         else:
             self._buffer.put(
-                self._framing.encode_keep_alive(response, request.headers.origin)
+                self._framing.encode_keep_alive_response(
+                    response, request.headers.origin
+                )
             )
         self._on_response_complete()
 
@@ -574,11 +587,11 @@ class Connection:
 
     def send(self, data_chunk: bytes) -> None:
         """Send one chunk of the response body."""
-        self._buffer.put(chunk(data_chunk) if self._chunked else data_chunk)
+        self._buffer.put(encode_chunk(data_chunk) if self._chunked else data_chunk)
         if not self._is_processing:
             self._buffer.flush()
 
-    def take_input(self, on_more: Callable[[], None]) -> bytes:
+    def take_received_bytes(self, on_more: Callable[[], None]) -> bytes:
         """
         Return the bytes received on a connection that was upgraded to WebSocket.
 
@@ -595,7 +608,7 @@ class Connection:
     def end(self, last: bytes = b"") -> None:
         """Send an optional last chunk, and complete the response."""
         if last:
-            self._buffer.put(chunk(last) if self._chunked else last)
+            self._buffer.put(encode_chunk(last) if self._chunked else last)
         if self._chunked:
             self._buffer.put(LAST_CHUNK)
         self._on_response_complete()

@@ -39,7 +39,7 @@ def method_not_allowed(allowed: Sequence[str]) -> Response:
     return Response(405, allow + _PLAIN, b"Method Not Allowed\n")
 
 
-def sniffed_text(body: bytes) -> Response:
+def go_style_text_response(body: bytes) -> Response:
     """
     Build a text response with ``Content-Type`` after ``Content-Length``.
 
@@ -48,7 +48,7 @@ def sniffed_text(body: bytes) -> Response:
     return Response(200, b"", body, late=PLAIN_TEXT)
 
 
-def message(status: int, text: str, extra: bytes = b"") -> Response:
+def json_error(status: int, text: str, extra: bytes = b"") -> Response:
     """
     Build a ``{"message": ...}`` error, as the v2 APIs other than ``/v2/keys`` use.
     """

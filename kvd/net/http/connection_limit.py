@@ -46,7 +46,7 @@ class ConnectionsByAddress:
         is_larger = len(largest) > len(self._by_address.get(address, ())) + 1
         return largest if is_larger else {}
 
-    def find_victim(self, address: str) -> PortConnection | None:
+    def find_connection_to_evict(self, address: str) -> PortConnection | None:
         """
         Return a connection to evict in favor of ``address``, or None.
 

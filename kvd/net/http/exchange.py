@@ -216,14 +216,14 @@ class PendingResponse:
         # The HTTP request to pass to the observer callback along with the response.
         self._request: Request | None = None
 
-    def observe(self, observer: ResponseObserver, request: Request) -> None:
+    def set_observer(self, observer: ResponseObserver, request: Request) -> None:
         """
         Register a callback that sees the response before it is sent to the client.
         """
         self._observer = observer
         self._request = request
 
-    def listen(self, listener: Callable[[AnyResponse], None]) -> None:
+    def set_listener(self, listener: Callable[[AnyResponse], None]) -> None:
         """
         Set the callback that sends the response to the client. It must not raise.
 
@@ -253,7 +253,7 @@ class PendingResponse:
     def as_deferred(self) -> Deferred[AnyResponse]:
         """Return a Deferred that fires with the response."""
         response: Deferred[AnyResponse] = Deferred(lambda _: self.cancel())
-        self.listen(response.callback)
+        self.set_listener(response.callback)
         return response
 
 
@@ -265,7 +265,7 @@ Handler: TypeAlias = Callable[
 ]
 
 
-def as_chainable(
+def as_value_or_deferred(
     response: AnyResponse | Deferred[AnyResponse] | PendingResponse,
 ) -> AnyResponse | Deferred[AnyResponse]:
     """Convert a pending response to a Deferred. Return other values unchanged."""

@@ -137,7 +137,7 @@ class HeaderBlock(ValueClass):
                 return value
         return b""
 
-    def claims_certificate(self) -> bool:
+    def requests_certificate_auth(self) -> bool:
         """
         Return whether the ``Connection`` header says that the client's TLS certificate
         is its own, rather than presented by a browser or proxy for someone else.
@@ -265,7 +265,7 @@ def _parse_fields(fields: list[tuple[bytes, bytes]], *, is_http10: bool) -> Head
     tokens = _parse_tokens(values.get(b"connection", []))
     expects = values.get(b"expect", [])
     continues = b"100-continue" in _parse_tokens(expects)
-    form, form_problem = _parse_form_type(values.get(b"content-type", [b""])[0])
+    form, form_problem = _parse_content_type(values.get(b"content-type", [b""])[0])
     return HeaderBlock(
         length=length,
         chunked=bool(codings),
@@ -307,7 +307,7 @@ def _parse_tokens(values: list[bytes]) -> set[bytes]:
     }
 
 
-def _parse_form_type(content_type: bytes) -> tuple[bool, str]:
+def _parse_content_type(content_type: bytes) -> tuple[bool, str]:
     """Return whether a ``Content-Type`` denotes a form, and its parse error if any."""
     if not content_type:
         return False, ""

@@ -28,7 +28,7 @@ def read_long_form(scheduler: Scheduler, request: Request) -> Deferred[Request]:
 
 def _parse_form(request: Request) -> Generator[None, None, Request]:
     """
-    Parse a form like ``query.add_fields``, yielding about every ``STEP_BYTES``.
+    Parse a form like ``query.parse_form_into``, yielding about every ``STEP_BYTES``.
 
     The body is released after parsing, because it and its fields can each take 10 MiB.
     """
@@ -42,8 +42,8 @@ def _parse_form(request: Request) -> Generator[None, None, Request]:
             end = len(data) if end < 0 else end
             equals = data.find(b"=", at, end)
             equals = end if equals < 0 else equals
-            name = yield from _unescape_in_steps(data, at, equals)
-            value = yield from _unescape_in_steps(data, equals + 1, end)
+            name = yield from _unescape_incrementally(data, at, equals)
+            value = yield from _unescape_incrementally(data, equals + 1, end)
             if at < end:
                 fields.setdefault(name, value)
             at = end + 1
@@ -57,7 +57,9 @@ def _parse_form(request: Request) -> Generator[None, None, Request]:
     return request
 
 
-def _unescape_in_steps(data: bytes, at: int, end: int) -> Generator[None, None, bytes]:
+def _unescape_incrementally(
+    data: bytes, at: int, end: int
+) -> Generator[None, None, bytes]:
     """
     Percent-decode ``data[at:end]``, yielding about every ``STEP_BYTES``.
 

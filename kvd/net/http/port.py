@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from twisted.web import server
 
 
-class BlockedClient(Protocol):
+class StalledClient(Protocol):
     """A connection, HTTP/2 stream or embedded request whose client is not reading."""
 
     def track_unsent_bytes(self, now: float) -> bool:
@@ -109,7 +109,7 @@ class HttpPort(Factory):
         )
         self.scheduler = self.admission.scheduler
         # HTTP/1 connections whose clients have stopped reading.
-        self._blocked: set[BlockedClient] = set()
+        self._blocked: set[StalledClient] = set()
         self._sweep_call: IDelayedCall | None = None
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
@@ -125,7 +125,7 @@ class HttpPort(Factory):
         """
         raise NotImplementedError
 
-    def route_mounted(
+    def route_embedded_request(
         self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
     ) -> tuple[str, Handler, int]:
         """Like :meth:`route`, for a request that a ``twisted.web`` site received."""
@@ -167,7 +167,7 @@ class HttpPort(Factory):
             connection.resume()
         for call in list(self.calls):
             if not call.has_started:
-                call.begin(self)
+                call.start(self)
 
     def drain(self, seconds: float) -> Deferred[None]:
         """
@@ -179,23 +179,25 @@ class HttpPort(Factory):
         self.is_draining = True
         drained: Deferred[None] = Deferred()
         self._drained = drained
-        self._drain_call = self.clock.callLater(seconds, self._abort_remaining)
+        self._drain_call = self.clock.callLater(
+            seconds, self._abort_remaining_connections
+        )
         for connection in list(self.connections):
             connection.drain()
         for call in list(self.calls):
             call.drain()
-        self._check_drained()
+        self._finish_drain_if_idle()
         return drained
 
-    def _abort_remaining(self) -> None:
+    def _abort_remaining_connections(self) -> None:
         self._drain_call = None
         for connection in list(self.connections):
             connection.abort()
         for call in list(self.calls):
             call.abort()
-        self._check_drained()
+        self._finish_drain_if_idle()
 
-    def _check_drained(self) -> None:
+    def _finish_drain_if_idle(self) -> None:
         if self._drained is None or self.connections or self.calls:
             return
         if self._drain_call is not None:
@@ -208,19 +210,19 @@ class HttpPort(Factory):
         drained, self._drained = self._drained, None
         drained.callback(None)
 
-    def identify(self, client: Client, transport: object) -> Client:  # noqa: ARG002 -- used by subclasses
+    def add_certificate_names(self, client: Client, transport: object) -> Client:  # noqa: ARG002 -- used by subclasses
         """Return the client's identity. Subclasses add the names in its certificate."""
         return client
 
     @property
-    def needs_user(self) -> bool:
+    def is_auth_enabled(self) -> bool:
         """Whether authentication is enabled."""
         return False
 
-    def open_flow(self, client: Client) -> Flow:
+    def track_connection(self, client: Client) -> Flow:
         """Create the ``Flow`` that tracks a new connection's CPU time and memory."""
-        return self.admission.open_flow(
-            client.address, client.names, needs_user=self.needs_user
+        return self.admission.track_connection(
+            client.address, client.names, is_auth_enabled=self.is_auth_enabled
         )
 
     # -- Calls: requests that have no HTTP/1 connection --------------------------------
@@ -240,18 +242,18 @@ class HttpPort(Factory):
         else:
             self.calls[call] = None
             call.set_owner(self)
-            if self.is_open or call.starts_with(self.early):
-                call.begin(self)
+            if self.is_open or call.request_line_starts_with(self.early):
+                call.start(self)
 
-    def call_ended(self, call: Call) -> None:
+    def on_call_finished(self, call: Call) -> None:
         """Stop counting a finished :class:`Call` against ``connections-max``."""
         if self.calls.pop(call, self) is None:
             self._call_quota.release(call.address, 1)
-        self._check_drained()
+        self._finish_drain_if_idle()
 
     # -- Called by connections ---------------------------------------------------------
 
-    def admit(self, connection: PortConnection) -> bool:
+    def admit_connection(self, connection: PortConnection) -> bool:
         """
         Register a new connection. Return False if it must be rejected.
 
@@ -263,7 +265,7 @@ class HttpPort(Factory):
         """
         if len(self.connections) >= self.connections_max:
             is_crowded = len(self._rejected) >= self._rejections_max
-            victim = self._by_address.find_victim(connection.address)
+            victim = self._by_address.find_connection_to_evict(connection.address)
             self._rejected.add(victim or connection)
             if victim is None:
                 return False
@@ -286,7 +288,7 @@ class HttpPort(Factory):
 
         Return None if this port does not support HTTP/2.
         """
-        successor = self.http2_connection(client)
+        successor = self.create_http2_connection(client)
         if successor is None:
             return None
         self.clear_timeout(connection)
@@ -296,7 +298,7 @@ class HttpPort(Factory):
         self._by_address.add(successor, successor.address)
         return cast(IProtocol, successor)
 
-    def http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- used by subclasses
+    def create_http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- used by subclasses
         """
         Create an HTTP/2 connection, or return None if this port does not support it.
         """
@@ -309,7 +311,7 @@ class HttpPort(Factory):
         self._by_address.remove(connection, connection.address)
         self.clear_timeout(connection)
         self._blocked.discard(connection)
-        self._check_drained()
+        self._finish_drain_if_idle()
 
     def start_request_timeout(self, connection: PortConnection, *, body: bool) -> bool:
         """Start the header or body timeout. Return False if one is already running."""
@@ -341,7 +343,7 @@ class HttpPort(Factory):
         """Limit how long a client may take to read the data sent before a close."""
         self._set_deadline(connection, self.settings.body_timeout / 1000)
 
-    def client_blocked(self, connection: BlockedClient) -> None:
+    def monitor_stalled_client(self, connection: StalledClient) -> None:
         """Periodically measure the unsent data of a client that has stopped reading."""
         self._blocked.add(connection)
         self._schedule_timeout_check()
@@ -382,14 +384,16 @@ class HttpPort(Factory):
         if self.any_host or line.secure:
             return None
         host = fields.host if line.host is None else line.host
-        return None if _host_name(host or b"") in self._hosts else _reject_misdirected
+        return (
+            None if _host_name(host or b"") in self._hosts else _reject_disallowed_host
+        )
 
     def is_cross_origin(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """Return whether a request comes from another origin that may not write."""
         host = fields.host if line.host is None else line.host
         return self.origins.is_cross_origin(fields.origin, host or b"", fields.fields)
 
-    def unclean_path_handler(self, line: RequestLine) -> Handler | None:
+    def path_redirect_handler(self, line: RequestLine) -> Handler | None:
         """
         Return a handler for the target ``*`` or for a path that needs a redirect.
 
@@ -434,5 +438,5 @@ _empty_star = constant_handler(common_responses.EMPTY_STAR)
 _bad_star = constant_handler(common_responses.BAD_STAR)
 
 
-def _reject_misdirected(request: Request) -> Response:
+def _reject_disallowed_host(request: Request) -> Response:
     return common_responses.misdirected_request(request.headers.host or b"")

@@ -28,22 +28,22 @@ def form_fields(request: Request) -> dict[bytes, bytes]:
     block = request.headers
     problem = block.form_problem or request.form_problem
     if block.form and not request.form_problem and request.body:
-        found = add_fields(fields, request.body)
+        found = parse_form_into(fields, request.body)
         problem = problem or found
     if request.query:
-        found = add_query(fields, request.query)
+        found = parse_query_into(fields, request.query)
         problem = problem or found
     if problem:
         raise RequestError(ErrorCode.INVALID_FORM, problem)
     return fields
 
 
-def add_query(fields: dict[bytes, bytes], query: str) -> str:
-    """Parse a query string into ``fields``, like :func:`add_fields`."""
-    return add_fields(fields, query.encode("utf-8", "surrogateescape"))
+def parse_query_into(fields: dict[bytes, bytes], query: str) -> str:
+    """Parse a query string into ``fields``, like :func:`parse_form_into`."""
+    return parse_form_into(fields, query.encode("utf-8", "surrogateescape"))
 
 
-def add_fields(fields: dict[bytes, bytes], data: bytes) -> str:
+def parse_form_into(fields: dict[bytes, bytes], data: bytes) -> str:
     """
     Parse a form into ``fields``, keeping the existing value of a repeated name.
 
@@ -80,7 +80,7 @@ def form_problem(data: bytes) -> str:
     return _TOO_MANY if data.count(b"&") >= FIELDS_MAX else ""
 
 
-def all_values(query: str) -> dict[str, list[str]]:
+def query_values_by_name(query: str) -> dict[str, list[str]]:
     """
     Return all values of each query parameter, in order.
 
@@ -89,7 +89,7 @@ def all_values(query: str) -> dict[str, list[str]]:
     values: dict[str, list[str]] = {}
     for field in query.split("&", FIELDS_MAX)[:FIELDS_MAX]:
         fields: dict[bytes, bytes] = {}
-        add_query(fields, field)
+        parse_query_into(fields, field)
         for name, value in fields.items():
             values.setdefault(_decode_text(name), []).append(_decode_text(value))
     return values

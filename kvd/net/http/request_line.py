@@ -87,7 +87,7 @@ class RequestLine(ValueClass):
         self.prefix: Final = prefix
 
 
-def parse_common_line(line: bytes) -> RequestLine | None:
+def parse_typical_request_line(line: bytes) -> RequestLine | None:
     """Parse a typical HTTP/1.1 request line quickly, or return None for any other."""
     words = line.split(b" ")
     if len(words) == 3 and words[2] == b"HTTP/1.1":
@@ -106,7 +106,7 @@ def parse_common_line(line: bytes) -> RequestLine | None:
     return None
 
 
-def is_http(line: bytes) -> bool:
+def looks_like_http(line: bytes) -> bool:
     """Return whether a line looks like an HTTP/1 request line or the HTTP/2 preface."""
     words = line.split(b" ", 2)
     version = _VERSION.fullmatch(words[2]) if len(words) == 3 else None
@@ -121,12 +121,12 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
     :param first: true for the first request on a connection.
     :raises RequestRejected: the line is malformed.
     """
-    common = parse_common_line(line)
+    common = parse_typical_request_line(line)
     if common is not None:
         return common
     if first and line == _HTTP2:
         raise Http2PrefaceError
-    if first and not is_http(line):
+    if first and not looks_like_http(line):
         raise NotHttpError
     words = line.split(b" ", 2)
     if len(words) != 3 or not strings.is_http_token(words[0]):

@@ -27,9 +27,9 @@ from kvd.net.http.headers import (
 )
 from kvd.net.http.request_line import (
     RequestLine,
-    is_http,
-    parse_common_line,
+    looks_like_http,
     parse_request_line,
+    parse_typical_request_line,
 )
 
 if TYPE_CHECKING:
@@ -117,11 +117,11 @@ class RequestParser:
         return bytes(self._data[self._position :])
 
     @property
-    def unread(self) -> int:
+    def unparsed_bytes(self) -> int:
         """The number of buffered bytes that have not been parsed."""
         return len(self._data) - self._position
 
-    def starts_with(self, starts: tuple[bytes, ...]) -> bool:
+    def request_line_starts_with(self, starts: tuple[bytes, ...]) -> bool:
         """Return whether the next request line starts with one of these prefixes."""
         return self._body is None and self._data.startswith(starts, self._position)
 
@@ -131,17 +131,17 @@ class RequestParser:
         return self._body is not None
 
     @property
-    def needed_bytes(self) -> int:
+    def memory_needed_bytes(self) -> int:
         """The memory that the incoming request may need, or 0 while it is small."""
         body = self._body
         if body is None:
-            is_long = self.unread > SMALL_BYTES
+            is_long = self.unparsed_bytes > SMALL_BYTES
             return self._settings.header_bytes_max if is_long else 0
         if body.chunked is not None:
             return body.limit
         return body.request.headers.length if body.wanted else 0
 
-    def next(self) -> ParsedRequest | None:
+    def next_request(self) -> ParsedRequest | None:
         """
         Parse the next request, or return None if it is incomplete.
 
@@ -165,11 +165,11 @@ class RequestParser:
         if end < 0 or len(head) > settings.header_bytes_max:
             return self._parse_next_slow_path()
         line, _, block = head.partition(b"\r\n")
-        common_line = parse_common_line(line)
+        common_line = parse_typical_request_line(line)
         blocks = self._blocks
         fields = blocks.known.get(block)
         if fields is None:
-            fields = self._lookup_with_credentials(block)
+            fields = self._cached_headers_with_credentials(block)
         if (
             common_line is None
             or fields is None
@@ -177,13 +177,13 @@ class RequestParser:
         ):
             if b"\n" in line or b"\n\n" in block or b"\n\r\n" in block:
                 return self._parse_next_slow_path()
-            self._consume_to(end + 4)
-            return self._parse_head(line, block, common_line)
-        self._consume_to(end + 4)
+            self._discard_input_up_to(end + 4)
+            return self._parse_request_line_and_headers(line, block, common_line)
+        self._discard_input_up_to(end + 4)
         self._first = False
         return self._route(common_line, fields)
 
-    def _lookup_with_credentials(self, block: bytes) -> HeaderBlock | None:
+    def _cached_headers_with_credentials(self, block: bytes) -> HeaderBlock | None:
         """
         Find a header block in the shared cache, ignoring its ``Authorization`` line.
 
@@ -212,7 +212,7 @@ class RequestParser:
             line_bytes = (line_end if line_end >= 0 else len(buffer)) - at
             if line_end >= 0:
                 self._line_bytes = line_bytes
-                if self._first and not is_http(self._first_line(line_bytes)):
+                if self._first and not looks_like_http(self._first_line(line_bytes)):
                     raise NotHttpError
         if (
             size > settings.header_bytes_max
@@ -224,8 +224,10 @@ class RequestParser:
             return None
         line = self._first_line(line_bytes)
         block = bytes(buffer[at + line_bytes + 1 : found.start() + 1])
-        self._consume_to(found.end())
-        return self._parse_head(line, block.removesuffix(b"\n").removesuffix(b"\r"))
+        self._discard_input_up_to(found.end())
+        return self._parse_request_line_and_headers(
+            line, block.removesuffix(b"\n").removesuffix(b"\r")
+        )
 
     def _first_line(self, size: int) -> bytes:
         """Return the request line, given the number of bytes before its line feed."""
@@ -233,7 +235,7 @@ class RequestParser:
             b"\r"
         )
 
-    def _consume_to(self, at: int) -> None:
+    def _discard_input_up_to(self, at: int) -> None:
         buffer = self._data
         if isinstance(buffer, bytearray):
             del buffer[:at]
@@ -242,7 +244,7 @@ class RequestParser:
         self._scanned = 0
         self._line_bytes = -1
 
-    def _parse_head(
+    def _parse_request_line_and_headers(
         self, line: bytes, block: bytes, common_line: RequestLine | None = None
     ) -> ParsedRequest | None:
         """
@@ -271,7 +273,7 @@ class RequestParser:
         if length <= limit and len(self._data) - at >= length > 0:
             # The common case: the whole body arrived with the headers.
             request.body = bytes(self._data[at : at + length])
-            self._consume_to(at + length)
+            self._discard_input_up_to(at + length)
             self.continue_due = fields.awaits_continue and not is_http10
             return ParsedRequest(handler, request, False)
         if length > (limit or _UNWANTED_BODY_MAX):
@@ -313,9 +315,9 @@ class RequestParser:
             request.form_problem = problem
         return ParsedRequest(body.handler, request, bool(problem))
 
-    def end(self) -> ParsedRequest | None:
+    def end_of_input(self) -> ParsedRequest | None:
         """
-        Handle the end of input, after :meth:`next` has returned None.
+        Handle the end of input, after :meth:`next_request` has returned None.
 
         :returns: the request whose body was truncated, if any.
         :raises RequestRejected: the input ended within a request's headers.
@@ -327,7 +329,7 @@ class RequestParser:
             is_delimited = body.chunked is not None or not body.wanted
             cut_off = self._complete_request(body, b"", "unexpected EOF")
             return cut_off._replace(last=is_delimited)
-        if self.unread:
+        if self.unparsed_bytes:
             if self._first and b"\n" not in self._data:
                 raise NotHttpError
             raise BadRequestError(BAD_REQUEST)

@@ -12,7 +12,7 @@ could return a ``klein.Response``::
         def store(self, request):
             return Response(200, JSON, b"{}")
 
-        app.handle_errors(default_errors)
+        app.handle_errors(render_routing_error)
 
 The port that admitted the request sends the response. It therefore applies CORS, the
 audit log, flow control and draining in the same way for every route.
@@ -42,7 +42,7 @@ from kvd.net.http.exchange import (
     AnyResponse,
     PendingResponse,
     RouteResult,
-    as_chainable,
+    as_value_or_deferred,
 )
 
 # the order in etcd's Allow headers
@@ -61,11 +61,11 @@ _Route: TypeAlias = Callable[
 ]
 
 
-class _IExchange(Interface):
-    """The key of the :class:`_Exchange` component of a request."""
+class _IRequestContext(Interface):
+    """The key of the :class:`_RequestContext` component of a request."""
 
 
-class _Exchange:
+class _RequestContext:
     """
     Links a ``twisted.web`` request to the ``HttpPort`` that sends its response.
 
@@ -91,7 +91,7 @@ class ResponseResource(Resource):
         """
         Pass the route's result to the ``HttpPort``, unless the request was canceled.
         """
-        pending = request.getComponent(_IExchange)
+        pending = request.getComponent(_IRequestContext)
         if pending is not None:
             pending.response.callback(self._result)
         return NOT_DONE_YET
@@ -106,8 +106,8 @@ def dispatch(
     Klein and werkzeug reject some paths and host names that etcd accepts. They are
     shown an escaped path, which :func:`endpoint` unescapes, and a fixed host.
     """
-    pending = _Exchange(parsed)
-    request.setComponent(_IExchange, pending)
+    pending = _RequestContext(parsed)
+    request.setComponent(_IRequestContext, pending)
     request.postpath = _escape(parsed.path[1:_ROUTED_LENGTH_MAX]).split(
         b"/", _DEPTH_MAX
     )
@@ -119,11 +119,11 @@ def dispatch(
     finally:
         headers.setRawHeaders(b"Host", hosts)
 
-    def release(result: AnyResponse | Failure) -> AnyResponse | Failure:
-        request.unsetComponent(_IExchange)
+    def remove_context(result: AnyResponse | Failure) -> AnyResponse | Failure:
+        request.unsetComponent(_IRequestContext)
         return result
 
-    return pending.response.addBoth(release)
+    return pending.response.addBoth(remove_context)
 
 
 def _escape(path: str) -> bytes:
@@ -141,7 +141,7 @@ def _unescape(variable: str) -> str:
     return data.decode("utf-8", "surrogateescape")
 
 
-def parsed(request: Request) -> exchange.Request:
+def kvd_request_of(request: Request) -> exchange.Request:
     """
     Return the request as kvd parsed it, with its client and its size-limited body.
 
@@ -149,10 +149,10 @@ def parsed(request: Request) -> exchange.Request:
     authentication, the audit log, and the handlers that can also be called without
     Klein.
     """
-    return cast(_Exchange, request.getComponent(_IExchange)).parsed
+    return cast(_RequestContext, request.getComponent(_IRequestContext)).parsed
 
 
-def mapper(request: Request) -> MapAdapter:
+def url_map_of(request: Request) -> MapAdapter:
     """Return the URL map of the Klein application that is routing the request."""
     return cast(MapAdapter, IKleinRequest(request).mapper)
 
@@ -166,25 +166,27 @@ def endpoint(route: _Route) -> Callable[..., Deferred[IResource]]:
     """
 
     @wraps(route)
-    def call(self: object, request: Request, **variables: str) -> Deferred[IResource]:
-        pending = request.getComponent(_IExchange)
+    def wrapped_route(
+        self: object, request: Request, **variables: str
+    ) -> Deferred[IResource]:
+        pending = request.getComponent(_IRequestContext)
         method = pending.parsed.method
         if method not in _METHOD_ORDER and (
-            allowed := mapper(request).allowed_methods()
+            allowed := url_map_of(request).allowed_methods()
         ):
             raise MethodNotAllowed(allowed)
         decoded = {name: _unescape(value) for name, value in variables.items()}
-        # Typed as Any, because as_chainable() also passes coroutines through.
+        # Typed as Any, because as_value_or_deferred() also passes coroutines through.
         running: Deferred[Any] = maybeDeferred(
-            lambda: as_chainable(cast(Any, route(self, request, **decoded)))
+            lambda: as_value_or_deferred(cast(Any, route(self, request, **decoded)))
         )
         pending.running = running
         return running.addCallback(ResponseResource)
 
-    return call
+    return wrapped_route
 
 
-def default_errors(self: object, request: object, failure: Failure) -> IResource:  # noqa: ARG001 -- Klein's signature
+def render_routing_error(self: object, request: object, failure: Failure) -> IResource:  # noqa: ARG001 -- Klein's signature
     """
     Render routing errors as etcd does. Register this as an application's last handler.
 

@@ -32,7 +32,7 @@ def encode_rejection(status: str, body: str) -> bytes:
     ).encode("ascii")
 
 
-def chunk(data: bytes) -> bytes:
+def encode_chunk(data: bytes) -> bytes:
     """Encode non-empty data as one chunk of a chunked body."""
     return b"%x\r\n%b\r\n" % (len(data), data)
 
@@ -65,7 +65,7 @@ class ResponseEncoder:
             for status, start in self._bare_starts.items()
         }
 
-    def encode_keep_alive(self, response: Response, origin: bytes) -> bytes:
+    def encode_keep_alive_response(self, response: Response, origin: bytes) -> bytes:
         """
         Encode the common case: a keep-alive response to a non-HEAD HTTP/1.1 request.
         """
@@ -77,7 +77,7 @@ class ResponseEncoder:
             or not (response.cors and response.framed)
             or (origin and not self._any_origin)
         ):
-            return self.frame(
+            return self.encode_response(
                 response, origin=origin, is_http10=False, bodiless=False, connection=b""
             )
         second = self._wall_time_ns() // _SECOND_NS
@@ -91,7 +91,7 @@ class ResponseEncoder:
             body,
         )
 
-    def encode_uncommon_response(
+    def encode_special_case_response(
         self, response: Response, request: Request, *, last: bool
     ) -> tuple[bytes, bool]:
         """
@@ -109,7 +109,7 @@ class ResponseEncoder:
             if response.last
             else _connection_header(is_http10=request.is_http10, last=last)
         )
-        data = self.frame(
+        data = self.encode_response(
             response,
             origin=request.headers.origin,
             is_http10=request.is_http10,
@@ -118,7 +118,7 @@ class ResponseEncoder:
         )
         return data, last
 
-    def frame(
+    def encode_response(
         self,
         response: Response,
         *,
@@ -139,12 +139,12 @@ class ResponseEncoder:
         if len(body) > LENGTH_MAX:
             if not is_http10 and not bodiless:
                 framing = b"Transfer-Encoding: chunked\r\n"
-                body = chunk(body) + LAST_CHUNK
+                body = encode_chunk(body) + LAST_CHUNK
         elif response.framed:
             framing = b"Content-Length: %d\r\n" % len(body)
         return b"".join(
             (
-                self.head(
+                self.encode_status_and_headers(
                     response.status,
                     response.headers,
                     origin=origin if response.cors else None,
@@ -158,7 +158,7 @@ class ResponseEncoder:
             )
         )
 
-    def head(
+    def encode_status_and_headers(
         self, status: int, headers: bytes, *, origin: bytes | None, is_http10: bool
     ) -> bytes:
         """
@@ -170,7 +170,7 @@ class ResponseEncoder:
         start = (self._bare_starts if origin is None else self._starts)[status]
         if is_http10:
             start = start.replace(b"HTTP/1.1", b"HTTP/1.0", 1)
-        return b"".join((start, self._cors_for(origin), headers, self.date()))
+        return b"".join((start, self._cors_for(origin), headers, self.date_header()))
 
     def encode_stream_headers(
         self, response: StreamedResponse, request: Request, *, last: bool
@@ -183,7 +183,7 @@ class ResponseEncoder:
                 response, origin=origin, is_http10=is_http10
             )
         else:
-            head = self.head(
+            head = self.encode_status_and_headers(
                 response.status, response.headers, origin=origin, is_http10=is_http10
             )
         chunked = response.length is None and not is_http10
@@ -192,14 +192,14 @@ class ResponseEncoder:
             (head, framing, _connection_header(is_http10=is_http10, last=last), b"\r\n")
         )
 
-    def date(self) -> bytes:
+    def date_header(self) -> bytes:
         """Return the current ``Date`` header line."""
         second = self._wall_time_ns() // _SECOND_NS
         if second != self._second:
             self._update_date(second)
         return self._date
 
-    def cors(self, origin: bytes) -> bytes:
+    def cors_headers(self, origin: bytes) -> bytes:
         """Return the CORS headers for a request from this origin."""
         return self._any_cors + self._cors_for(origin)
 

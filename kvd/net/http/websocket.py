@@ -60,7 +60,7 @@ response is sent back.
 class UpgradedConnection(BodySink, Protocol):
     """An HTTP/1 connection after a response with status 101."""
 
-    def take_input(self, on_more: Callable[[], None]) -> bytes:
+    def take_received_bytes(self, on_more: Callable[[], None]) -> bytes:
         """Return the bytes received so far, and call ``on_more`` for further ones."""
 
 
@@ -93,7 +93,9 @@ class WebSocket:
         self._is_duplex: Final = is_duplex
         self._scheduler: Final = admission.scheduler
         self._flow: Final = admission.scheduler.current_flow
-        self._memory: Final = admission.ledger.reserve(self._flow, self._on_cancel)
+        self._memory: Final = admission.ledger.reserve(
+            self._flow, self._abort_to_free_memory
+        )
         self._protocol: Final = Connection(SERVER)
         # A chunk of the response may end in the middle of a character.
         self._decoder: Final = codecs.getincrementaldecoder("utf-8")("replace")
@@ -185,7 +187,7 @@ class WebSocket:
         while self._may_read():
             event = next(self._protocol.events(), None)
             if event is None:
-                data = self._connection.take_input(self._resume_reading)
+                data = self._connection.take_received_bytes(self._resume_reading)
                 if not data:
                     break
                 self._protocol.receive_data(data)
@@ -219,7 +221,7 @@ class WebSocket:
             wanted, self._wanted = self._wanted, None
             wanted.callback(message)
 
-    def _on_cancel(self, _is_shed: bool) -> None:
+    def _abort_to_free_memory(self, _is_shed: bool) -> None:
         self.abort()
 
     # -- BodySink ----------------------------------------------------------------------

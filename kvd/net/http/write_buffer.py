@@ -35,7 +35,7 @@ class Transport(Protocol):
     def resumeProducing(self) -> None: ...
 
 
-def limit_buffers(transport: object) -> None:
+def shrink_transport_buffers(transport: object) -> None:
     """
     Shrink the transport's buffers, so that a slow client is noticed earlier.
 
@@ -48,7 +48,7 @@ def limit_buffers(transport: object) -> None:
         transport.bufferSize = _BUFFER_BYTES
 
 
-def limit_unsent(transport: object) -> None:
+def limit_kernel_send_queue(transport: object) -> None:
     """
     Keep the kernel's send queue short with ``TCP_NOTSENT_LOWAT``, if available.
 

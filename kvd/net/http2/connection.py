@@ -21,8 +21,8 @@ from kvd.net.http.write_buffer import (
     Transport,
     WriteBuffer,
     is_secure,
-    limit_buffers,
-    limit_unsent,
+    limit_kernel_send_queue,
+    shrink_transport_buffers,
 )
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
@@ -87,7 +87,7 @@ class Http2Connection:
         self._client = client
         self._after_reading = port.admission.after_reading
         self._scheduler = port.scheduler
-        self._flow = flow = client.flow or port.open_flow(client)
+        self._flow = flow = client.flow or port.track_connection(client)
         self._stream_memory = port.admission.ledger.reserve(
             flow, self._abort_to_free_memory
         )
@@ -137,8 +137,8 @@ class Http2Connection:
     def connectionMade(self) -> None:
         self._buffer = WriteBuffer(self._transport)
         self._http.secure = is_secure(self._transport)
-        limit_buffers(self._transport)
-        limit_unsent(self._transport)
+        shrink_transport_buffers(self._transport)
+        limit_kernel_send_queue(self._transport)
         self._transport.registerProducer(self, True)
         self._schedule_keepalive()
 

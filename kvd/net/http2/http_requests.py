@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.control import SHED
 from kvd.net.admission.memory_ledger import MemoryReservation
-from kvd.net.http.calls import Call, CallRequest, body_bytes_max, header_lines
+from kvd.net.http.calls import Call, CallRequest, body_bytes_max, split_header_lines
 from kvd.net.http.channel import BLOCKED_SECONDS
 from kvd.net.http.common_responses import RETRY_AFTER, plain_error
 from kvd.net.http.exchange import Client, Response
@@ -170,7 +170,7 @@ class _HttpRequest(StreamReceiver):
         body = b"" if self._bodiless else response.body
         self._send_headers(
             response.status,
-            cors + response.headers + self._owner.server.framing.date() + length,
+            cors + response.headers + self._owner.server.framing.date_header() + length,
             response.late,
             last=not body,
             more=bool(body),
@@ -184,7 +184,9 @@ class _HttpRequest(StreamReceiver):
         # Free the request body's memory now, because a streamed response such as a
         # watch may never end.
         self._stream.layer.bodies.release(self._stream)
-        self._send_headers(status, cors + headers + self._owner.server.framing.date())
+        self._send_headers(
+            status, cors + headers + self._owner.server.framing.date_header()
+        )
 
     def write_chunk(self, chunk: bytes) -> None:
         """Send a body chunk, and pause the producer if the stream is blocked."""
@@ -204,7 +206,7 @@ class _HttpRequest(StreamReceiver):
             self._producer_bytes = size
         if self._blocked_at is None:
             self._blocked_at = self._owner.server.clock.seconds()
-            self._owner.server.client_blocked(self)
+            self._owner.server.monitor_stalled_client(self)
 
     def track_unsent_bytes(self, now: float) -> bool:
         """Count all unsent response data against a stalled client's memory budget."""
@@ -252,7 +254,7 @@ class _HttpRequest(StreamReceiver):
         last: bool = False,
         more: bool = False,
     ) -> None:
-        lines = header_lines(headers + late)
+        lines = split_header_lines(headers + late)
         fields = [(name.lower(), value) for name, value in lines]
         fields = [field for field in fields if field[0] not in _CONNECTION_FIELDS]
         frame = HeaderFrame(encode_header_block(status, fields), ends_stream=last)

@@ -43,12 +43,12 @@ CONNECT_SECONDS: Final = 10.0
 Port = Any
 
 
-class PortFactory(Factory):
+class PlaceholderFactory(Factory):
     """
     A placeholder factory for a port that opens before the server can serve it.
 
     Ports are opened early so that an address conflict is reported immediately.
-    Connections are closed until :meth:`set` provides the real factory.
+    Connections are closed until :meth:`set_factory` provides the real factory.
     """
 
     noisy = False
@@ -66,7 +66,7 @@ class PortFactory(Factory):
         # Factory declares a narrower return type than other factories provide.
         return self.inner.buildProtocol(addr)  # type: ignore[return-value]
 
-    def set(self, inner: Factory) -> None:
+    def set_factory(self, inner: Factory) -> None:
         """Pass all future connections to this factory."""
         self.inner = inner
         inner.doStart()  # type: ignore[no-untyped-call]
@@ -99,10 +99,10 @@ class ListenerGroup:
     _open: list[Port] = attrs.field(factory=list, init=False)
     # paths of the Unix socket files
     _paths: list[str] = attrs.field(factory=list, init=False)
-    _factory: PortFactory = attrs.field(init=False)
+    _factory: PlaceholderFactory = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._factory = PortFactory(self._option)
+        self._factory = PlaceholderFactory(self._option)
 
     def open(self) -> list[str]:
         """
@@ -183,7 +183,7 @@ class ListenerGroup:
 
     def accept(self, factory: Factory) -> None:
         """Pass waiting connections, and all future ones, to this factory."""
-        self._factory.set(factory)
+        self._factory.set_factory(factory)
         for port in self._open:
             port.startReading()
 

@@ -89,7 +89,7 @@ class PollSet:
     def write_later(self, connection: PolledServer) -> None:
         """Flush a connection's write buffer at the end of this reactor iteration."""
         if not self._unwritten:
-            self._reactor.callLater(0, self._write)
+            self._reactor.callLater(0, self._flush_write_buffers)
         self._unwritten.append(connection)
 
     def batch_response(self, connection: PolledServer) -> bool:
@@ -101,23 +101,23 @@ class PollSet:
         if len(self._read) < 2:
             return False
         if len(self._batched) >= _BATCHED_RESPONSES_MAX:
-            self._flush_batched()
+            self._flush_batched_responses()
         if not (self._batched or self._is_reading):
-            self._after_reading.call(self._flush_batched)
+            self._after_reading.call(self._flush_batched_responses)
         self._batched.append(connection)
         return True
 
-    def _flush_batched(self) -> None:
+    def _flush_batched_responses(self) -> None:
         batched, self._batched = self._batched, []
         for connection in batched:
             try:
-                connection.flush_batched()
+                connection.flush_batched_response()
             except BaseException:  # noqa: BLE001 -- isolate a protocol's bug
                 self._abort_after_error(
                     connection, "internal error while writing to a connection"
                 )
 
-    def _write(self) -> None:
+    def _flush_write_buffers(self) -> None:
         self.iteration += 1
         unwritten, self._unwritten = self._unwritten, []
         for connection in unwritten:
@@ -170,7 +170,7 @@ class PollSet:
             if readable and self._reactor.seconds() >= until:
                 break
         self._is_reading = False
-        self._flush_batched()
+        self._flush_batched_responses()
 
     def connectionLost(self, reason: Failure) -> None:
         """Close all connections, because the reactor is stopping."""

@@ -20,7 +20,7 @@ from kvd.base.process.logs import log_startup_banner
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.net.listeners.tls import PortTls
+from kvd.net.listeners.tls import TlsManager
 
 # The interval of the check for reactor stalls. It matches the other periodic timers, so
 # the check causes no extra wakeups.
@@ -61,7 +61,7 @@ class PortService(MultiService):
         self._process = process
         self._warnings = tuple(warnings)
         self._source = source
-        self._tls = PortTls(config, reactor)
+        self._tls = TlsManager(config, reactor)
         stall_seconds = config.election_timeout / 4000
         self._watchdog = StallWatchdog(
             clock=reactor,
@@ -122,13 +122,13 @@ class PortService(MultiService):
             self._log.critical("cannot start: {line}", line=line)
         if not lines:
             self._log.failure("cannot start because of an unexpected error", failure)
-        self._end()
+        self._exit_process()
 
     def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
         """Return messages that explain a startup error, or none if it is unexpected."""
         return error.problems if isinstance(error, ConfigError) else ()
 
-    def _end(self, status: int = 1) -> None:
+    def _exit_process(self, status: int = 1) -> None:
         """Exit the process, because the service cannot continue."""
         self._process.end(status)
 

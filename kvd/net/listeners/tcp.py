@@ -90,7 +90,7 @@ class PolledServer(tcp.Server):
         if data:
             self.protocol.dataReceived(data)
             return
-        self.flush_batched()
+        self.flush_batched_response()
         self.stopReading()
         if lost:
             self.connectionLost(Failure(CONNECTION_LOST))  # type: ignore[no-untyped-call]
@@ -124,7 +124,7 @@ class PolledServer(tcp.Server):
                 # waiting in the batch.
                 self._waiting = joined
                 return
-            self.flush_batched()
+            self.flush_batched_response()
             super().write(data)  # type: ignore[no-untyped-call]
             return
         self._last_write_iteration = iteration
@@ -136,7 +136,7 @@ class PolledServer(tcp.Server):
     def writeSequence(self, iovec: Iterable[bytes]) -> None:
         self.write(b"".join(iovec))
 
-    def flush_batched(self) -> None:
+    def flush_batched_response(self) -> None:
         """Send the batched response, if any, so that later writes stay in order."""
         waiting, self._waiting = self._waiting, b""
         if waiting and self.connected:
@@ -151,16 +151,16 @@ class PolledServer(tcp.Server):
             super().write(data[sent:])  # type: ignore[no-untyped-call]
 
     def loseConnection(self) -> None:
-        self.flush_batched()
+        self.flush_batched_response()
         super().loseConnection()  # type: ignore[no-untyped-call]
 
     def loseWriteConnection(self) -> None:
-        self.flush_batched()
+        self.flush_batched_response()
         self._half_closed = True
         super().loseWriteConnection()  # type: ignore[no-untyped-call]
 
     def abortConnection(self) -> None:
-        self.flush_batched()
+        self.flush_batched_response()
         super().abortConnection()  # type: ignore[no-untyped-call]
         # Buffered data may have been dropped, so later writes must not bypass Twisted's
         # buffer.

@@ -17,7 +17,7 @@ from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.listeners import CONNECT_SECONDS, endpoint
-from kvd.net.tls.certificates import BOTH, issue, write_private
+from kvd.net.tls.certificates import BOTH, issue, write_private_file
 from kvd.net.tls.material import FILE_BYTES_MAX, days_left, utc_now
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.rotation import WARN_DAYS, CertificateReloader
@@ -39,7 +39,7 @@ def _count_https_urls(config: Config) -> int:
 
 
 @attrs.define(eq=False, slots=False)
-class PortTls:
+class TlsManager:
     """
     Owns the TLS state of the client and peer ports, and reloads their certificates.
 
@@ -74,7 +74,7 @@ class PortTls:
             {
                 what: port
                 for what, port in zip(_NAMES, (self.client, self.peer), strict=True)
-                if port.settings.is_set
+                if port.settings.has_certificate
                 or port.settings.client_cert_file
                 or port.settings.trusted_ca_file
             },
@@ -118,12 +118,12 @@ class PortTls:
         """Reload the certificate, key, CA and CRL files now."""
         self._rotation.reload()
 
-    def handshakes(self) -> tuple[int, int]:
+    def handshake_usage(self) -> tuple[int, int]:
         """Return the busiest port's number of handshakes in progress, and its limit."""
         ports = (self.client, self.peer)
-        return max((port.handshakes, port.pending_max) for port in ports)
+        return max((port.pending_handshake_count, port.pending_max) for port in ports)
 
-    def certificates(self) -> tuple[tuple[str, float], ...]:
+    def certificate_days_left(self) -> tuple[tuple[str, float], ...]:
         """
         Return the days until the earliest expiry in each certificate file, by option.
         """
@@ -150,7 +150,7 @@ class PortTls:
     ) -> IStreamClientEndpoint:
         """Return an endpoint with which a proxy connects to a member's client URL."""
         settings = self.client.settings
-        own = settings.is_set or settings.trusted_ca_file
+        own = settings.has_certificate or settings.trusted_ca_file
         return self._outbound_endpoint(self.client if own else self.peer, url, seconds)
 
     def _outbound_endpoint(
@@ -201,11 +201,11 @@ class PortTls:
         try:
             os.makedirs(settings.auto_tls_dir, mode=0o700, exist_ok=True)
             if key is None:
-                write_private(settings.key_file, issued.key_pem)
-            write_private(settings.cert_file, issued.certificate_pem)
+                write_private_file(settings.key_file, issued.key_pem)
+            write_private_file(settings.cert_file, issued.certificate_pem)
         except OSError as error:
             reason = error.strerror or str(error)
-            option = settings.option("auto-tls")
+            option = settings.option_name("auto-tls")
             raise ConfigError(
                 [f"{option}: {settings.auto_tls_dir}: {reason}"]
             ) from error

@@ -129,7 +129,7 @@ def revoke(
     return signed.public_bytes(serialization.Encoding.PEM)
 
 
-def write_private(path: str, data: bytes) -> None:
+def write_private_file(path: str, data: bytes) -> None:
     """Atomically write a file that only its owner can read."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
     with open(os.open(f"{path}.tmp", flags, 0o600), "wb") as file:

@@ -46,7 +46,7 @@ def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context
     context.set_timeout(_SESSION_SECONDS)
     context.set_options(SSL.OP_CIPHER_SERVER_PREFERENCE)
     context.set_alpn_select_callback(_select_protocol)
-    if settings.asks_for_certificates:
+    if settings.requires_client_certificates:
         for authority in material.authorities:
             context.add_client_ca(authority)
         mode = SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT
@@ -98,7 +98,7 @@ def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
             context.use_privatekey(key)
             context.check_privatekey()
     except (SSL.Error, crypto.Error, TypeError) as error:
-        option = settings.option("cert-file")
+        option = settings.option_name("cert-file")
         raise ConfigError(
             [f"{option}: cannot use {settings.cert_file}: {error_text(error)}"]
         ) from error
@@ -108,7 +108,10 @@ def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
             for authority in material.authorities:
                 store.add_cert(crypto.X509.from_cryptography(authority))
         except crypto.Error as error:
-            option, path = settings.option("trusted-ca-file"), settings.trusted_ca_file
+            option, path = (
+                settings.option_name("trusted-ca-file"),
+                settings.trusted_ca_file,
+            )
             raise ConfigError(
                 f"{option}: cannot use {path}: {error_text(error)}"
             ) from error

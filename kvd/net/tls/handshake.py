@@ -82,7 +82,9 @@ class HandshakePolicy:
 class PendingConnection(Protocol):
     """A connection that is waiting, with a timeout, for its application protocol."""
 
-    def __init__(self, factory: PendingFactory, address: IAddress | None) -> None:
+    def __init__(
+        self, factory: PendingConnectionFactory, address: IAddress | None
+    ) -> None:
         self._factory = factory
         self._address = address
         self._timeout_call: IDelayedCall | None = None
@@ -112,7 +114,7 @@ class PendingConnection(Protocol):
             self._timeout_call.cancel()
 
 
-class PendingFactory(Factory):
+class PendingConnectionFactory(Factory):
     """
     Creates pending connections, and evicts the oldest when there are too many.
 
@@ -159,7 +161,7 @@ class Handshake(PendingConnection):
     _quiet = False  # true if the peer is not to blame, so no failure is reported
     _received_bytes = 0
 
-    def count_received(self, size: int) -> None:
+    def count_received_bytes(self, size: int) -> None:
         """
         Count received bytes, and abort the handshake if it is too large.
 
@@ -229,7 +231,7 @@ class Handshake(PendingConnection):
         return CLOSED_BY_PEER if "unexpected eof" in text.lower() else text
 
 
-class HandshakeFactory(PendingFactory):
+class HandshakeFactory(PendingConnectionFactory):
     """Creates a :class:`Handshake` protocol for each TLS connection."""
 
     connection = Handshake

@@ -69,12 +69,12 @@ def read_material(settings: TlsSettings, read_file: ReadFile) -> TlsMaterial:
     :raises ConfigError: with the option, path and problem of each invalid file.
     """
     reader = _MaterialReader(settings, read_file)
-    chain, key = reader.key_pair("", settings.cert_file, settings.key_file)
-    client_chain, client_key = reader.key_pair(
+    chain, key = reader.read_key_pair("", settings.cert_file, settings.key_file)
+    client_chain, client_key = reader.read_key_pair(
         "client-", settings.client_cert_file, settings.client_key_file
     )
-    authorities = reader.certificates("trusted-ca-file", settings.trusted_ca_file)
-    revocations = reader.revocations(settings.crl_file, authorities)
+    authorities = reader.read_certificates("trusted-ca-file", settings.trusted_ca_file)
+    revocations = reader.read_crls(settings.crl_file, authorities)
     if reader.problems:
         raise ConfigError(reader.problems)
     return TlsMaterial(
@@ -98,7 +98,7 @@ def read_material(settings: TlsSettings, read_file: ReadFile) -> TlsMaterial:
     )
 
 
-def read_fingerprint(settings: TlsSettings, read_file: ReadFile) -> str:
+def hash_tls_files(settings: TlsSettings, read_file: ReadFile) -> str:
     """
     Hash a port's TLS files, to detect changes without parsing them.
 
@@ -127,9 +127,9 @@ class _MaterialReader:
         self.digest = hashlib.sha256()
 
     def add_problem(self, option: str, path: str, what: str) -> None:
-        self.problems.append(f"{self._settings.option(option)}: {path} {what}")
+        self.problems.append(f"{self._settings.option_name(option)}: {path} {what}")
 
-    def certificates(self, option: str, path: str) -> tuple[x509.Certificate, ...]:
+    def read_certificates(self, option: str, path: str) -> tuple[x509.Certificate, ...]:
         data = self.read(option, path)
         if data is None:
             return ()
@@ -148,18 +148,18 @@ class _MaterialReader:
             return ()
         return found
 
-    def key_pair(
+    def read_key_pair(
         self, prefix: str, cert_path: str, key_path: str
     ) -> tuple[tuple[x509.Certificate, ...], PrivateKeyTypes | None]:
         """Read a chain and its key, whose option names start with ``prefix``."""
-        chain = self.certificates(f"{prefix}cert-file", cert_path)
-        key = self.key(f"{prefix}key-file", key_path)
+        chain = self.read_certificates(f"{prefix}cert-file", cert_path)
+        key = self.read_private_key(f"{prefix}key-file", key_path)
         if chain and key is not None and chain[0].public_key() != key.public_key():
             why = f"does not match the certificate in {prefix}cert-file"
             self.add_problem(f"{prefix}key-file", key_path, why)
         return chain, key
 
-    def key(self, option: str, path: str) -> PrivateKeyTypes | None:
+    def read_private_key(self, option: str, path: str) -> PrivateKeyTypes | None:
         data = self.read(option, path)
         if data is None:
             return None
@@ -175,7 +175,7 @@ class _MaterialReader:
             return key
         return None
 
-    def revocations(
+    def read_crls(
         self, path: str, authorities: tuple[x509.Certificate, ...]
     ) -> list[x509.CertificateRevocationList]:
         data = self.read("crl-file", path)

@@ -35,7 +35,7 @@ from kvd.net.tls.handshake import (
     HandshakePolicy,
     InnerFactory,
 )
-from kvd.net.tls.material import ReadFile, TlsMaterial, read_fingerprint, read_material
+from kvd.net.tls.material import ReadFile, TlsMaterial, hash_tls_files, read_material
 from kvd.net.tls.rejections import VerifiedConnection, check_host, check_names
 from kvd.net.tls.settings import TlsSettings
 from kvd.net.tls.sniffer import SnifferFactory
@@ -65,7 +65,7 @@ class _LoadedContexts:
     inbound: SSL.Context | None
 
     @cached_property
-    def outbound(self) -> SSL.Context:
+    def outbound_context(self) -> SSL.Context:
         """
         The outbound context, built lazily because members without TLS rarely use it.
         """
@@ -108,7 +108,7 @@ class TlsPort:
         :raises ConfigError: the files are invalid. The previous ones stay in use.
         """
         files, before = (self.settings, self._read_file), self._current
-        if before and before.material.fingerprint == read_fingerprint(*files):
+        if before and before.material.fingerprint == hash_tls_files(*files):
             return False
         check_tls_transport()
         material = read_material(*files)
@@ -119,7 +119,7 @@ class TlsPort:
         if material.chain or material.client_chain or material.authorities:
             # Build the outbound context now, so that an unusable file is reported at
             # load time rather than on first use.
-            _ = current.outbound
+            _ = current.outbound_context
         self._current = current
         return True
 
@@ -128,14 +128,14 @@ class TlsPort:
         """The contents of the TLS files when they were last loaded."""
         return self._loaded_contexts().material
 
-    def files(self) -> list[tuple[str, list[datetime]]]:
+    def expiry_times_by_file(self) -> list[tuple[str, list[datetime]]]:
         """
         Return each certificate file's option name and its certificates' expiry times.
         """
         material = self.material
         return [
             (
-                self.settings.option(option),
+                self.settings.option_name(option),
                 [certificate.not_valid_after_utc for certificate in certificates],
             )
             for option, certificates in (
@@ -189,7 +189,7 @@ class TlsPort:
         return factory
 
     @property
-    def handshakes(self) -> int:
+    def pending_handshake_count(self) -> int:
         """The number of inbound handshakes in progress on the busiest listener."""
         return max((len(item.pending) for item in self._factories), default=0)
 
@@ -217,7 +217,7 @@ class TlsPort:
             allowed_hostname=self.settings.allowed_hostname,
         )
 
-    def names_of(self, transport: object) -> tuple[str, ...]:
+    def certificate_names_of(self, transport: object) -> tuple[str, ...]:
         """
         Return the client certificate's common name, if ``client-cert-auth`` is on.
 
@@ -267,7 +267,7 @@ class TlsPort:
         """
         Create the OpenSSL object for an outbound connection, with SNI for host names.
         """
-        connection = VerifiedConnection(self._loaded_contexts().outbound)
+        connection = VerifiedConnection(self._loaded_contexts().outbound_context)
         connection.set_connect_state()
         if host == "localhost" or not normalize_ip(host):  # SNI allows no IP address
             connection.set_tlsext_host_name(host.encode("idna"))
@@ -282,7 +282,7 @@ class TlsPort:
     ) -> HandshakePolicy:
         """Return the handshake policy for an outbound connection to this host."""
 
-        def check(connection: SSL.Connection) -> None:
+        def verify_host(connection: SSL.Connection) -> None:
             if self.settings.verifies_servers:
                 check_host(connection, host)
 
@@ -290,7 +290,7 @@ class TlsPort:
             clock=self._clock,
             seconds=self._handshake_seconds,
             pending_max=1,
-            check=check,
+            check=verify_host,
             on_failure=on_failure,
             on_success=on_success,
         )
@@ -318,15 +318,15 @@ class TlsEndpoint:
 
         secured: Deferred[IProtocol] = Deferred(cancel)
 
-        def finish(result: IProtocol | Failure) -> None:
+        def deliver_result(result: IProtocol | Failure) -> None:
             if not secured.called:
                 secured.callback(result)
 
         def on_failure(_address: str, why: str) -> None:
-            finish(Failure(HandshakeError(f"TLS handshake failed: {why}")))  # type: ignore[no-untyped-call]
+            deliver_result(Failure(HandshakeError(f"TLS handshake failed: {why}")))  # type: ignore[no-untyped-call]
 
         rules = self._port.outbound_policy(
-            self._host, on_failure=on_failure, on_success=finish
+            self._host, on_failure=on_failure, on_success=deliver_result
         )
         # The cast is needed because mypy cannot match a zope interface to InnerFactory.
         handshakes = HandshakeFactory(cast(InnerFactory, protocolFactory), rules)
@@ -337,7 +337,7 @@ class TlsEndpoint:
         factory.protocol = OutboundTransport
 
         attempt = self._plain.connect(factory)
-        attempt.addErrback(finish)
+        attempt.addErrback(deliver_result)
         return secured
 
 

@@ -171,7 +171,7 @@ class RecordFastPath:
         self.is_between_records = False
         self.expects_response = False
 
-    def _is_open(self) -> bool:
+    def _can_use_fast_path(self) -> bool:
         transport = self._transport
         return self.is_between_records and not (
             transport.disconnecting
@@ -185,7 +185,7 @@ class RecordFastPath:
             len(data) <= HEADER_BYTES
             or len(data) != HEADER_BYTES + (data[3] << 8 | data[4])
             or data[0] != _DATA
-            or not self._is_open()
+            or not self._can_use_fast_path()
         ):
             self._transport.receive_slow_path(data)
             return
@@ -210,7 +210,7 @@ class RecordFastPath:
             return
         self.expects_response = False
         transport.write_aggregator.flush()  # keep earlier writes in order
-        if 0 < len(data) <= _CONTENT_BYTES_MAX and self._is_open():
+        if 0 < len(data) <= _CONTENT_BYTES_MAX and self._can_use_fast_path():
             try:
                 record, size = self._layer.encrypt(data)
             except SSL.Error:

@@ -57,16 +57,16 @@ class CertificateReloader:
         """
         Check for expiring certificates now, and start polling the files for changes.
         """
-        self._timers.every(_DAY_SECONDS, self._renew_and_warn, now=True)
+        self._timers.every(_DAY_SECONDS, self._run_daily_expiry_check, now=True)
         self._timers.every(self._interval_seconds, self.reload)
 
     def stop(self) -> None:
         self._timers.stop()
 
-    def _renew_and_warn(self) -> None:
+    def _run_daily_expiry_check(self) -> None:
         if self._renew():
             self.reload()
-        self.warn()
+        self.warn_about_expiry()
 
     def reload(self) -> None:
         """Reload the files that have changed. Only new connections will use them."""
@@ -93,7 +93,7 @@ class CertificateReloader:
                 )
                 self._warn_if_expiring(port_name, port)
 
-    def warn(self) -> None:
+    def warn_about_expiry(self) -> None:
         """Log certificates and revocation lists that expire soon or have expired."""
         for port_name, port in self._ports.items():
             self._warn_if_expiring(port_name, port)
@@ -131,5 +131,5 @@ class CertificateReloader:
         return tuple(
             (option, min(days_left(end, now=now) for end in ends))
             for port in self._ports.values()
-            for option, ends in port.files()
+            for option, ends in port.expiry_times_by_file()
         )

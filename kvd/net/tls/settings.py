@@ -51,7 +51,7 @@ class TlsSettings:
     versions: tuple[str, str] = ("", "")
 
     @property
-    def asks_for_certificates(self) -> bool:
+    def requires_client_certificates(self) -> bool:
         """Whether clients must present a certificate."""
         return self.client_cert_auth or bool(self.trusted_ca_file)
 
@@ -61,11 +61,11 @@ class TlsSettings:
         return not (self.auto_tls_dir or self.skips_verification)
 
     @property
-    def is_set(self) -> bool:
+    def has_certificate(self) -> bool:
         """Whether the port has a certificate, either configured or generated."""
         return bool(self.cert_file or self.key_file or self.auto_tls_dir)
 
-    def option(self, name: str) -> str:
+    def option_name(self, name: str) -> str:
         """Return an option's name for this port, such as ``peer-cert-file``."""
         if name == "crl-file":
             return f"{self.prefix or 'client-'}{name}"
@@ -76,10 +76,12 @@ class TlsSettings:
 
 def tls_settings(config: Config) -> tuple[TlsSettings, TlsSettings]:
     """Return the TLS settings of the client port and of the peer port."""
-    return _settings_of("client", "", config), _settings_of("peer", "peer-", config)
+    return _settings_for_port("client", "", config), _settings_for_port(
+        "peer", "peer-", config
+    )
 
 
-def _settings_of(port: str, prefix: str, config: Config) -> TlsSettings:
+def _settings_for_port(port: str, prefix: str, config: Config) -> TlsSettings:
     def option_value(name: str) -> Any:  # noqa: ANN401 -- options of the same name have one type
         return getattr(config, name.replace("-", "_"))
 

@@ -3,7 +3,7 @@ Accepts plaintext and TLS connections on one port, by inspecting their first byt
 
 ::
 
-    TCP --- SilentConnection                  until the first byte arrives
+    TCP --- AwaitingFirstByteProtocol                  until the first byte arrives
     TCP --- TLSMemoryBIOProtocol --- ...      if it is 22, a TLS handshake
     TCP --- the plaintext protocol            otherwise
 """
@@ -18,13 +18,13 @@ from kvd.net.tls.handshake import (
     HandshakePolicy,
     InnerFactory,
     PendingConnection,
-    PendingFactory,
+    PendingConnectionFactory,
 )
 
 _HANDSHAKE: Final = 22  # the record type of a TLS handshake (RFC 8446 5.1)
 
 
-class SilentConnection(PendingConnection):
+class AwaitingFirstByteProtocol(PendingConnection):
     """A connection that has not sent any data, so its protocol is still unknown."""
 
     _factory: SnifferFactory
@@ -46,7 +46,7 @@ class SilentConnection(PendingConnection):
         transport.abortConnection()
 
 
-class SnifferFactory(PendingFactory):
+class SnifferFactory(PendingConnectionFactory):
     """
     Routes each connection to the plaintext factory or the TLS factory.
 
@@ -55,7 +55,7 @@ class SnifferFactory(PendingFactory):
     :param rules: the timeout and limit for connections that have not sent any data.
     """
 
-    connection = SilentConnection
+    connection = AwaitingFirstByteProtocol
 
     def __init__(
         self, plain: InnerFactory, secure: TLSMemoryBIOFactory, rules: HandshakePolicy

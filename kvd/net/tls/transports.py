@@ -52,7 +52,7 @@ class RecordBoundary:
         """Whether the bytes consumed so far end exactly at a record boundary."""
         return not (self._header or self._missing_bytes)
 
-    def take(self, data: bytes) -> tuple[int, int]:
+    def consume_records(self, data: bytes) -> tuple[int, int]:
         """
         Consume the next bytes of the stream, up to ``RECORDS_MAX`` records.
 
@@ -122,7 +122,7 @@ class RecordTransport(TLSTransport):
                 self.abortConnection()
                 return
             was_done, contents = self.is_handshake_done, self._contents
-            size, records = self._boundary.take(data)
+            size, records = self._boundary.consume_records(data)
             super().dataReceived(data[:size])
             data = data[size:]
             if was_done:
@@ -131,7 +131,7 @@ class RecordTransport(TLSTransport):
             # Count these bytes against the handshake size limit only if the handshake
             # is still unfinished. The read that finishes it may also contain a large
             # request.
-            cast(Handshake, self.wrappedProtocol).count_received(size_read)
+            cast(Handshake, self.wrappedProtocol).count_received_bytes(size_read)
         path.is_between_records = (
             self._boundary.is_at_boundary and self.is_handshake_done
         )
@@ -147,7 +147,7 @@ class RecordTransport(TLSTransport):
             except SSL.WantReadError:
                 break
             except SSL.ZeroReturnError:
-                self._end_input()
+                self._handle_close_notify()
             except SSL.Error:
                 self.finish_shutdown(Failure())
             else:
@@ -157,7 +157,7 @@ class RecordTransport(TLSTransport):
                     self.wrappedProtocol.dataReceived(content)
         self.send_ciphertext()
 
-    def _end_input(self) -> None:
+    def _handle_close_notify(self) -> None:
         protocol = IHalfCloseableProtocol(self.wrappedProtocol, None)
         if protocol is None or self.disconnecting:
             self.send_close_notify()

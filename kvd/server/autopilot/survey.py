@@ -147,7 +147,7 @@ def derive_shared_key(config: Config, disk: Disk) -> bytes:
             )
     elif (
         tls.auto_tls_dir
-        or not tls.asks_for_certificates
+        or not tls.requires_client_certificates
         or not all(url.startswith("https:") for url in config.listen_peer_urls)
     ):
         raise ConfigError(

@@ -18,7 +18,7 @@ def scheme_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[st
     yield from _port_tls_problems("client", config.client_urls, clients, given)
     yield from _port_tls_problems("peer", config.listen_peer_urls, peers, given)
     metrics = _first_https_url(config.listen_metrics_urls)
-    if metrics and not clients.is_set:
+    if metrics and not clients.has_certificate:
         yield format_problem(
             given,
             "listen-metrics-urls",
@@ -30,14 +30,14 @@ def scheme_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[st
 def _port_tls_problems(
     port: str, urls: Sequence[str], tls: TlsSettings, given: Mapping[str, Setting]
 ) -> Iterator[str]:
-    cert, key = tls.option("cert-file"), tls.option("key-file")
+    cert, key = tls.option_name("cert-file"), tls.option_name("key-file")
     secure = _first_https_url(urls)
     if bool(tls.cert_file) is not bool(tls.key_file):
         missing, present = (key, cert) if tls.cert_file else (cert, key)
         yield format_problem(
             given, missing, f"must be set together with {present}", source=present
         )
-    elif secure and not tls.is_set:
+    elif secure and not tls.has_certificate:
         yield format_problem(
             given,
             cert,
@@ -46,7 +46,10 @@ def _port_tls_problems(
             source=f"listen-{port}-urls",
         )
     if tls.client_cert_auth and not tls.trusted_ca_file:
-        ca, auth_option = tls.option("trusted-ca-file"), tls.option("client-cert-auth")
+        ca, auth_option = (
+            tls.option_name("trusted-ca-file"),
+            tls.option_name("client-cert-auth"),
+        )
         yield format_problem(
             given, ca, f"must be set when {auth_option} is enabled", source=auth_option
         )
@@ -66,13 +69,13 @@ def scheme_warnings(config: Config) -> Iterator[str]:
     ):
         for url in urls:
             prefix = f"the scheme of {port} url {url} is HTTP while "
-            if url.startswith("http:") and tls.is_set and not tls.auto_tls_dir:
+            if url.startswith("http:") and tls.has_certificate and not tls.auto_tls_dir:
                 yield (
                     f"{prefix}{tls.prefix}key/cert files are set; this URL does not "
                     "use TLS"
                 )
             if url.startswith("http:") and tls.client_cert_auth:
-                auth_option = tls.option("client-cert-auth")
+                auth_option = tls.option_name("client-cert-auth")
                 yield (
                     f"{prefix}{auth_option} is enabled; this URL does not check client "
                     "certificates"
@@ -87,7 +90,7 @@ def unauthenticated_peer_urls(config: Config) -> tuple[str, ...]:
         for url in config.listen_peer_urls
         if not url.startswith("unix:")
         and not _is_loopback(urlsplit(url).hostname or "")
-        and not (url.startswith("https:") and tls.asks_for_certificates)
+        and not (url.startswith("https:") and tls.requires_client_certificates)
     )
 
 

@@ -33,13 +33,15 @@ _LATENCY_BUCKETS: Final = exponential_bounds(0.0005, 13)
 _WATCH_PARAMETERS: Final = [
     f"&wait={true}&" for true in ("1", "t", "T", "true", "True", "TRUE")
 ]
-_NO_ENDPOINT: Final = common_responses.message(
+_NO_ENDPOINT: Final = common_responses.json_error(
     503, "httpproxy: zero endpoints currently available"
 )
-_TOO_MANY_BODIES: Final = common_responses.message(
+_TOO_MANY_BODIES: Final = common_responses.json_error(
     503, "httpproxy: too many request bodies"
 )
-_TOO_LARGE: Final = common_responses.message(413, "httpproxy: request body too large")
+_TOO_LARGE: Final = common_responses.json_error(
+    413, "httpproxy: request body too large"
+)
 
 
 class DropReason(Enum):
@@ -191,12 +193,12 @@ def _request_target(request: Request) -> bytes:
 def _unreadable_body_response(problem: str) -> Response:
     if problem == TOO_LARGE:
         return _TOO_LARGE
-    return common_responses.message(
+    return common_responses.json_error(
         500, f"httpproxy: failed to read request body: {problem}"
     )
 
 
 def _bad_gateway_response(tried: int, more: str = "") -> Response:
-    return common_responses.message(
+    return common_responses.json_error(
         502, f"httpproxy: unable to get response from {tried} endpoint(s){more}"
     )

@@ -14,7 +14,7 @@ from kvd.base.process.logs import version_string
 from kvd.frontend.metrics.exposition import (
     Sample,
     group_into_families,
-    limit_samples,
+    resource_limit_samples,
     unlabeled_samples,
 )
 from kvd.frontend.metrics.table import OWN, parse_descriptions
@@ -66,6 +66,6 @@ class ProxyCollector(Collector):
         )
         connections = len(port.connections), port.connections_max
         bodies = forwarder.bodies.used, port.settings.outbox_bytes_max
-        yield from limit_samples(
+        yield from resource_limit_samples(
             {"connections-max": connections, "outbox-bytes-max": bodies}
         )

@@ -83,7 +83,7 @@ class ProxyPort(HttpPort):
         rejection = self.disallowed_host_handler(line, fields)
         if rejection is not None:
             return rejection
-        redirect = self.unclean_path_handler(line)
+        redirect = self.path_redirect_handler(line)
         if redirect is not None:
             return _without_cors(redirect)
         if line.method == CONNECT:
@@ -115,7 +115,7 @@ class ProxyPort(HttpPort):
             return common_responses.method_not_allowed(["GET"])
         urls = list(self._forwarder.endpoints.available())
         shown = json.dumps({"endpoints": urls}, separators=(",", ":"))
-        return common_responses.sniffed_text(f"{shown}\n".encode("ascii"))
+        return common_responses.go_style_text_response(f"{shown}\n".encode("ascii"))
 
 
 def _without_cors(handler: Handler) -> Handler:

@@ -137,7 +137,7 @@ class ProxyService(PortService):
         port = ProxyPort(
             config=config,
             forwarder=forwarder,
-            metrics=exposition.page,
+            metrics=exposition.render,
             clock=self.reactor,
             wall_time_ns=time.time_ns,
         )

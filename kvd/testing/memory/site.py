@@ -19,7 +19,7 @@ from kvd.net.http.exchange import (
     Handler,
     PendingResponse,
     Request,
-    as_chainable,
+    as_value_or_deferred,
 )
 from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.request_line import RequestLine
@@ -76,8 +76,10 @@ class MemorySite(ClientPort):
         self._name = self.member.config.name
         self._plan = plan
 
-    def identify(self, client: Client, transport: Any) -> Client:  # noqa: ANN401 -- always a Pipe
-        return _ClientWithConnection(super().identify(client, transport), transport)
+    def add_certificate_names(self, client: Client, transport: Any) -> Client:  # noqa: ANN401 -- always a Pipe
+        return _ClientWithConnection(
+            super().add_certificate_names(client, transport), transport
+        )
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
         path, handler, limit = super().route(line, fields)
@@ -115,7 +117,7 @@ class MemorySite(ClientPort):
         self, seconds: float, handler: Handler, request: Request
     ) -> AnyResponse:
         await deferLater(self.clock, seconds)
-        result = as_chainable(handler(request))
+        result = as_value_or_deferred(handler(request))
         return await result if isinstance(result, Deferred) else result
 
     def pending_requests(self) -> Iterator[PendingRequest]:

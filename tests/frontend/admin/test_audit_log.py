@@ -187,11 +187,15 @@ def test_close_flushes_lines_but_gives_up_on_a_hanging_disk(lines):
 def test_audit_log_remembers_which_client_wrote_each_recent_revision(lines):
     log = lines.log
     for revision in range(1, 2 * CLIENTS_MIN + 2):
-        log.record_client(revision, "ann", "::1")
-    assert log.client_of(CLIENTS_MIN) == ""
-    assert log.client_of(CLIENTS_MIN + 1) == log.client_of(revision) == "ann from ::1"
-    log.record_client(revision + 1, "x" * 2 * CLIENT_CHARACTERS_MAX, "")
-    assert log.client_of(revision + 1) == "x" * CLIENT_CHARACTERS_MAX
+        log.record_revision_author(revision, "ann", "::1")
+    assert log.author_of_revision(CLIENTS_MIN) == ""
+    assert (
+        log.author_of_revision(CLIENTS_MIN + 1)
+        == log.author_of_revision(revision)
+        == "ann from ::1"
+    )
+    log.record_revision_author(revision + 1, "x" * 2 * CLIENT_CHARACTERS_MAX, "")
+    assert log.author_of_revision(revision + 1) == "x" * CLIENT_CHARACTERS_MAX
 
 
 def reject(lines, count, address="::2", result="refused"):
@@ -263,7 +267,7 @@ def test_burst_of_audit_records_is_written_without_the_usual_flush_delay(tmp_pat
 
 def write_large_change(lines, count, size=1):
     facts = (f'"what":"{number}"' for number in range(count))
-    lines.log.write_remaining(facts, size, "ann", "::1")
+    lines.log.write_continuation_lines(facts, size, "ann", "::1")
 
 
 def test_write_record_larger_than_the_buffer_is_logged_without_dropping_others(lines):
@@ -284,7 +288,7 @@ def test_large_audit_record_is_written_over_several_reactor_iterations(tmp_path)
             made.append(number)
             yield f'"what":"{number}"'
 
-    lines.log.write_remaining(slow_lines(), 1, "ann", "::1")
+    lines.log.write_continuation_lines(slow_lines(), 1, "ann", "::1")
     assert len(made) < 10
     lines.clock.advance(0)
     assert len(lines.take()) == 100

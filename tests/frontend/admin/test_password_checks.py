@@ -80,7 +80,7 @@ def test_password_checks_of_different_clients_are_served_round_robin():
 def test_clients_with_a_failed_login_are_served_last(lane):
     """A failure affects the address and the user independently."""
     harness = CheckHarness()
-    harness.checks.record_result(QueueKey("a", "ann"), right=False)
+    harness.checks.record_login_result(QueueKey("a", "ann"), is_correct=False)
     harness.submit("running", "z", "z")
     for number in range(3):
         harness.submit(f"suspect{number}", *lane)
@@ -93,8 +93,8 @@ def test_clients_with_a_failed_login_are_served_last(lane):
 
 def test_successful_login_restores_the_normal_queue_priority_of_a_client():
     harness = CheckHarness()
-    harness.checks.record_result(QueueKey("a", "ann"), right=False)
-    harness.checks.record_result(QueueKey("a", "ann"), right=True)
+    harness.checks.record_login_result(QueueKey("a", "ann"), is_correct=False)
+    harness.checks.record_login_result(QueueKey("a", "ann"), is_correct=True)
     harness.submit("running", "z", "z")
     harness.submit("ann", "a", "ann")
     harness.submit("other", "b", "bob")
@@ -105,15 +105,17 @@ def test_successful_login_restores_the_normal_queue_priority_of_a_client():
 def test_number_of_tracked_failed_logins_is_limited():
     harness = CheckHarness()
     for number in range(5000):
-        harness.checks.record_result(QueueKey(f"a{number}", f"u{number}"), right=False)
+        harness.checks.record_login_result(
+            QueueKey(f"a{number}", f"u{number}"), is_correct=False
+        )
     assert len(harness.checks._suspects) == 4096
-    assert not harness.checks._had_recent_failure(QueueKey("a0", "u0"))
-    assert harness.checks._had_recent_failure(QueueKey("a4999", "u4999"))
+    assert not harness.checks._had_recent_failed_login(QueueKey("a0", "u0"))
+    assert harness.checks._had_recent_failed_login(QueueKey("a4999", "u4999"))
 
 
 def test_full_queue_drops_a_password_check_of_a_client_with_a_failed_login():
     harness = CheckHarness(waiting_max=3)
-    harness.checks.record_result(QueueKey("bad", "x"), right=False)
+    harness.checks.record_login_result(QueueKey("bad", "x"), is_correct=False)
     harness.submit("running", "z", "z")
     for number in range(4):
         harness.submit(f"guess{number}", "bad", f"u{number}")
@@ -181,7 +183,7 @@ class LookupCountingDict(OrderedDict):
 
 def test_failed_login_flood_is_rejected_without_scanning_the_queue():
     harness = CheckHarness(waiting_max=100)
-    harness.checks.record_result(QueueKey("bad", "x"), right=False)
+    harness.checks.record_login_result(QueueKey("bad", "x"), is_correct=False)
     harness.submit("running", "z", "z")
     for number in range(100):
         harness.submit(f"guess{number}", "bad", f"u{number}")

@@ -29,15 +29,15 @@ def test_disk_is_reported_stuck_when_one_disk_operation_takes_too_long():
     def job():
         for moment in (7.0, 7.1):
             now[0] = moment
-            output.append(notified.disk_problem())
+            output.append(notified.describe_stuck_disk())
 
     busyness.run_timed(job)
     assert output == ["", "a disk operation has been running for 7 s"]
-    assert notified.disk_problem() == ""
+    assert notified.describe_stuck_disk() == ""
 
 
 def test_memory_stats_use_the_field_names_of_go_memstats():
-    memory = host().memory()
+    memory = host().memory_stats()
     assert memory["Sys"] > 1 << 20
     assert memory["HeapObjects"] > 1000
     assert memory["NumGC"] > 0
@@ -46,7 +46,7 @@ def test_memory_stats_use_the_field_names_of_go_memstats():
     pauses = Histogram((1.0,)), Histogram((1.0,))
     for histogram in pauses:
         histogram.observe(0.25)
-    assert host(pauses=pauses).memory()["PauseTotalNs"] == 500_000_000
+    assert host(pauses=pauses).memory_stats()["PauseTotalNs"] == 500_000_000
 
 
 def test_resident_memory_falls_back_to_peak_usage_without_procfs(monkeypatch):
@@ -60,4 +60,4 @@ def test_resident_memory_falls_back_to_peak_usage_without_procfs(monkeypatch):
 def test_diagnostics_report_the_command_line_and_descriptor_limit():
     assert tuple(host().command_line) == tuple(sys.argv)
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    assert host().descriptors_max() == soft
+    assert host().file_descriptor_limit() == soft

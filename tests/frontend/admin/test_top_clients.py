@@ -30,7 +30,7 @@ class Ranking:
 
 def test_per_client_rates_are_computed_over_the_time_since_an_earlier_report():
     ranking = Ranking()
-    flow = ranking.admission.open_flow("10.0.0.1")
+    flow = ranking.admission.track_connection("10.0.0.1")
     flow.cpu_seconds, flow.requests = 100.0, 1000
     assert ranking.report() == {"seconds": None, "clients": []}
     for requests in (40, 8):
@@ -48,7 +48,7 @@ def test_per_client_rates_are_computed_over_the_time_since_an_earlier_report():
 def test_largest_user_of_each_resource_is_listed_among_many_clients():
     ranking = Ranking()
     ranking.report()
-    flows = [ranking.admission.open_flow(f"host{n}") for n in range(1000)]
+    flows = [ranking.admission.track_connection(f"host{n}") for n in range(1000)]
     for number, flow in enumerate(flows):
         flow.cpu_seconds = number / 1000
     flows[1].watchers, flows[300].requests = 5, 7
@@ -62,7 +62,7 @@ def test_largest_user_of_each_resource_is_listed_among_many_clients():
 def test_client_usage_report_is_empty_while_another_is_still_being_built():
     ranking = Ranking()
     for number in range(500):
-        ranking.admission.open_flow(f"host{number}").watchers = 1
+        ranking.admission.track_connection(f"host{number}").watchers = 1
     unfinished = ranking.top.report()
     next(unfinished)
     assert not ranking.report()["clients"]

@@ -116,7 +116,7 @@ class Member:
 
     def hoard(self, address: str, size: int):
         """Charge memory that cannot be shed to an address; return the reservation."""
-        flow = self.admission.open_flow(address)
+        flow = self.admission.track_connection(address)
         flow.close()
         memory = self.ledger.reserve(flow, None)
         memory.resize(size)

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvd.frontend.checks.clocks import (
-    DateSample,
-    OffsetRange,
+    ClockOffsetBounds,
+    DateHeaderSample,
     check_clocks,
     clock_offset,
     parse_date_header,
@@ -18,7 +18,7 @@ from kvd.frontend.checks.findings import Level
 def samples(offset, times=(100.0, 100.3, 100.6, 100.9), trip=0.01):
     """Build samples of a clock that is ``offset`` ahead, read mid round trip."""
     return [
-        DateSample(now, now + trip, float(int(now + trip / 2 + offset)))
+        DateHeaderSample(now, now + trip, float(int(now + trip / 2 + offset)))
         for now in times
     ]
 
@@ -41,14 +41,16 @@ def test_more_clock_samples_narrow_the_estimated_offset_range():
 
 
 def test_contradictory_clock_samples_give_no_offset_estimate():
-    assert clock_offset([DateSample(0, 0, 0), DateSample(1, 1, 60)]) is None
+    assert clock_offset([DateHeaderSample(0, 0, 0), DateHeaderSample(1, 1, 60)]) is None
     assert clock_offset([]) is None
 
 
 def test_clock_offset_ranges_can_be_subtracted_and_give_a_lower_bound_on_skew():
-    assert OffsetRange(1, 2).minus(OffsetRange(-1, 0.5)) == OffsetRange(0.5, 3)
-    assert OffsetRange(-1, 2).minimum_skew == 0
-    assert OffsetRange(-4, -3).minimum_skew == 3
+    assert ClockOffsetBounds(1, 2).relative_to(
+        ClockOffsetBounds(-1, 0.5)
+    ) == ClockOffsetBounds(0.5, 3)
+    assert ClockOffsetBounds(-1, 2).minimum_skew == 0
+    assert ClockOffsetBounds(-4, -3).minimum_skew == 3
 
 
 def levels(**members):
@@ -81,7 +83,9 @@ def test_member_without_clock_samples_is_left_out_of_the_clock_check():
 
 
 def test_clock_jump_during_the_check_is_a_warning():
-    assert levels(m1=[DateSample(0, 0, 0), DateSample(1, 1, 60)]) == [Level.WARNING]
+    assert levels(m1=[DateHeaderSample(0, 0, 0), DateHeaderSample(1, 1, 60)]) == [
+        Level.WARNING
+    ]
 
 
 def test_date_header_is_parsed_to_a_timestamp():

@@ -75,16 +75,18 @@ def test_probing_a_member_collects_all_the_status_that_it_reports():
 def test_metrics_are_found_by_name_and_labels():
     seen = observed()
     assert seen.metric("etcd_http_received_total", method="PUT") == 7
-    assert seen.total("etcd_http_received_total", method=("GET", "PUT", "POST")) == 12
-    assert seen.total("etcd_http_received_total", method=("POST",)) == 0
-    assert seen.by_label("kvd_follower_lag_entries", "To") == {"b": 4}
+    assert (
+        seen.sum_metric("etcd_http_received_total", method=("GET", "PUT", "POST")) == 12
+    )
+    assert seen.sum_metric("etcd_http_received_total", method=("POST",)) == 0
+    assert seen.metric_by_label("kvd_follower_lag_entries", "To") == {"b": 4}
     assert seen.int_metric("process_resident_memory_bytes") == 69_000_000
     assert seen.int_metric("kvd_store_index") is None
 
 
 def test_metric_total_is_none_if_metrics_are_unavailable():
     seen = observed({"/metrics": json_response(b"", 404)})
-    assert seen.total("etcd_http_received_total", method=("GET",)) is None
+    assert seen.sum_metric("etcd_http_received_total", method=("GET",)) is None
     assert seen.problem == "http://m1/metrics returned HTTP status 404"
     assert seen.is_reachable
     assert seen.version == "3.4.23"

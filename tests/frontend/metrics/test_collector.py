@@ -12,7 +12,7 @@ from kvd.config import Config
 from kvd.frontend.metrics.collector import (
     MemberCollector,
     RuntimeMetricSources,
-    call_samples,
+    grpc_call_samples,
 )
 from kvd.frontend.metrics.exposition import MetricsPage
 from kvd.frontend.metrics.table import ETCD
@@ -53,7 +53,7 @@ def test_certificate_and_gc_metrics_are_exported_only_if_available():
                 runtime=surroundings,
             )
         )
-        pages.append(exposition.page().decode())
+        pages.append(exposition.render().decode())
     house.stop()
     for name in (
         "kvd_certificate_days_left",
@@ -172,7 +172,7 @@ def test_grpc_calls_are_counted_by_method_and_status():
     client.iterate()
     page = {
         (item.name, *item.labels): item.value
-        for item in call_samples(port.site.services.counts)
+        for item in grpc_call_samples(port.site.services.counts)
     }
     put = ("unary", "etcdserverpb.KV", "Put")
     watch = ("bidi_stream", "etcdserverpb.Watch", "Watch")

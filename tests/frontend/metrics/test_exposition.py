@@ -41,7 +41,7 @@ class FakeCollector:
 def page(*samples):
     exposition = MetricsPage(Clock())
     exposition.add(FakeCollector(*samples))
-    return exposition.page().decode()
+    return exposition.render().decode()
 
 
 def test_metrics_are_listed_in_definition_order_and_omitted_if_without_samples():
@@ -86,19 +86,19 @@ def test_members_in_one_process_have_separate_registries():
     one, other = MetricsPage(Clock()), MetricsPage(Clock())
     one.add(FakeCollector(Sample("b_total", 1)))
     other.add(FakeCollector(Sample("b_total", 2)))
-    assert b"b_total 1.0" in one.page()
-    assert b"b_total 2.0" in other.page()
+    assert b"b_total 1.0" in one.render()
+    assert b"b_total 2.0" in other.render()
 
 
 def test_metrics_page_is_cached_for_one_reactor_iteration():
     clock, collected = Clock(), FakeCollector(Sample("b_total", 1))
     exposition = MetricsPage(clock)
     exposition.add(collected)
-    page = exposition.page()
+    page = exposition.render()
     collected.samples = (Sample("b_total", 2),)
-    assert exposition.page() is page
+    assert exposition.render() is page
     clock.advance(0)
-    assert b"b_total 2.0" in exposition.page()
+    assert b"b_total 2.0" in exposition.render()
 
 
 def test_process_metrics_are_also_exported_under_etcd_names():
@@ -106,7 +106,7 @@ def test_process_metrics_are_also_exported_under_etcd_names():
     exposition.add(ProcessMetricsCollector())
     found = {
         family.name: family.samples[0].value
-        for family in text_string_to_metric_families(exposition.page().decode())
+        for family in text_string_to_metric_families(exposition.render().decode())
     }
     assert set(found) == {item.name.removesuffix("_total") for item in PROCESS}
     assert found["os_fd_used"] == found["process_open_fds"] > 0

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.base.histogram import Peak
 from kvd.config import Config
-from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.endpoints import Query
 from kvd.server.web_ui import WebUi
 from kvd.store.mvcc.machine import V3
@@ -41,7 +41,7 @@ class UiCluster:
         """Start the web UI on a running member."""
         one = self.world[member_id]
         self.syncs[member_id], self.lags[member_id] = Peak(), Peak()
-        member = ServedMember(
+        member = MemberContext(
             config=Config(),
             node=one.node,
             v2=one.v2,
@@ -58,7 +58,7 @@ class UiCluster:
             member=member,
             port=None,
             lease_seconds=None,
-            client_of=None,
+            author_of_revision=None,
             metrics=lambda: metrics(one.node) | self.more_metrics.get(member_id, {}),
             sync=lambda: self.syncs[member_id],
             loop_lag=self.lags[member_id],
@@ -88,7 +88,7 @@ class UiCluster:
         """Call a member's ``cluster`` endpoint and return the result."""
         texts = {name.rstrip("_"): str(value) for name, value in params.items()}
         page = self.pages[member_id]
-        requested = page.cluster(Query("v2", texts, None, None))
+        requested = page.describe_cluster(Query("v2", texts, None, None))
         return self.world.result(Deferred.fromCoroutine(requested))
 
 

@@ -38,7 +38,7 @@ def add_page(port: Port) -> ChangeHistory:
         member=port.site.member,
         port=lambda: port.site,
         lease_seconds=lambda _lease_id: port.lease,
-        client_of=lambda revision: port.clients.get(revision, ""),
+        author_of_revision=lambda revision: port.clients.get(revision, ""),
         metrics=dict,
         sync=Peak,
         loop_lag=Peak(),

@@ -1,6 +1,6 @@
 """Reports of members for tests."""
 
-from kvd.frontend.ui.member_history import PeerState, StateSpan
+from kvd.frontend.ui.member_history import PeerState, PeerStateInterval
 from kvd.frontend.ui.member_report import MemberReport
 
 NOW = 1_766_188_800_000
@@ -31,7 +31,9 @@ def report(*spans, began=3600, **other):
         "release": "1.0",
         "memory": 1 << 20,
         "spans": [
-            StateSpan(view, member, term, ago(begin), None if end is None else ago(end))
+            PeerStateInterval(
+                view, member, term, ago(begin), None if end is None else ago(end)
+            )
             for view, member, term, begin, end in spans
         ],
     }

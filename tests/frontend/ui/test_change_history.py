@@ -112,7 +112,7 @@ def test_ttl_refresh_is_not_recorded_as_a_change(stores):
     ] == [1]
     past = stores.memory.store_history("v2")
     assert past.index == 2
-    assert past.rates.by_second(NOW_MS // 1000) == [(NOW_MS // 1000, 1)]
+    assert past.rates.changes_by_second(NOW_MS // 1000) == [(NOW_MS // 1000, 1)]
     stores.apply_v2(Op.UPDATE, "/a", refresh=True)
     assert stores.memory.store_history("v2").index == 3
 
@@ -216,13 +216,13 @@ def test_busy_directory_does_not_evict_the_history_of_quiet_ones():
             stores.set(f"/service/{number}", "x")
     memory = stores.memory
     queue = recorded_changes(memory, below="/queue")
-    assert memory.bytes <= 100_000
+    assert memory.used_bytes <= 100_000
     assert 150 < len(queue) < 300
     assert queue[0][1] == "/queue/4999"
     assert len(recorded_changes(memory, below="/service")) == 5
     assert recorded_changes(memory, below="/config") == [(1, "/config/a")]
-    assert memory.since("v2", "/config/a") is None
-    assert memory.since("v2", "/queue/1") > NOW_MS + 4500
+    assert memory.complete_since_ms("v2", "/config/a") is None
+    assert memory.complete_since_ms("v2", "/queue/1") > NOW_MS + 4500
 
 
 def test_history_of_many_small_directories_stays_within_the_byte_limit():
@@ -233,8 +233,8 @@ def test_history_of_many_small_directories_stays_within_the_byte_limit():
     found = recorded_changes(memory)
     assert 30 < len(found) < 130
     assert found[0][1] == "/999/a"
-    assert memory.bytes <= 200_000  # the limit can be exceeded briefly
-    assert memory.since("v2", "/1/a") is not None
+    assert memory.used_bytes <= 200_000  # the limit can be exceeded briefly
+    assert memory.complete_since_ms("v2", "/1/a") is not None
 
 
 def test_history_is_the_same_whether_changes_are_recorded_at_once_or_later():
@@ -259,10 +259,10 @@ def test_history_maps_any_index_to_an_approximate_time(stores):
     stores.set("/a")
     stores.set("/a")
     times = stores.memory.store_history("v2").times
-    assert times.time_of(0) is None
-    assert times.time_of(1) == times.since == NOW_MS + 1
-    assert times.time_of(3) == NOW_MS + 3_600_002
-    assert stores.memory.store_history("v3").times.time_of(3) is None
+    assert times.time_of_index(0) is None
+    assert times.time_of_index(1) == times.oldest_time_ms == NOW_MS + 1
+    assert times.time_of_index(3) == NOW_MS + 3_600_002
+    assert stores.memory.store_history("v3").times.time_of_index(3) is None
 
 
 def test_key_history_reports_when_the_key_last_changed(stores):
@@ -293,7 +293,7 @@ def test_restoring_a_leader_snapshot_leaves_a_gap_in_the_history():
     memory = stores.memory
     assert memory.store_history("v2").missed == memory.store_history("v3").missed == 100
     assert recorded_changes(memory)[-2:] == [(102, "/b/100"), (1, "/a/1")]
-    assert memory.since("v2", "/a/1") == leader.time_ms - 1999
+    assert memory.complete_since_ms("v2", "/a/1") == leader.time_ms - 1999
     assert memory.recent_changes("v3", "b/1099")[0]["time"] is None
 
 
@@ -302,7 +302,7 @@ def test_history_starts_at_the_oldest_event_in_the_snapshot():
     for number in range(1100):
         before.set(f"/a/{number}")
     stores.restore_from(before)
-    assert stores.memory.since("v2", "/b") == before.time_ms - 999
+    assert stores.memory.complete_since_ms("v2", "/b") == before.time_ms - 999
 
 
 def test_only_some_changes_of_a_huge_revision_are_recorded_and_the_rest_counted(
@@ -327,7 +327,7 @@ def test_large_revisions_are_recorded_over_several_reactor_iterations(stores):
             key=b"%c" % directory, range_end=b"%c" % (directory + 1)
         )
         stores.apply_v3(delete_range=prefix)
-    memory._drain_feed()
+    memory._record_pending_changes()
     assert len(memory.feed) == 2
 
 

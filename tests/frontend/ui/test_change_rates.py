@@ -18,12 +18,12 @@ def test_per_second_change_counts_are_kept_for_five_minutes():
     for second in range(NOW, NOW + 400):
         add(rates, second, *["/a"] * (second % 50 + 1))
     now = NOW + 399
-    found = rates.by_second(now)
+    found = rates.changes_by_second(now)
     assert found[0] == (NOW + 100, (NOW + 100) % 50 + 1)
     assert len(found) == 300
     assert rates.changes_last_second(now) == (now - 1) % 50 + 1
     assert rates.changes_last_second(now + 5) == 0
-    assert rates.by_second(now + 299) == [found[-1]]
+    assert rates.changes_by_second(now + 299) == [found[-1]]
     assert ChangeRates().changes_last_second(now) == 0
 
 
@@ -32,7 +32,7 @@ def test_changes_without_a_timestamp_are_not_counted():
     add(rates, NOW, "/a")
     add(rates, NOW + 1, "/a", "/a")
     add(rates, 0, "a")
-    assert rates.by_second(NOW) == [(NOW, 1), (NOW + 1, 2)]
+    assert rates.changes_by_second(NOW) == [(NOW, 1), (NOW + 1, 2)]
 
 
 def test_busiest_directories_are_ranked_by_changes_in_the_last_minute_only():

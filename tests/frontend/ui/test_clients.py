@@ -9,7 +9,7 @@ def statuses(page, *names):
 
 
 def test_web_ui_lists_clients_to_anyone_while_auth_is_disabled(page):
-    page.admission.open_flow("10.0.0.7").watchers = 3
+    page.admission.track_connection("10.0.0.7").watchers = 3
     (row,) = page.api("clients", root="v3")["clients"]
     assert (row["name"], row["watchers"]) == ("address 10.0.0.7", 3)
 

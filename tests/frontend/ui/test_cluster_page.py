@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.ui.cluster_survey import SurveyResponse
+from kvd.frontend.ui.cluster_survey import MemberStatusResponse
 from kvd.frontend.ui.health_summary import summarize_health
 from kvd.frontend.ui.overview import (
     ClusterOverview,
@@ -254,7 +254,7 @@ def overview(*rows, leader=1, **known):
             MemberRecord(item, f"m{item}", (), (f"http://10.0.0.{item}:1",), item == 3)
             for item in reports
         ],
-        responses={item: SurveyResponse(row) for item, row in reports.items()},
+        responses={item: MemberStatusResponse(row) for item, row in reports.items()},
         before={},
         known={},
         now=NOW,
@@ -269,7 +269,7 @@ def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging()
         report(applied=899_960, restoring=True),
         report(applied=412_000),
     )
-    first, second, third = seen.rows()
+    first, second, third = seen.member_table_rows()
     assert [item["state"] for item in (first, second, third)] == [
         "leads",
         "starts",

@@ -8,7 +8,11 @@ from twisted.internet.defer import Deferred, succeed
 
 from kvd.errors import PeerError
 from kvd.frontend.ui.cluster_survey import REPORT, SAMPLES, ClusterSurvey, SampleWindow
-from kvd.frontend.ui.metric_rings import CHUNK_SAMPLES_MAX, MetricRings, SampledMetric
+from kvd.frontend.ui.metric_rings import (
+    CHUNK_SAMPLES_MAX,
+    MetricRingBuffers,
+    SampledMetric,
+)
 from tests.client_port import FakeImports
 from tests.frontend.ui.reports import NOW, report
 from tests.replica.node.fakes import World
@@ -21,7 +25,7 @@ class Surveys:
         self.world = World(3).start()
         self.surveys = {}
         for one in self.world.all():
-            rings = MetricRings()
+            rings = MetricRingBuffers()
             for second in range(600):
                 rings.add(second, [one.member_id] * len(SampledMetric))
             member = SimpleNamespace(
@@ -43,7 +47,7 @@ class Surveys:
 def test_long_ranges_of_metric_samples_are_fetched_from_peers_in_chunks():
     responses = Surveys().poll_members(SampleWindow(1, 0, CHUNK_SAMPLES_MAX + 50))
     for member_id in (1, 2, 3):
-        syncs = responses[member_id].samples.column(SampledMetric.SYNC_MS)
+        syncs = responses[member_id].samples.values_of(SampledMetric.SYNC_MS)
         assert list(syncs) == [member_id] * (CHUNK_SAMPLES_MAX + 50)
 
 

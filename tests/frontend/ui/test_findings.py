@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from kvd.frontend.ui.findings import findings
+from kvd.frontend.ui.findings import run_cluster_checks
 from kvd.store.membership.members import MemberRecord
 from tests.frontend.ui.reports import report
 
@@ -15,5 +15,5 @@ def test_expiring_certificate_of_a_member_produces_a_health_finding():
         declined=frozenset(),
         has_lost_majority=False,
     )
-    (found,) = findings(cluster, cluster_id=0xC)
+    (found,) = run_cluster_checks(cluster, cluster_id=0xC)
     assert found.message == "m3: peer.pem expires in 12 days"

@@ -7,12 +7,12 @@ from kvd.frontend.ui.member_history import (
     IncidentRecord,
     MemberHistory,
     PeerState,
-    StateSpan,
+    PeerStateInterval,
 )
 
 
 def observe(history, now, *, leader=0, term=1, connected=()):
-    history.observe(
+    history.record_peer_states(
         now,
         leader=leader,
         term=term,
@@ -26,11 +26,11 @@ def test_period_recorded_for_a_peers_state_ends_when_that_state_changes():
     observe(history, 100, leader=2, term=7, connected={2, 3})
     observe(history, 200, leader=2, term=7, connected={2, 3})
     observe(history, 300, term=7, connected={3})
-    assert set(history.spans) == {
-        StateSpan(PeerState.LEADS, 2, 7, 100, 300),
-        StateSpan(PeerState.CONNECTED, 2, 0, 100, 300),
-        StateSpan(PeerState.DISCONNECTED, 2, 0, 300),
-        StateSpan(PeerState.CONNECTED, 3, 0, 100),
+    assert set(history.state_intervals) == {
+        PeerStateInterval(PeerState.LEADS, 2, 7, 100, 300),
+        PeerStateInterval(PeerState.CONNECTED, 2, 0, 100, 300),
+        PeerStateInterval(PeerState.DISCONNECTED, 2, 0, 300),
+        PeerStateInterval(PeerState.CONNECTED, 3, 0, 100),
     }
 
 
@@ -38,7 +38,7 @@ def test_member_history_keeps_a_limited_number_of_state_periods_and_incidents():
     history = MemberHistory(0)
     for now in range(SPANS_MAX + 10):
         observe(history, now, leader=2, term=now, connected={2, 3})
-        history.note(IncidentRecord(now, Incident.SNAPSHOT, 1, now))
-    assert len(history.spans) == SPANS_MAX + 3
-    assert len(history.notes) == NOTES_MAX
-    assert history.notes[-1].time == now
+        history.record_incident(IncidentRecord(now, Incident.SNAPSHOT, 1, now))
+    assert len(history.state_intervals) == SPANS_MAX + 3
+    assert len(history.incidents) == NOTES_MAX
+    assert history.incidents[-1].time == now

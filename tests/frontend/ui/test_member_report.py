@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from kvd.errors import PeerError
-from kvd.frontend.ui.member_history import Incident, IncidentRecord, StateSpan
+from kvd.frontend.ui.member_history import Incident, IncidentRecord, PeerStateInterval
 from kvd.frontend.ui.member_report import decode_report, encode_report
 from tests.frontend.ui.reports import LEADS, MISSED, NOW, ago, report
 
@@ -61,8 +61,8 @@ def test_report_times_are_shifted_by_the_clock_offset():
     moved = known().adjust_for_clock_offset(2000)
     assert (moved.now, moved.began) == (NOW - 2000, ago(3602))
     assert moved.spans == [
-        StateSpan(LEADS, 1, 7, ago(62)),
-        StateSpan(MISSED, 3, 0, ago(62), ago(52)),
+        PeerStateInterval(LEADS, 1, 7, ago(62)),
+        PeerStateInterval(MISSED, 3, 0, ago(62), ago(52)),
     ]
     assert moved.notes == [attrs.evolve(NOTE, time=ago(7))]
     assert known().adjust_for_clock_offset(0) == known()

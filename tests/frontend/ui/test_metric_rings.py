@@ -7,7 +7,7 @@ import pytest
 from kvd.errors import PeerError
 from kvd.frontend.ui.metric_rings import (
     RINGS,
-    MetricRings,
+    MetricRingBuffers,
     SampledMetric,
     Samples,
     SampleWindow,
@@ -24,12 +24,12 @@ def sample(**known):
 
 
 def values(rings, figure, *, step=1, first, count):
-    found = rings.read(SampleWindow(step, first, count)).column(figure)
+    found = rings.read(SampleWindow(step, first, count)).values_of(figure)
     return [None if isnan(item) else round(item, 3) for item in found]
 
 
 def test_seconds_without_a_sample_read_as_unknown():
-    rings = MetricRings()
+    rings = MetricRingBuffers()
     for second in (0, 1, 3):
         rings.add(NOON + second, sample(writes=second + 0.5))
     found = values(rings, SampledMetric.WRITES, first=NOON - 1, count=6)
@@ -37,7 +37,7 @@ def test_seconds_without_a_sample_read_as_unknown():
 
 
 def test_downsampling_averages_the_write_rate_and_keeps_the_max_of_other_metrics():
-    rings = MetricRings()
+    rings = MetricRingBuffers()
     for second in range(15):
         rings.add(NOON + second, sample(writes=second, sync_ms=15 - second))
     writes = values(rings, SampledMetric.WRITES, step=10, first=NOON // 10, count=2)
@@ -47,18 +47,18 @@ def test_downsampling_averages_the_write_rate_and_keeps_the_max_of_other_metrics
 
 
 def test_downsampling_keeps_the_id_of_the_slowest_follower():
-    rings = MetricRings()
+    rings = MetricRingBuffers()
     for behind, member in ((5, 1), (9, 2), (3, 3)):
         rings.add(NOON + behind, sample(behind=behind, behind_member=member))
     read = rings.read(SampleWindow(10, NOON // 10, 1))
     assert (
-        read.column(SampledMetric.BEHIND)[0],
-        read.column(SampledMetric.BEHIND_MEMBER)[0],
+        read.values_of(SampledMetric.BEHIND)[0],
+        read.values_of(SampledMetric.BEHIND_MEMBER)[0],
     ) == (9, 2)
 
 
 def test_full_ring_overwrites_the_oldest_sample():
-    rings, length = MetricRings(), RINGS[1]
+    rings, length = MetricRingBuffers(), RINGS[1]
     for second in range(length + 2):
         rings.add(NOON + second, sample(writes=second))
     assert values(rings, SampledMetric.WRITES, first=NOON, count=4) == [
@@ -70,7 +70,7 @@ def test_full_ring_overwrites_the_oldest_sample():
 
 
 def test_long_pause_in_sampling_clears_all_old_samples():
-    rings = MetricRings()
+    rings = MetricRingBuffers()
     for second in range(RINGS[1]):
         rings.add(NOON + second, sample(writes=1))
     later = NOON + 10 * RINGS[1]
@@ -82,7 +82,7 @@ def test_long_pause_in_sampling_clears_all_old_samples():
 
 
 def test_clock_going_backward_clears_later_samples():
-    rings = MetricRings()
+    rings = MetricRingBuffers()
     for second in range(10):
         rings.add(NOON + second, sample(writes=second))
     rings.add(NOON + 4, sample(writes=50))
@@ -96,7 +96,7 @@ def test_clock_going_backward_clears_later_samples():
 
 
 def test_decoded_sample_chunks_concatenate_in_order():
-    rings = MetricRings()
+    rings = MetricRingBuffers()
     for second in range(6):
         rings.add(NOON + second, sample(writes=second, loop_ms=0.5))
     chunks = [
@@ -106,8 +106,8 @@ def test_decoded_sample_chunks_concatenate_in_order():
         for first in (NOON, NOON + 3)
     ]
     whole = concatenate_samples(chunks, first=NOON)
-    assert whole.column(SampledMetric.WRITES) == [0, 1, 2, 3, 4, 5]
-    assert whole.column(SampledMetric.LOOP_MS) == [0.5] * 6
+    assert whole.values_of(SampledMetric.WRITES) == [0, 1, 2, 3, 4, 5]
+    assert whole.values_of(SampledMetric.LOOP_MS) == [0.5] * 6
 
 
 @pytest.mark.parametrize("figures", [2, len(SampledMetric) + 2])
@@ -115,8 +115,8 @@ def test_samples_from_a_peer_with_more_or_fewer_metrics_can_be_decoded(figures):
     data = Samples(1, NOON, ((1.0, 2.0),) * figures).encode()
     read = decode_samples(data, SampleWindow(1, NOON, 2))
     assert len(read.columns) == len(SampledMetric)
-    assert read.column(SampledMetric.SYNC_MS) == [1.0, 2.0]
-    assert isnan(read.column(SampledMetric.LEADS)[0]) == (figures == 2)
+    assert read.values_of(SampledMetric.SYNC_MS) == [1.0, 2.0]
+    assert isnan(read.values_of(SampledMetric.LEADS)[0]) == (figures == 2)
 
 
 @pytest.mark.parametrize(("data", "count"), [(b"123", 1), (b"", 0)])
@@ -132,7 +132,7 @@ def test_infinite_samples_decode_as_unknown():
 
 
 def test_request_rates_are_averaged_over_time_and_summed_over_members():
-    rings, old_release = MetricRings(), MetricRings()
+    rings, old_release = MetricRingBuffers(), MetricRingBuffers()
     for second in range(10):
         rings.add(NOON + second, sample(requests=second))
     window = SampleWindow(10, NOON // 10, 2)

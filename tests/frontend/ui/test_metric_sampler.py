@@ -80,12 +80,12 @@ class FakeSampledMember:
         """Return the newest sampled value of a metric."""
         second = NOON + int(self.clock.seconds())
         read = self.sampler.rings.read(SampleWindow(1, second, 1))
-        return read.column(figure)[0]
+        return read.values_of(figure)[0]
 
     def notes(self):
         return [
             (note.incident.value, note.member_id, note.number)
-            for note in self.sampler.history.notes
+            for note in self.sampler.history.incidents
         ]
 
 
@@ -132,7 +132,7 @@ def test_timer_jitter_leaves_no_gap_between_samples(sampled):
     sampled.clock.advance(0.002)
     sampled.run(2)
     read = sampled.sampler.rings.read(SampleWindow(1, NOON + 2, 4))
-    assert list(read.column(SampledMetric.LEADS)) == [1] * 4
+    assert list(read.values_of(SampledMetric.LEADS)) == [1] * 4
 
 
 def test_lagging_follower_is_recorded_on_reconnect_and_on_catching_up(sampled):
@@ -196,7 +196,7 @@ def test_leader_change_is_recorded_immediately(sampled):
     sampled.callbacks[0](2)
     (span,) = (
         item
-        for item in sampled.sampler.history.spans
+        for item in sampled.sampler.history.state_intervals
         if item.member_id == 2 and item.term
     )
     assert span.begin == NOON * 1000 + 1400

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.frontend.ui.events import Scope
+from kvd.frontend.ui.events import ChangeFilter
 from kvd.frontend.ui.viewer import WHOLE_TREE, ReadableTree, is_visible
 from kvd.frontend.v2.audit import Audit
 from kvd.store.mvcc.accounts import Principal
@@ -370,7 +370,7 @@ def test_names_visible_in_a_listing_match_the_permission_check_for_each_path():
         seen = sight.visible_names_in(path)
         for name in names:
             whole = f"{path.rstrip('/')}/{name}"
-            assert is_visible(name, seen) == sight.can_see(whole), whole
+            assert is_visible(name, seen) == sight.can_list(whole), whole
     assert WHOLE_TREE.visible_names_in("/") is None
 
 
@@ -390,12 +390,12 @@ def test_ui_read_check_matches_v2_get_permissions(patterns, path):
 def test_filtering_by_many_permission_patterns_is_fast():
     sight = ReadableTree(Permissions(tuple(f"/team/{n}/*" for n in range(300)), None))
     changes = [(1, 0, "set", f"/queue/{n}", None, None, 0, 0) for n in range(4096)]
-    scope = Scope("v2", "/", sight)
+    scope = ChangeFilter("v2", "/", sight)
     assert iteration_ms(lambda: scope.filter_readable(changes)) < ITERATION_MAX_MS
 
 
 def test_client_certificate_authenticates_the_viewer(guarded):
-    guarded.site._names_of = lambda _transport: ("nobody", "ann")
+    guarded.site._certificate_names_of = lambda _transport: ("nobody", "ann")
     reported = guarded.api("me")
     assert (reported["user"], reported["by"]) == ("ann", "certificate")
 

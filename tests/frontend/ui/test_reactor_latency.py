@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 from twisted.internet.task import Clock
 
+from kvd.frontend.ui.change_summaries import change_count_of
 from kvd.frontend.ui.endpoints import ListingQuery
-from kvd.frontend.ui.events import LineCollector
-from kvd.frontend.ui.folding import change_count_of
+from kvd.frontend.ui.events import EventListBuilder
 from kvd.frontend.ui.search import encode_search_events, search_v2, search_v3
 from kvd.frontend.ui.v2_tree import V2Tree
 from kvd.frontend.ui.v3_tree import V3Tree
@@ -70,15 +70,17 @@ def searched(found):
 @pytest.mark.parametrize("options", [{}, {"after": "key-5"}, {"match": "77"}])
 def test_listing_a_large_directory_does_not_block_the_reactor(v2, v3, options):
     query = ListingQuery("/big", **options)
-    assert longest(lambda: V2Tree(v2, int).children(query, WHOLE_TREE)) < TURN_MAX_MS
+    assert (
+        longest(lambda: V2Tree(v2, int).list_children(query, WHOLE_TREE)) < TURN_MAX_MS
+    )
     query = ListingQuery("big/", **options)
-    assert longest(lambda: V3Tree(v3).children(query)) < TURN_MAX_MS
+    assert longest(lambda: V3Tree(v3).list_children(query)) < TURN_MAX_MS
 
 
 def test_listing_filtered_by_permissions_does_not_block_the_reactor(v2):
     sight = ReadableTree(Permissions(("/big/key-1*", "/big/key-20000"), None))
     query = ListingQuery("/big")
-    assert longest(lambda: V2Tree(v2, int).children(query, sight)) < TURN_MAX_MS
+    assert longest(lambda: V2Tree(v2, int).list_children(query, sight)) < TURN_MAX_MS
 
 
 @pytest.mark.parametrize("wanted", ["nothing", "big"])
@@ -100,11 +102,11 @@ def test_summarizing_a_burst_of_changes_does_not_block_the_reactor():
     page.changes.store_history("v2")
 
     def folded():
-        lines = LineCollector("v2", limit=200, kinds="", single=False)
+        lines = EventListBuilder("v2", limit=200, kinds="", single=False)
         for changes in page.changes.iter_newest_first("v2", below="/"):
             lines.add(changes)
             yield
-        assert not lines.complete()
+        assert not lines.finish_page()
         assert sum(map(change_count_of, lines.found)) == 20_000
 
     assert longest(folded) < 3 * TURN_MAX_MS

@@ -97,7 +97,7 @@ def test_invalid_query_string_returns_400(page):
 
 
 def test_numeric_query_parameters_are_validated_and_capped(page):
-    with_endpoint(page, lambda query: query.number("n", 7, maximum=200))
+    with_endpoint(page, lambda query: query.int_param("n", 7, maximum=200))
     assert page.api("events") == 7
     assert page.api("events", n=12) == 12
     assert page.api("events", n=10**18) == 200

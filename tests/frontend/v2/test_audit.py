@@ -146,7 +146,7 @@ def test_expired_keys_are_audited_only_by_the_member_that_proposed_the_expiry(
     port, lines
 ):
     audit, ours = Audit(lines.log), []
-    audit.on_expired(port.v2, lambda time_ns: time_ns == NOW_NS and bool(ours))
+    audit.audit_key_expiry(port.v2, lambda time_ns: time_ns == NOW_NS and bool(ours))
     for key in ("a", "b"):
         port.request("PUT", f"/v2/keys/{key}", "value=1&ttl=1")
         lines.take()

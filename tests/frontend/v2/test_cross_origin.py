@@ -95,7 +95,9 @@ class TestWithAuthentication:
 
     def test_certificate_does_not_authorize_a_cross_origin_write(self, port):
         enable_auth(port)
-        port.site.identify = lambda client, _: Client(client.address, ("root",))
+        port.site.add_certificate_names = lambda client, _: Client(
+            client.address, ("root",)
+        )
         assert port.request("PUT", "/v2/keys/a", "value=1").status == 201
         assert port.request("PUT", "/v2/keys/a", "value=1", EVIL).status == 403
 

@@ -76,7 +76,7 @@ def test_v3_root_can_enable_v2_auth_and_then_loses_v2_access(v3_auth_port):
 
 def test_v3_root_can_authenticate_by_certificate(v3_auth_port):
     for name, status in (("ann", 401), ("root", 201)):
-        v3_auth_port.site.identify = lambda client, _, name=name: Client(
+        v3_auth_port.site.add_certificate_names = lambda client, _, name=name: Client(
             client.address, (name,)
         )
         assert request_as(v3_auth_port, "PUT", "/v2/keys/a?value=1").status == status

@@ -297,7 +297,7 @@ def test_10k_watchers_hold_no_buffers_and_are_released(make_port):
     assert port.v2.stats.watchers == 10_000
     one = clients[0].protocol
     assert not one._buffer._joined
-    assert one._parser.unread == 0
+    assert one._parser.unparsed_bytes == 0
     assert one._stream._backlog is None
     for client in clients[::2]:
         client.lose()

@@ -54,7 +54,9 @@ class ServiceHarness:
     @contextmanager
     def client(self, address):
         """Charge the calls in this block to a new connection from an address."""
-        previous = self.scheduler.switch_flow(self.context.admission.open_flow(address))
+        previous = self.scheduler.switch_flow(
+            self.context.admission.track_connection(address)
+        )
         try:
             yield
         finally:

@@ -60,7 +60,7 @@ class AuditedPort:
             secret=b"secret",
             make_root=port.make_root,
             rpcs=api.rpcs,
-            names_of=lambda _transport: (),
+            certificate_names_of=lambda _transport: (),
             audit=None,
         )
         port.site.start_serving()
@@ -191,7 +191,7 @@ def test_revoked_or_expired_lease_is_audited_with_its_deleted_keys(audited):
         audit_line("lease expired", id="c1", deleted=["of c1"], revision=7),
         audit_line("lease expired", id="d1"),
     ]
-    assert audited.lines.log.client_of(7) == "the expiry of lease c1"
+    assert audited.lines.log.author_of_revision(7) == "the expiry of lease c1"
 
 
 def test_audit_log_remembers_which_user_created_each_revision(audited):
@@ -202,7 +202,7 @@ def test_audit_log_remembers_which_user_created_each_revision(audited):
     audited.fetch("kv/put", put("a"))
     audited.fetch("kv/txn", {"compare": [compare], "failure": failed})
     audited.fetch("kv/deleterange", {"key": base64("c")})
-    found = map(audited.lines.log.client_of, range(1, 5))
+    found = map(audited.lines.log.author_of_revision, range(1, 5))
     assert list(found) == ["", "root", "root", ""]
 
 

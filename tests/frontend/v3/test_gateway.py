@@ -272,7 +272,9 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
     """
     A browser sends its certificate with requests from any page, including hostile ones.
     """
-    port.site.identify = lambda client, _: Client(client.address, ("root",))
+    port.site.add_certificate_names = lambda client, _: Client(
+        client.address, ("root",)
+    )
     port.connect("10.0.0.9").send(
         "POST /v3/kv/range HTTP/1.1\r\nHost: k\r\nContent-Length: 2\r\n\r\n{}"
     )
@@ -295,7 +297,9 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
 def test_gateway_uses_the_client_certificate_only_if_a_connection_header_asks_it_to(
     port, service, header, names
 ):
-    port.site.identify = lambda client, _: Client(client.address, ("root",))
+    port.site.add_certificate_names = lambda client, _: Client(
+        client.address, ("root",)
+    )
     call(port, "/v3/kv/range", "{}", f"{header}\r\n")
     ((caller, _),) = service.calls
     assert caller.client.names == names

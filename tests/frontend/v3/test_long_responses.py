@@ -42,7 +42,7 @@ class ResponseHarness:
             return steps()
 
         scheduler = self.admission.scheduler
-        scheduler.switch_flow(self.admission.open_flow(name[0]))
+        scheduler.switch_flow(self.admission.track_connection(name[0]))
         result = self.responses.build(size, begin, written=written)
         scheduler.switch_flow(None)
         return result.addCallback(lambda response: self.built.update({name: response}))

@@ -88,7 +88,7 @@ def test_members_with_the_same_keys_verify_each_others_tokens(keys, method):
     clock, issuer = make_tokens(method, private)
     token = issue(issuer)
     _, other = make_tokens(method, "" if public else private, public)
-    assert issuer.verify(token) == other.find(token) == ANN
+    assert issuer.verify(token) == other.verify(token) == ANN
     assert issuer.verify(token[:-9] + "AAAAAAAAA") is None
     clock.seconds += 299
     assert issuer.verify(token)

@@ -37,7 +37,7 @@ class Harness:
         self.ledger = self.control.ledger
 
     def flow(self, address, **options):
-        return self.control.open_flow(address, **options)
+        return self.control.track_connection(address, **options)
 
     def task(self, label, seconds=0.001):
         def run():

@@ -86,7 +86,9 @@ def test_memory_pressure_first_cancels_the_largest_stream_of_the_largest_connect
 def test_unauthenticated_clients_count_as_one_client_when_freeing_memory(member):
     member.reserve(member.flow("10.0.0.1", names=("app",)), "app", 20 * MIB)
     for host in range(50):
-        member.reserve(member.flow(f"10.0.1.{host}", needs_user=True), "guest", MIB)
+        member.reserve(
+            member.flow(f"10.0.1.{host}", is_auth_enabled=True), "guest", MIB
+        )
     member.iterate()
     assert set(member.canceled) == {("guest", True)}
 
@@ -165,7 +167,7 @@ def test_stream_waiting_on_the_server_is_never_canceled_as_stalled(member):
 def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member, seed):
     chance = random.Random(seed)
     flows = [
-        member.flow(f"10.0.0.{number % 3}", needs_user=number > 5)
+        member.flow(f"10.0.0.{number % 3}", is_auth_enabled=number > 5)
         for number in range(9)
     ]
     live, waiting = [], set()
@@ -198,7 +200,7 @@ def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member
 
 
 def test_memory_limit_holds_when_a_connection_authenticates_while_requests_wait(member):
-    flow = member.flow("10.0.0.1", needs_user=True)
+    flow = member.flow("10.0.0.1", is_auth_enabled=True)
     reservations = [request(member, flow, number, MIB) for number in range(100)]
     member.control.attribute_to_user(flow, "app")
     reservations[0].release()

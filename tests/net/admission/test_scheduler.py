@@ -85,15 +85,17 @@ def test_new_request_runs_before_the_queued_requests_of_another_connection(
 
 def test_unauthenticated_clients_together_get_a_quarter_of_one_users_cpu_share(member):
     for host in range(50):
-        member.queue(member.flow(f"10.0.1.{host}", needs_user=True), "guest", 20)
-    member.queue(member.flow("10.0.0.1", names=("app",), needs_user=True), "app", 1000)
+        member.queue(member.flow(f"10.0.1.{host}", is_auth_enabled=True), "guest", 20)
+    member.queue(
+        member.flow("10.0.0.1", names=("app",), is_auth_enabled=True), "app", 1000
+    )
     member.iterate(100)
     ratio = member.ran.count("app") / member.ran.count("guest")
     assert ratio == pytest.approx(4, rel=0.1)
 
 
 def test_after_login_a_connections_cpu_and_memory_use_count_against_its_user(member):
-    flow = member.flow("10.0.0.1", needs_user=True)
+    flow = member.flow("10.0.0.1", is_auth_enabled=True)
     before = flow.principal
     member.reserve(flow, "body", 1000)
     member.scheduler.queue_task(

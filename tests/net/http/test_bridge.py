@@ -11,7 +11,7 @@ from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpc, build_rpc_table
 from kvd.frontend.v3.health import Health
 from kvd.net.http.exchange import Response
-from kvd.net.http.resources import default_errors, endpoint, parsed
+from kvd.net.http.resources import endpoint, kvd_request_of, render_routing_error
 from tests.audit_lines import AuditLines
 from tests.client_port import Port, parse_responses
 from tests.embedding.test_mounted import MountedMember
@@ -45,7 +45,7 @@ class Example:
         self.finished = request.notifyFinish()
         return self.result
 
-    app.handle_errors(default_errors)
+    app.handle_errors(render_routing_error)
 
 
 @pytest.fixture
@@ -100,7 +100,7 @@ def test_finished_request_retains_nothing_that_the_client_sent(example):
     assert request.finished
     assert request.content is None
     with pytest.raises(AttributeError):
-        parsed(request)
+        kvd_request_of(request)
 
 
 def test_disconnect_cancels_the_route_and_notifies_it(example):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvd.net.http.call_queue import CallQueue
-from kvd.net.http.calls import Call, CallRequest, header_lines
+from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 
@@ -116,4 +116,4 @@ def test_nothing_is_written_for_a_canceled_call(port):
 
 def test_header_lines_are_split_into_names_and_values():
     head = b"A: b\r\nC: d: e\r\nEmpty: \r\n"
-    assert header_lines(head) == [(b"A", b"b"), (b"C", b"d: e"), (b"Empty", b"")]
+    assert split_header_lines(head) == [(b"A", b"b"), (b"C", b"d: e"), (b"Empty", b"")]

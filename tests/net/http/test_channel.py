@@ -160,7 +160,7 @@ def test_body_limit_is_enforced_before_buffering(make_port, read):
         assert response["Connection"] == "close"
         assert client.end == "half"
         assert client.send("x" * 100_000).output == b""
-        assert client.protocol._parser.unread == 0
+        assert client.protocol._parser.unparsed_bytes == 0
     head = put("/a", "").replace("Length: 0", f"Length: {2**64}")
     assert port.fetch(head)[0].startswith(b"HTTP/1.1 400 Bad Request\r\n")
     # A chunked body is rejected as soon as it exceeds the limit.

@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from kvd.net.http import long_forms
 from kvd.net.http.exchange import Request
 from kvd.net.http.headers import HeaderBlockCache
-from kvd.net.http.query import add_fields
+from kvd.net.http.query import parse_form_into
 from tests.admission import admission_control, step_clock, ticking_clock
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -51,7 +51,7 @@ def test_incremental_form_parser_matches_the_one_shot_parser(monkeypatch, text, 
     assert read.result is request
     assert request.body == b""
     fields: dict[bytes, bytes] = {}
-    problem = add_fields(fields, data)
+    problem = parse_form_into(fields, data)
     assert request.form_problem == problem
     assert problem or request.form == fields
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.net.http.exchange import PendingResponse, Response, as_chainable
+from kvd.net.http.exchange import PendingResponse, Response, as_value_or_deferred
 
 ANSWER = Response(200, b"", b"x")
 
@@ -16,7 +16,7 @@ def pending():
 def test_listener_receives_the_response_once(pending):
     pending, canceled = pending
     received = []
-    pending.listen(received.append)
+    pending.set_listener(received.append)
     pending.deliver(ANSWER)
     pending.deliver(ANSWER)
     pending.cancel()
@@ -27,7 +27,7 @@ def test_listener_receives_the_response_once(pending):
 def test_listener_receives_nothing_after_cancel(pending):
     pending, canceled = pending
     received = []
-    pending.listen(received.append)
+    pending.set_listener(received.append)
     pending.cancel()
     pending.deliver(ANSWER)
     assert (received, canceled) == ([], [True])
@@ -35,15 +35,15 @@ def test_listener_receives_nothing_after_cancel(pending):
 
 def test_pending_response_can_be_converted_to_a_deferred(pending):
     pending, _ = pending
-    deferred = as_chainable(pending)
+    deferred = as_value_or_deferred(pending)
     pending.deliver(ANSWER)
     assert deferred.result is ANSWER
-    assert as_chainable(ANSWER) is ANSWER
+    assert as_value_or_deferred(ANSWER) is ANSWER
 
 
 def test_canceling_the_deferred_cancels_the_pending_response(pending):
     pending, canceled = pending
-    deferred = as_chainable(pending)
+    deferred = as_value_or_deferred(pending)
     deferred.addErrback(lambda _: None)
     deferred.cancel()
     assert canceled == [True]

@@ -53,7 +53,7 @@ def make_layer(listener: RecordingReceiver) -> FrameLayer:
     return FrameLayer(
         listener.route,
         admission,
-        admission.open_flow("1"),
+        admission.track_connection("1"),
         streams_max=100,
         flush=lambda: None,
         seconds=clock.seconds,

@@ -14,7 +14,7 @@ from twisted.logger import globalLogPublisher
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.certificate_names import certificate_hosts
-from kvd.net.listeners.tls import PortTls
+from kvd.net.listeners.tls import TlsManager
 from kvd.net.tls.certificates import issue, make_ca
 from kvd.net.tls.material import utc_now
 from kvd.net.tls.settings import tls_settings
@@ -22,7 +22,7 @@ from tests.certificates import make_certificates
 
 
 def make_port_tls(config, **others):
-    return PortTls(config, MemoryReactorClock(), **others)
+    return TlsManager(config, MemoryReactorClock(), **others)
 
 
 @pytest.fixture
@@ -49,21 +49,24 @@ def test_client_and_peer_ports_use_separate_tls_options(config):
     )
     assert (client.cert_file, client.key_file, client.crl_file) == ("c", "k", "r")
     assert (client.trusted_ca_file, client.client_cert_auth) == ("old", True)
-    assert (client.allowed_hostname, client.option("crl-file")) == (
+    assert (client.allowed_hostname, client.option_name("crl-file")) == (
         ("h",),
         "client-crl-file",
     )
     assert (peer.cert_file, peer.key_file, peer.crl_file) == ("pc", "pk", "pr")
     assert (peer.trusted_ca_file, peer.client_cert_auth) == ("pa", False)
-    assert peer.asks_for_certificates
-    assert (peer.allowed_cn, peer.option("cert-file")) == (("cn",), "peer-cert-file")
+    assert peer.requires_client_certificates
+    assert (peer.allowed_cn, peer.option_name("cert-file")) == (
+        ("cn",),
+        "peer-cert-file",
+    )
     assert client.cipher_suites == peer.cipher_suites == ("S",)
 
 
 def test_no_certificates_are_monitored_if_tls_is_not_configured(config):
     secured = make_port_tls(config)
     secured.start()
-    assert secured.certificates() == ()
+    assert secured.certificate_days_left() == ()
     secured.stop()
 
 
@@ -91,7 +94,7 @@ def test_auto_tls_certificate_is_generated_once(config, tmp_path):
     again.start()
     again.stop()
     assert again.client.material.chain == first.client.material.chain
-    assert [option for option, _ in again.certificates()] == [
+    assert [option for option, _ in again.certificate_days_left()] == [
         "cert-file",
         "peer-cert-file",
     ]
@@ -100,7 +103,7 @@ def test_auto_tls_certificate_is_generated_once(config, tmp_path):
 def test_auto_tls_certificate_is_renewed_before_it_expires(config, tmp_path):
     config = attrs.evolve(config, auto_tls=True)
     clock, now = MemoryReactorClock(), [utc_now()]
-    secured = PortTls(config, clock, now=lambda: now[0])
+    secured = TlsManager(config, clock, now=lambda: now[0])
     secured.start()
     first = secured.client.material.chain
 
@@ -113,7 +116,7 @@ def test_auto_tls_certificate_is_renewed_before_it_expires(config, tmp_path):
     advance_days(6)
     second = secured.client.material.chain
     assert second != first
-    assert secured.certificates()[0][1] > 300
+    assert secured.certificate_days_left()[0][1] > 300
     secured.stop()
     # A certificate that expired while the member was down is renewed at startup.
     now[0] += timedelta(days=400)
@@ -137,7 +140,7 @@ def test_failed_auto_tls_renewal_is_logged_and_keeps_old_certificate(
     def full(path, data):
         raise OSError(28, "No space left on device", path)
 
-    monkeypatch.setattr("kvd.net.listeners.tls.write_private", full)
+    monkeypatch.setattr("kvd.net.listeners.tls.write_private_file", full)
     now[0] += timedelta(days=360)
     secured._reactor.advance(86_400)
     globalLogPublisher.removeObserver(lines.append)

@@ -309,7 +309,7 @@ def test_request_sent_right_after_the_handshake_is_not_counted_in_handshake_size
     dialled.dataReceived(below.value())
     clock.advance(0)  # so that the server reads both at once
     accepted.dataReceived(above.value())
-    assert port.handshakes == len(others)
+    assert port.pending_handshake_count == len(others)
     assert b"".join(received) == bytes(20_000)
     wire.end()
 
@@ -335,7 +335,7 @@ def old_version(certificates):
 def test_versions_older_than_tls_1_2_are_rejected(certificates):
     client_port = certificates.port(CA_ONLY, Clock())
     client_port.load()
-    client_port._current.outbound = old_version(certificates)
+    client_port._current.outbound_context = old_version(certificates)
     tls_session = TlsSession(server(certificates), client_port)
     assert tls_session.received in ([], ["gone"])
     assert handshake_error(tls_session)
@@ -348,7 +348,7 @@ def test_cipher_suites_are_honored_with_tls_1_2(certificates):
     )
     client_port = certificates.port(CA_ONLY, Clock())
     client_port.load()
-    client_port._current.outbound.set_max_proto_version(SSL.TLS1_2_VERSION)
+    client_port._current.outbound_context.set_max_proto_version(SSL.TLS1_2_VERSION)
     tls_session = TlsSession(server_port, client_port)
     assert tls_session.output
     server_end = tls_session.wire.ends[0][0]
@@ -491,7 +491,7 @@ def test_certificate_that_only_openssl_can_parse_is_rejected_cleanly(
     shown = crypto.load_certificate(crypto.FILETYPE_ASN1, of_no_version)
     # the only API that accepts it
     with pytest.warns(DeprecationWarning, match="X509 objects"):
-        client_port._current.outbound.use_certificate(shown)
+        client_port._current.outbound_context.use_certificate(shown)
     TlsSession(server_port, client_port).end()
     (why,) = server_port._rejections_logged
     assert why.startswith("certificate of (no name): ")
@@ -575,7 +575,10 @@ def test_canceling_a_connection_attempt_aborts_its_handshake(certificates):
 def test_idle_connections_release_their_openssl_buffers(certificates):
     port = certificates.port(certificates.settings("server"), Clock())
     port.load()
-    for context in (port._loaded_contexts().inbound, port._loaded_contexts().outbound):
+    for context in (
+        port._loaded_contexts().inbound,
+        port._loaded_contexts().outbound_context,
+    ):
         assert context.set_mode(0) & SSL.MODE_RELEASE_BUFFERS
 
 
@@ -607,7 +610,7 @@ def test_outbound_connection_presents_and_reloads_its_own_certificate(certificat
         assert port.load()
         assert not port.load()
         assert bool(TlsSession(port, port).output) is output
-    assert "client-cert-file" in dict(port.files())
+    assert "client-cert-file" in dict(port.expiry_times_by_file())
     certificates.put("out.key", certificates.read("server.key"))
     with pytest.raises(ConfigError, match=r"client-key-file: out\.key does not match"):
         port.load()

@@ -43,7 +43,7 @@ class TlsConversation:
         self.secrets = {}
         dialing = certificates.port(TlsSettings(trusted_ca_file="ca.pem"), self.clock)
         dialing.load()
-        context = dialing._current.outbound
+        context = dialing._current.outbound_context
         context.set_max_proto_version(version)
         context.set_keylog_callback(self._learn)
         accepting = certificates.port(certificates.settings("server"), self.clock)
@@ -349,19 +349,19 @@ def test_tls_record_boundaries_are_detected_exactly_at_the_end_of_each_record(
     boundary = RecordBoundary()
     places = [0, *sorted(cut for cut in cuts if cut < len(stream)), len(stream)]
     for begin, end in pairwise(places):
-        assert boundary.take(stream[begin:end]) == (end - begin, ANY)
+        assert boundary.consume_records(stream[begin:end]) == (end - begin, ANY)
         assert boundary.is_at_boundary is (end in ends)
 
 
 def test_tls_record_boundary_scan_handles_a_limited_number_of_records_per_call():
     record = b"\x17\x03\x03\0\1x"
     boundary = RecordBoundary()
-    assert boundary.take(record[:2]) == (2, 0)
+    assert boundary.consume_records(record[:2]) == (2, 0)
     stream = record[2:] + record * RECORDS_MAX
     size = RECORDS_MAX * len(record) - 2
-    assert boundary.take(stream) == (size, RECORDS_MAX)
+    assert boundary.consume_records(stream) == (size, RECORDS_MAX)
     assert boundary.is_at_boundary
-    assert boundary.take(stream[size:]) == (len(record), 1)
+    assert boundary.consume_records(stream[size:]) == (len(record), 1)
 
 
 def test_tls_fast_path_is_used_only_if_the_private_library_attributes_exist():

@@ -20,10 +20,10 @@ from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transport import error_text
 from kvd.frontend.checks.certificate_expiry import check_days_left
-from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 from kvd.net.certificate_names import PARSE_ERRORS, certificate_hosts, display_name
 
-_, warning, problem = findings_about("certificates")
+_, warning, problem = finding_factories_for_topic("certificates")
 _DAY_SECONDS: Final = 86_400
 HANDSHAKE_SECONDS: Final = 5.0
 

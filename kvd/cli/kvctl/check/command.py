@@ -150,14 +150,14 @@ def _read_file(path: str) -> bytes:
 
 def _sample_member_clocks(
     found: DiscoveredCluster, cluster: Cluster, jobs: JobPool
-) -> dict[str, list[clocks.DateSample]]:
+) -> dict[str, list[clocks.DateHeaderSample]]:
     """
     Read each reachable member's clock several times within one second.
 
     The time comes from the ``Date`` header of its responses.
     """
 
-    def sample_clock(endpoint: str) -> list[clocks.DateSample]:
+    def sample_clock(endpoint: str) -> list[clocks.DateHeaderSample]:
         taken = []
         for attempt in range(CLOCK_SAMPLES):
             time.sleep(CLOCK_SAMPLE_INTERVAL_SECONDS if attempt else 0)
@@ -165,7 +165,7 @@ def _sample_member_clocks(
             with suppress(ClusterError):
                 response = cluster.query_endpoint(endpoint, "/version")
                 if date := clocks.parse_date_header(response.headers):
-                    taken.append(clocks.DateSample(sent_at, time.time(), date))
+                    taken.append(clocks.DateHeaderSample(sent_at, time.time(), date))
         return taken
 
     names = {member.member_id: member.display_name for member in found.members}

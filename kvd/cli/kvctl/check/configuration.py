@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvd.errors import ConfigError
-from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 from kvd.frontend.checks.host_names import check_addresses, host_of, is_address_of_kind
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.quorum import check_voter_count
@@ -20,7 +20,7 @@ from kvd.frontend.checks.quorum import check_voter_count
 if TYPE_CHECKING:
     from kvd.config import Config
 
-ok, warning, problem = findings_about("config")
+ok, warning, problem = finding_factories_for_topic("config")
 FILE_BYTES_MAX: Final = 1 << 20
 _WARNING: Final = "warning: "
 

@@ -21,7 +21,7 @@ from kvd.frontend.ui.changes import Change, Root, change_json, classify_change
 LEVELS_MAX: Final = 6
 
 
-class FoldedChanges:
+class ChangeSummary:
     """
     A summary line for many changes at or below one directory.
 
@@ -39,7 +39,7 @@ class FoldedChanges:
 
     def add(self, line: Line) -> None:
         """Merge a change or another summary line into this summary."""
-        if isinstance(line, FoldedChanges):
+        if isinstance(line, ChangeSummary):
             first, last, time_ms = line.first, line.last, line.time_ms
             self.kinds.update(line.kinds)
         else:
@@ -49,7 +49,7 @@ class FoldedChanges:
         if last >= self.last:
             self.last, self.time_ms = last, time_ms
 
-    def json(self, root: Root) -> dict[str, object]:
+    def to_json(self, root: Root) -> dict[str, object]:
         """Convert the summary line to JSON for the browser."""
         return {
             "folded": True,
@@ -63,33 +63,35 @@ class FoldedChanges:
         }
 
 
-Line: TypeAlias = Change | FoldedChanges
+Line: TypeAlias = Change | ChangeSummary
 
 
 def last_index_of(line: Line) -> int:
     """Return the highest store index in a change or summary line, for sorting."""
-    return line.last if isinstance(line, FoldedChanges) else line[0]
+    return line.last if isinstance(line, ChangeSummary) else line[0]
 
 
 def first_index_of(line: Line) -> int:
     """Return the lowest store index in a change or summary line."""
-    return line.first if isinstance(line, FoldedChanges) else line[0]
+    return line.first if isinstance(line, ChangeSummary) else line[0]
 
 
 def change_count_of(line: Line) -> int:
     """Return the number of key changes that a change or summary line represents."""
-    return line.kinds.total() if isinstance(line, FoldedChanges) else 1
+    return line.kinds.total() if isinstance(line, ChangeSummary) else 1
 
 
 def path_of(line: Line) -> str:
     """Return the key or directory that a change or summary line refers to."""
-    return line.path if isinstance(line, FoldedChanges) else line[3]
+    return line.path if isinstance(line, ChangeSummary) else line[3]
 
 
-def line_json(root: Root, line: Line, *, text_max: int) -> dict[str, object]:
+def change_or_summary_json(
+    root: Root, line: Line, *, text_max: int
+) -> dict[str, object]:
     """Convert a single change or a summary line to JSON."""
-    if isinstance(line, FoldedChanges):
-        return line.json(root)
+    if isinstance(line, ChangeSummary):
+        return line.to_json(root)
     return change_json(root, line, text_max=text_max)
 
 
@@ -101,7 +103,9 @@ def parent_directory(root: Root, path: str) -> str:
     return above + slash
 
 
-def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[Line]:
+def summarize_changes(
+    root: Root, lines: Sequence[Line], *, lines_max: int
+) -> list[Line]:
     """
     Fold changes and summaries into at most ``lines_max`` lines, newest first.
 
@@ -110,7 +114,7 @@ def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[L
     by_directory: list[tuple[str, Line]] = [
         (
             line.path
-            if isinstance(line, FoldedChanges)
+            if isinstance(line, ChangeSummary)
             else parent_directory(root, line[3]),
             line,
         )
@@ -122,7 +126,7 @@ def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[L
         if level == LEVELS_MAX - 1:
             top = "/" if root == "v2" else ""
             by_directory = [(top, line) for _, line in by_directory]
-        by_directory = _fold_one_level(by_directory, lines_max)
+        by_directory = _summarize_busiest_directories(by_directory, lines_max)
         by_directory = [
             (parent_directory(root, directory), line)
             for directory, line in by_directory
@@ -130,7 +134,7 @@ def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[L
     return sorted([line for _, line in by_directory], key=last_index_of, reverse=True)
 
 
-def _fold_one_level(
+def _summarize_busiest_directories(
     lines: list[tuple[str, Line]], lines_max: int
 ) -> list[tuple[str, Line]]:
     """Summarize the busiest directories until at most ``lines_max`` lines remain."""
@@ -143,7 +147,7 @@ def _fold_one_level(
         if left <= lines_max or len(group) == 1:
             folded += [(directory, line) for line in group]
             continue
-        one = FoldedChanges(directory)
+        one = ChangeSummary(directory)
         for line in group:
             one.add(line)
         folded.append((directory, one))

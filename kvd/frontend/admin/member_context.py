@@ -19,7 +19,7 @@ from kvd.store.v2.machine import V2
 
 
 @attrs.frozen(kw_only=True)
-class ServedMember:
+class MemberContext:
     """
     The components of a member that request handlers use: node, stores and clocks.
 
@@ -46,6 +46,6 @@ class ServedMember:
         return self.wall_time_ns() // 1_000_000
 
     @property
-    def cluster_header(self) -> bytes:
+    def cluster_id_header(self) -> bytes:
         """The encoded ``X-Etcd-Cluster-Id`` header line."""
         return f"X-Etcd-Cluster-Id: {self.node.cluster_id:x}\r\n".encode()

@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from kvd.frontend.ui.folding import (
-    FoldedChanges,
+from kvd.frontend.ui.change_summaries import (
+    ChangeSummary,
     change_count_of,
-    fold_changes,
-    line_json,
+    change_or_summary_json,
     parent_directory,
+    summarize_changes,
 )
 
 
@@ -35,7 +35,7 @@ def changes(*paths):
 def seen(lines):
     return [
         (line.path, change_count_of(line))
-        if isinstance(line, FoldedChanges)
+        if isinstance(line, ChangeSummary)
         else line[3]
         for line in lines
     ]
@@ -43,14 +43,14 @@ def seen(lines):
 
 def test_changes_are_listed_individually_if_they_fit_the_maximum_line_count():
     few = changes("/a", "/b")
-    assert fold_changes("v2", few, lines_max=2) == few
+    assert summarize_changes("v2", few, lines_max=2) == few
 
 
 def test_only_changes_in_the_busiest_directory_are_collapsed_into_a_summary():
     many = changes("/config/a", *[f"/queue/{n}" for n in range(50)], "/b/1", "/b/2")
-    lines = fold_changes("v2", many, lines_max=4)
+    lines = summarize_changes("v2", many, lines_max=4)
     assert seen(lines) == ["/b/2", "/b/1", ("/queue", 50), "/config/a"]
-    assert line_json("v2", lines[2], text_max=9) == {
+    assert change_or_summary_json("v2", lines[2], text_max=9) == {
         "folded": True,
         "root": "v2",
         "path": "/queue",
@@ -64,14 +64,18 @@ def test_only_changes_in_the_busiest_directory_are_collapsed_into_a_summary():
 
 def test_changes_in_many_directories_are_summarized_under_their_parent():
     many = changes("/c/a", *[f"/a/{n % 20}/{n}" for n in range(100)], "/x")
-    assert seen(fold_changes("v2", many, lines_max=3)) == ["/x", ("/a", 100), "/c/a"]
-    assert seen(fold_changes("v2", many, lines_max=1)) == [("/", 102)]
+    assert seen(summarize_changes("v2", many, lines_max=3)) == [
+        "/x",
+        ("/a", 100),
+        "/c/a",
+    ]
+    assert seen(summarize_changes("v2", many, lines_max=1)) == [("/", 102)]
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
 def test_summary_of_deeply_nested_changes_stays_within_the_maximum_line_count(root):
     many = changes(*[f"/{n}/{'a/' * n}b" for n in range(99)])
-    lines = fold_changes(root, many, lines_max=2)
+    lines = summarize_changes(root, many, lines_max=2)
     assert len(lines) <= 2
     assert sum(map(change_count_of, lines)) == 99
 
@@ -91,11 +95,11 @@ def test_collapsing_changes_into_summary_lines_accounts_for_every_change(seed):
         for _ in range(random.randint(0, 200))
     ]
     lines_max = random.randint(1, 20)
-    lines = fold_changes(root, changes(*paths), lines_max=lines_max)
+    lines = summarize_changes(root, changes(*paths), lines_max=lines_max)
     assert len(lines) <= lines_max
     assert sum(map(change_count_of, lines)) == len(paths)
     for line in lines:
-        if isinstance(line, FoldedChanges):
+        if isinstance(line, ChangeSummary):
             below = [path for path in paths if path.startswith(line.path)]
             assert change_count_of(line) <= len(below)
             assert change_count_of(line) <= line.last + 1 - line.first
