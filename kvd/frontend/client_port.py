@@ -1,8 +1,9 @@
 """
 The client port of a member: screens requests and passes them to the Klein application.
 
-The routes are in :mod:`kvd.server.http_api`. This module has what must be decided
-before a body is read, and the fast path that bypasses Klein.
+The routes are in :mod:`kvd.server.http_api`. This module makes the checks that must
+precede reading a request body, such as those of the host and origin. It also lets the
+busiest routes bypass Klein for speed.
 """
 
 from __future__ import annotations
@@ -194,8 +195,8 @@ class ClientPort(HttpPort):
         their Klein routes directly. ``docs/design/http.rst`` has the measurements.
         """
         path = line.path
-        # Test the any_host flag (all Host headers are allowed) inline. It is usually
-        # true, and a method call would cost as much as the rest of the routing.
+        # Check inline whether all Host headers are allowed, as they usually are.
+        # Calling the method for that would cost as much as the rest of the routing.
         rejecting_handler = (
             None if self.any_host else self.disallowed_host_handler(line, fields)
         )
@@ -246,7 +247,7 @@ class ClientPort(HttpPort):
         self, request: Request, web_request: server.Request | None = None
     ) -> Deferred[AnyResponse]:
         """
-        Pass a request to the root resource.
+        Serve a request through the Klein application.
 
         :param web_request: the original request, if a ``twisted.web`` site received it.
         """
@@ -276,7 +277,8 @@ class ClientPort(HttpPort):
 
     def _is_cross_origin_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """
-        Return whether a request is a cross-origin write that no password authorizes.
+        Return whether a request must be rejected as a write from another site's web
+        page, because it carries no password that will be checked.
 
         While authentication is enabled, an ``Authorization`` header is either valid or
         rejected later. Without that header, the request comes from a guest, or from a

@@ -56,8 +56,8 @@ _REJECTION: Final = re.compile(
     "certificate|unknown ca|handshake|version|unsupported protocol|http request"
 )
 """
-Matches the lowercased messages of OpenSSL errors that can occur only before the request
-is sent.
+Matches the lowercased messages of OpenSSL handshake errors, which prove that the HTTP
+request was not sent.
 """
 
 

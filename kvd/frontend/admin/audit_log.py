@@ -43,9 +43,10 @@ WAITING_BYTES_MAX: Final = 16 << 20
 
 BACKLOG_BYTES_MAX: Final = 256 << 20
 """
-Memory limit for writes that need several audit lines and wait for buffer space.
+Memory limit for large transactions and deletes whose audit records span several lines
+and are waiting for space in the audit buffer.
 
-A write that exceeds the limit is still accepted if no other write is waiting.
+A record that exceeds the limit is still accepted if no other record is waiting.
 """
 
 ERROR_BYTES_MAX: Final = 1 << 20
@@ -57,7 +58,8 @@ While that buffer is full, such requests are counted instead of logged.
 
 ERROR_BYTES_PER_SECOND: Final = 8 << 10
 """
-Audit bytes per second allowed for one client's unsuccessful requests.
+Rate limit, in bytes of audit log per second, for one client's failed or denied
+requests.
 
 The limit applies to each combination of user, address and result other than ``ok``.
 """
@@ -81,7 +83,8 @@ NAMES_BYTES_MAX: Final = 8 << 10
 
 CLIENTS_MIN: Final = 16_384
 """
-Minimum number of recent v3 revisions whose writing client is remembered.
+The audit log remembers which client wrote each of at least this many recent v3
+revisions.
 
 At most twice as many are remembered.
 """
@@ -94,9 +97,11 @@ Truncating them keeps the revision-to-client table within 32 MiB.
 """
 
 LINE_BYTES_MAX: Final = 48 << 10
-"""The largest audit line that the limits above allow. journald accepts no more."""
+"""
+Maximum size of an audit line. It matches journald's limit on the length of a line.
+"""
 
-_LINE_BYTES: Final = 49  # memory overhead of a buffered line
+_LINE_BYTES: Final = 49  # memory used by a buffered line beyond its text
 # size of an audit line without its request fields and user
 _OTHER_FIELDS_BYTES: Final = 100
 _FLUSH_BYTES: Final = 1 << 20
@@ -154,14 +159,16 @@ def _truncate_user_and_address(user: str, address: str) -> tuple[str, str]:
     return user[:CLIENT_CHARACTERS_MAX], address[:CLIENT_CHARACTERS_MAX]
 
 
-_ErrorKey: TypeAlias = tuple[str, str, AuditResult]  # user, address and result
+# the user, client address and request outcome
+_ErrorKey: TypeAlias = tuple[str, str, AuditResult]
 
 
 class _ErrorLineRateLimit:
     """Tracks one client's rate limit for audit lines about unsuccessful requests."""
 
     def __init__(self) -> None:
-        self.size = 0  # bytes logged since the last summary
+        # bytes of audit lines logged for this client in the current second
+        self.size = 0
         self.suppressed = 0
 
 
@@ -190,8 +197,8 @@ class AuditLog:
         self._waiting_bytes_max = waiting_bytes_max
         self._descriptor = _STREAMS.get(output, -1)
         self._lines: list[bytes] = []
-        self._new_bytes = 0  # size of self._lines
-        self._batch = b""  # the lines that are being written
+        self._new_bytes = 0  # total bytes of the audit lines in self._lines
+        self._batch = b""  # the audit lines that the worker thread is writing
         # Bytes of audit lines for successful and for unsuccessful requests. One pair of
         # counters covers the batch being written, and the other the whole buffer.
         self._batch_bytes = self._batch_error_bytes = 0
@@ -206,7 +213,8 @@ class AuditLog:
         self._call: IDelayedCall | None = None
         self._is_writing = False
         self._is_failing = self._is_closed = False
-        # Consecutive lines often share their timestamp and suffix, so both are cached.
+        # Consecutive audit lines often have the same timestamp, user, address and
+        # result, so the formatted text of those fields is cached.
         self._second = self._now_ms = -1
         self._second_text = self._now = ""
         self._user = self._address = self._result = self._end = ""
@@ -215,8 +223,8 @@ class AuditLog:
         # How much of the batch was written before a write error. On stdout or stderr,
         # the retry continues from this offset.
         self._taken_bytes = 0
-        # The user and address that wrote each recent revision. When the newer dict is
-        # full, it replaces the older one.
+        # The user and client address that wrote each recent v3 revision. To bound
+        # memory, there are two dicts: when the newer is full, it replaces the older.
         self._clients: dict[int, tuple[str, str]] = {}
         self._older_clients: dict[int, tuple[str, str]] = {}
 
@@ -327,7 +335,10 @@ class AuditLog:
         return self._error_bytes < ERROR_BYTES_MAX
 
     def _log_suppressed_line_counts(self) -> None:
-        """Log how many lines each client had suppressed, and reset the rate limits."""
+        """
+        For each client, log how many audit lines its rate limit suppressed. Then reset
+        the limits.
+        """
         self._summary_call = None
         if not (self._has_space_for_error_lines() or self._is_closed):
             self._summary_call = self._clock.callLater(
@@ -344,7 +355,8 @@ class AuditLog:
         self, lines: Iterator[str], size: int, user: str, address: str
     ) -> None:
         """
-        Write the remaining lines of a large change, as fast as the disk allows.
+        Write the further lines of an audit record that lists too many keys for one
+        line, as fast as the disk allows.
 
         :param lines: yields the ``fields`` of each line; see :meth:`write`.
         :param size: the memory that ``lines`` holds, in bytes.
@@ -362,7 +374,8 @@ class AuditLog:
 
     def _buffer_waiting_lines(self) -> None:
         """
-        Move waiting audit lines of large writes into the buffer until it is half full.
+        Move lines of multi-line audit records into the write buffer until it is half
+        full.
         """
         deadline = self._clock.seconds() + _DRAIN_SECONDS
         delay = WRITE_SECONDS
@@ -387,7 +400,9 @@ class AuditLog:
         self._buffer_waiting_lines()
 
     def record_revision_author(self, revision: int, user: str, address: str) -> None:
-        """Record who caused a v3 revision that was not created by a client request."""
+        """
+        Record what created a v3 revision that no client wrote, such as a lease expiry.
+        """
         self._store_revision_author(revision, _truncate_user_and_address(user, address))
 
     def _store_revision_author(self, revision: int, client: tuple[str, str]) -> None:
@@ -495,7 +510,9 @@ class AuditLog:
 
     def _append_to_file(self, lines: bytes) -> None:
         """
-        Append all lines to the file or none, since a partial line corrupts the next.
+        Append a batch of audit lines to the file, either completely or not at all.
+
+        A partly written line would corrupt the line that follows it.
         """
         before = os.fstat(self._descriptor).st_size
         left = memoryview(lines)

@@ -1,4 +1,4 @@
-"""The parts of a member that its HTTP APIs work with."""
+"""The components of a member that its HTTP request handlers need."""
 
 from __future__ import annotations
 

@@ -93,8 +93,13 @@ class Membership:
     def _propose_change(
         self, kind: ConfigChangeKind, record: MemberRecord, learners_max: int = 1
     ) -> Deferred[MembershipResult]:
-        """Propose a configuration change, including ``record`` if it has peer URLs."""
-        if not record.member_id:  # no member has the id 0
+        """
+        Propose a Raft configuration change for one member.
+
+        The log entry includes the member's record only if the change sets its peer
+        URLs.
+        """
+        if not record.member_id:  # 0 is never a valid member ID
             return succeed(RejectedChange(RejectionReason.NOT_FOUND, 0))
         context = encode_record(record, learners_max) if record.peer_urls else b""
         change = ConfigChange(kind, record.member_id, context)

@@ -1,4 +1,8 @@
-"""A fair queue that limits concurrent bcrypt checks and deprioritizes failed logins."""
+"""
+Queues bcrypt password checks fairly, and limits how many run at once.
+
+Clients with a recent failed login are served last.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,8 @@ def queue_key_for(address: str, user: str) -> QueueKey:
 
 
 class _PendingCheck(NamedTuple):
-    call: Callable[[], Any]  # checks have different result types
+    # typed as Any, because hashing and verifying return different types
+    call: Callable[[], Any]
     deferred: Deferred[Any]
 
 
@@ -85,10 +90,11 @@ class PasswordChecks:
 
         queues without a recent failed login --+
                                                +--> running_max threads
-        queues with one (suspects)           --+    (only if no other queue waits)
+        queues with a recent failed login    --+    (only if no other queue waits)
 
-    When too many checks are waiting, the newest check of the worst queue is dropped.
-    Suspects rank worst, followed by the address or user with the most waiting checks.
+    When too many checks are waiting, the newest check of one queue is dropped. Queues
+    with a recent failed login are chosen first, and then that of the address or user
+    with the most waiting checks.
 
     :param waiting_max: the maximum number of waiting checks.
     """
@@ -102,12 +108,13 @@ class PasswordChecks:
         self._running = 0
         self._waiting = 0
         self._queues: OrderedDict[QueueKey, deque[_PendingCheck]] = OrderedDict()
-        # Number of waiting checks of each address and of each user name.
+        # The number of queued password checks for each client address and each user
+        # name.
         self._shares: Counter[tuple[str, str]] = Counter()
         self._suspects: OrderedDict[tuple[str, str], None] = OrderedDict()
 
     def __len__(self) -> int:
-        """Return the number of waiting checks."""
+        """Return the number of queued password checks."""
         return self._waiting
 
     def run(self, call: Callable[[], _T], key: QueueKey) -> Deferred[_T]:
@@ -141,7 +148,12 @@ class PasswordChecks:
         return deferred
 
     def record_login_result(self, key: QueueKey, *, is_correct: bool) -> None:
-        """Record a login's result. A failure deprioritizes its address and its user."""
+        """
+        Record whether a login succeeded.
+
+        After a failure, further password checks for the same client address or user
+        name have low priority.
+        """
         for identity in _address_and_user_keys(key):
             self._suspects.pop(identity, None)
             if not is_correct:
@@ -171,7 +183,7 @@ class PasswordChecks:
     def _on_check_finished(self, result: object, deferred: Deferred[Any]) -> None:
         self._running -= 1
         if not deferred.called:
-            deferred.callback(result)  # a Failure goes to the errbacks
+            deferred.callback(result)  # callback() passes a Failure on to the errbacks
         self._start_pending_checks()
 
     def _dequeue_check(self, key: QueueKey, waiting: _PendingCheck) -> None:
@@ -184,7 +196,8 @@ class PasswordChecks:
 
     def _eviction_rank(self, key: QueueKey) -> tuple[bool, int]:
         """
-        Rank a client's queue for eviction. The highest rank has a check dropped first.
+        Rank a client's queue of password checks. When too many checks are waiting, one
+        is dropped from the queue with the highest rank.
         """
         return self._had_recent_failed_login(key), max(
             self._shares[identity] for identity in _address_and_user_keys(key)
@@ -192,7 +205,8 @@ class PasswordChecks:
 
     def _evict_pending_check(self, key: QueueKey) -> _PendingCheck | None:
         """
-        Drop a waiting password check to make space for a new one from ``key``.
+        Drop a queued password check to make space for a new one from the client
+        ``key``.
 
         Return None instead if the queue to drop from would be that of ``key`` itself.
         """
@@ -212,7 +226,10 @@ class PasswordChecks:
 
 def _address_and_user_keys(key: QueueKey) -> tuple[tuple[str, str], tuple[str, str]]:
     """
-    Return a queue's address and user, tagged so that equal strings do not collide.
+    Return the keys under which a client's address and its user name are counted.
+
+    Each is tagged with its kind, so that a user named like an address is counted
+    separately.
     """
     return ("address", key.address), ("user", key.user)
 

@@ -74,5 +74,5 @@ def password_matches(password: bytes, password_hash: bytes) -> bool:
     """Compare a password with a hash."""
     try:
         return bcrypt.checkpw(password[:_BYTES_MAX], password_hash)
-    except ValueError:  # not a bcrypt hash
+    except ValueError:  # the stored value is not a valid bcrypt hash
         return False

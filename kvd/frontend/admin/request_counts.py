@@ -7,7 +7,7 @@ from kvd.base.histogram import Histogram, exponential_bounds
 METHODS = ("GET", "QGET", "HEAD", "PUT", "POST", "DELETE")
 """Methods as etcd's metrics name them; QGET is a GET with ``quorum=true``."""
 
-# the same latency histogram buckets as etcd
+# Request latencies use the same histogram buckets as in etcd.
 DURATION_BUCKETS = exponential_bounds(0.0005, 13)
 
 

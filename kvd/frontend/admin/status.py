@@ -74,7 +74,9 @@ class StatusEndpoints:
         return common_responses.go_style_text_response(b'{"health":"true"}')
 
     def _unhealthy_response(self, reason: str) -> Response:
-        """Return a 503 response. ``reason`` uses etcd 3.5's wording; 3.4 has none."""
+        """
+        Return a 503 response for ``/health``, with the reason worded as in etcd 3.5.
+        """
         self._counts.unhealthy += 1
         document = f'{{"health":"false","reason":{quoted(reason)}}}'
         return common_responses.plain_error(503, document)
@@ -152,9 +154,12 @@ def _probe_response(
     name: str, checks: Mapping[str, str], request: Request, single: str
 ) -> Response:
     """
-    Build a probe response: ``ok``, or one line per check on failure or ``?verbose``.
+    Build the response to ``/livez`` or ``/readyz``.
 
-    Checks named by ``?exclude=`` are ignored. ``single`` selects one check.
+    The body is ``ok``, or one line per check if any failed or ``?verbose`` is given.
+    Checks named by ``?exclude=`` are ignored.
+
+    :param single: the name of the only check to report, or empty for all.
     """
     options = query_values_by_name(request.query)
     if single:

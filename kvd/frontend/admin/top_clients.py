@@ -1,4 +1,4 @@
-"""Ranks a member's clients by what they use, for ``kvctl top`` and the web UI."""
+"""Ranks a member's clients by their resource use, for ``kvctl top`` and the web UI."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.principals import Principal
 
 ROWS_MAX: Final = 10
-"""Number of clients that a report lists for each resource."""
+"""
+Number of top clients that are listed for each resource, such as CPU time or memory.
+"""
 
 _RESOURCES: Final = ("cpu", "memory_bytes", "requests_per_second", "watchers")
 _WINDOW_SECONDS: Final = 2.0  # minimum time between two stored usage samples
@@ -20,7 +22,7 @@ _WINDOW_SECONDS: Final = 2.0  # minimum time between two stored usage samples
 _SAMPLE_SECONDS_MAX: Final = 120.0
 _STEP_PRINCIPALS: Final = 200
 
-Row: TypeAlias = dict[str, Any]  # JSON
+Row: TypeAlias = dict[str, Any]  # a JSON object
 
 
 class _UsageSample(NamedTuple):
@@ -41,7 +43,8 @@ class TopClients:
     def __init__(self, admission: AdmissionControl, clock: IReactorTime) -> None:
         self._admission = admission
         self._clock = clock
-        self._samples: list[_UsageSample] = []  # at most two, oldest first
+        # the last two usage samples at most, oldest first
+        self._samples: list[_UsageSample] = []
         self._report: Row = {"seconds": None, "clients": []}
         self._is_sampling = False
 

@@ -19,7 +19,9 @@ _V3_LEVEL: Final = 2  # the first feature level that serves the v3 API
 
 
 def minor_version(config: Config) -> str:
-    """Return the reported version with a patch level of 0, such as ``3.5.0``."""
+    """
+    Return the etcd version that kvd reports, with the patch level set to 0 (``3.5.0``).
+    """
     return f"{config.reported_etcd_version.rpartition('.')[0]}.0"
 
 
@@ -27,8 +29,8 @@ def cluster_version(cluster: ClusterMachine, config: Config) -> str:
     """
     Return the cluster version, or an empty string if it has not been decided yet.
 
-    The oldest member determines it. The Raft log stores only a pre-v3 version, so newer
-    versions are derived from the feature level.
+    The member with the oldest release determines it. The Raft log only ever records an
+    etcd 2 version, so an etcd 3 version is derived from the cluster's feature level.
     """
     if cluster.version and cluster.feature_level >= _V3_LEVEL:
         return minor_version(config)

@@ -1,4 +1,4 @@
-"""Checks that the leader keeps the continuous backup up to date."""
+"""Checks that the leader's continuous backup to ``backup-url`` is up to date."""
 
 from __future__ import annotations
 

@@ -9,7 +9,8 @@ from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 from kvd.frontend.checks.observations import Observation
 
 ok, warning, problem = finding_factories_for_topic("certificates")
-WARN_DAYS: Final = 30.0  # the same threshold as the warning in the server log
+# the server log also warns this many days before a certificate expires
+WARN_DAYS: Final = 30.0
 
 
 def check_reported_certificates(
@@ -26,7 +27,11 @@ def check_reported_certificates(
 
 
 def check_days_left(what: str, days: float) -> Finding:
-    """Return the finding for a certificate with ``days`` left (negative if expired)."""
+    """
+    Rate a certificate as ok, a warning or a problem, by its days until expiry.
+
+    :param days: negative if the certificate has expired.
+    """
     if days < 0:
         return problem(f"{what} expired {-days:.0f} days ago", "renew it")
     if days <= WARN_DAYS:

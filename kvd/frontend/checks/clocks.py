@@ -32,18 +32,23 @@ class DateHeaderSample:
 
 @attrs.frozen
 class ClockOffsetBounds:
-    """Bounds on a clock's offset from the local clock in seconds; positive is ahead."""
+    """
+    Lower and upper bounds on how many seconds a member's clock is ahead of the local
+    one.
+    """
 
     least: float
     most: float
 
     def relative_to(self, other: ClockOffsetBounds) -> ClockOffsetBounds:
-        """Return the bounds on this clock's offset from another remote clock."""
+        """
+        Return the bounds on how far this member's clock is ahead of another member's.
+        """
         return ClockOffsetBounds(self.least - other.most, self.most - other.least)
 
     @property
     def minimum_skew(self) -> float:
-        """The smallest clock skew in seconds that is consistent with these bounds."""
+        """The smallest clock skew in seconds that the measured offset bounds allow."""
         return max(0.0, self.least, -self.most)
 
 
@@ -62,7 +67,9 @@ def parse_date_header(headers: Mapping[str, str]) -> float | None:
 
 def clock_offset(samples: Sequence[DateHeaderSample]) -> ClockOffsetBounds | None:
     """
-    Bound a member's clock offset by intersecting the ranges of several samples.
+    Estimate a member's clock offset from the ``Date`` headers of several responses.
+
+    Each response bounds the offset, and the result is the intersection of those bounds.
 
     Return None if there are no samples, or if they conflict because a clock jumped.
     """

@@ -16,7 +16,8 @@ PROBE_BYTES: Final = 4096
 PROBE_WRITES: Final = 100
 PROBE_SECONDS: Final = 5.0
 SLOW_SECONDS: Final = 0.010  # etcd's recommended p99 fsync latency
-BAD_SECONDS: Final = 0.100  # the default heartbeat interval
+# an fsync this slow exceeds Raft's default heartbeat interval
+BAD_SECONDS: Final = 0.100
 LOW_SPACE_BYTES: Final = 256 << 20
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds_bucket"
 _MEMORY: Final = frozenset({"tmpfs", "ramfs"})
@@ -112,7 +113,7 @@ def check_members_disks(observations: Sequence[Observation]) -> Iterator[Finding
     """Rate each member's disk by its p99 WAL fsync latency since startup."""
     for observation in observations:
         name = observation.member.display_name
-        # cumulative fsync counts by bucket bound
+        # The fsync latency histogram, as cumulative counts by bucket upper bound.
         buckets = observation.metric_by_label(_FSYNC, "le")
         count = max(buckets.values(), default=0)
         if count >= PROBE_WRITES:

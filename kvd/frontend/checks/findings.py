@@ -1,4 +1,4 @@
-"""The result of a check: its severity, a message and advice."""
+"""The result of a cluster health check: its severity, a message and advice."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import attrs
 
 
 class Level(Enum):
-    """The severity of a finding."""
+    """The severity of a health check's result."""
 
     OK = "ok"
     WARNING = "warning"
@@ -19,7 +19,7 @@ class Level(Enum):
 @attrs.frozen
 class Finding:
     """
-    One result of a check.
+    One result of a cluster health check.
 
     :ivar about: the topic in one word, such as ``disk``.
     :ivar message: a description of what the check found.
@@ -33,13 +33,16 @@ class Finding:
 
 
 ok = partial(Finding, Level.OK)
-"""Creates a finding for a check that passed."""
+"""Creates the result of a health check that passed."""
 warning = partial(Finding, Level.WARNING)
-"""Creates a finding for something that works but is degraded or at risk."""
+"""Creates a health check result for something that works but is degraded or at risk."""
 problem = partial(Finding, Level.PROBLEM)
-"""Creates a finding for something that is broken or endangers data."""
+"""Creates a health check result for something that is broken or endangers data."""
 
 
 def finding_factories_for_topic(about: str) -> tuple[partial[Finding], ...]:
-    """Return :func:`ok`, :func:`warning` and :func:`problem`, bound to one topic."""
+    """
+    Return functions that create ok, warning and problem results for one health check
+    topic, such as ``disk``.
+    """
     return tuple(partial(Finding, level, about) for level in Level)

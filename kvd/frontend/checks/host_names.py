@@ -101,8 +101,9 @@ def check_addresses(
 
 def is_address_of_kind(host: str, what: str) -> bool:
     """
-    Return whether a host is an IP address whose ``ipaddress`` property ``what`` is
-    true.
+    Return whether a host is an IP address of a given kind.
+
+    :param what: the name of an ``ipaddress`` property, such as ``is_loopback``.
     """
     address = normalize_ip(host)
     return bool(address) and bool(getattr(ipaddress.ip_address(address), what))

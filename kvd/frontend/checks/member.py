@@ -1,4 +1,7 @@
-"""A member list entry, defined without attrs so that kvctl starts quickly."""
+"""
+An entry in the cluster's member list. It avoids importing attrs, so that kvctl starts
+quickly.
+"""
 
 from __future__ import annotations
 

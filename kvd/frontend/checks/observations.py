@@ -55,7 +55,10 @@ class Observation:
         return bool(self.endpoint)
 
     def metric(self, name: str, **labels: str) -> float | None:
-        """The value of a metric, if the member reported it."""
+        """
+        Return the value of a Prometheus metric, or None if the member did not report
+        it.
+        """
         return self.metrics.get((name, tuple(sorted(labels.items()))))
 
     def int_metric(self, name: str) -> int | None:
@@ -103,7 +106,7 @@ def parse_metrics(text: str) -> Metrics:
 def unreachable_observation(
     member: Member, problems: Iterable[str], *, at_seconds: float
 ) -> Observation:
-    """The observation of a member that cannot be reached."""
+    """Return the status record for a member that cannot be reached, with the reason."""
     if not member.has_started:
         problem = "the member has not been started yet"
     elif not member.client_urls:

@@ -15,7 +15,7 @@ LAG_ENTRIES_MAX: Final = 5_000
 NOT_REACHED: Final = (
     "check that the member is running and that its client URLs are reachable from here"
 )
-"""The advice for an unreachable member."""
+"""The advice that is shown to the operator when a member is unreachable."""
 
 
 def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
@@ -225,7 +225,7 @@ def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
 
 
 def check_voter_count(voters: int) -> Iterator[Finding]:
-    """Check the number of voting members."""
+    """Warn if the cluster has only one voting member, or an even number of them."""
     if voters == 1:
         yield warning(
             "size",

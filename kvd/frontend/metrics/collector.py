@@ -37,7 +37,7 @@ from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.rpc_errors import Status
 from kvd.store.v2.stats import StoreStats
 
-# Pairs of etcd's action label and the name of the corresponding store counter.
+# Maps each ``action`` label of etcd's v2 write metric to the v2 store's counter.
 _WRITES = (
     ("set", "sets"),
     ("delete", "deletes"),
@@ -368,7 +368,7 @@ def latency_samples(
 
 
 def _request_type_label(method: str) -> str:
-    """Return a method's name as the ``type`` label of etcd's metrics has it."""
+    """Return the ``type`` label that etcd's request metrics use for a gRPC method."""
     if method.startswith(("User", "Role")):
         return f"Auth{method}"
     return "Compaction" if method == "Compact" else method

@@ -34,15 +34,17 @@ class Sample(NamedTuple):
 
 
 class MetricsPage:
-    """The metrics page of one member; separate from others in the same process."""
+    """
+    Renders one member's ``/metrics`` page. Members in one process each have their own.
+    """
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._registry = CollectorRegistry()
-        self._page = b""  # cached until the next reactor iteration
+        self._page = b""  # the rendered page, cached until the next reactor iteration
 
     def add(self, collector: Collector) -> None:
-        """Add a collector to the page."""
+        """Register a Prometheus collector, whose metrics then appear on the page."""
         self._registry.register(collector)
 
     def render(self) -> bytes:
@@ -73,7 +75,7 @@ def group_into_families(
     described: Iterable[MetricDescription], samples: Iterable[Sample]
 ) -> Iterator[Metric]:
     """
-    Group samples by metric, in the order of the table.
+    Group samples into Prometheus metric families, in the order of ``described``.
 
     A renamed metric is followed by a copy under its deprecated name.
 

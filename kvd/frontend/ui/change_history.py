@@ -1,5 +1,5 @@
 """
-The web UI's history of key changes, which is longer than either store's own.
+Records key changes for the web UI, reaching further back than the stores' own history.
 
 Each top-level directory has its own queue of changes. The queues share one byte limit,
 and the longest queues drop their oldest changes first. A busy ``/queue`` may therefore
@@ -53,9 +53,10 @@ Maximum number of key changes added to the history per reactor iteration (about 
 """
 
 TOP: Final = "/"
-_DIRECTORY_BYTES: Final = 1200  # memory overhead of an empty directory queue
-# Maximum number of bytes that one eviction frees beyond what the history's size limit
-# requires.
+# memory used by a directory's queue of changes when it is empty
+_DIRECTORY_BYTES: Final = 1200
+# When the history exceeds its size limit, up to this many extra bytes are evicted, so
+# that eviction does not run again for every change.
 _EVICTION_BYTES_MAX: Final = 1 << 20
 _STEP_CHANGES: Final = 512  # changes that a query scans before it yields to the reactor
 _SHORT_QUEUE_LENGTH: Final = 64
@@ -63,7 +64,8 @@ _SHORT_QUEUE_LENGTH: Final = 64
 FeedItem: TypeAlias = HistoryEvent | RevisionSummary | MissedChanges
 Listener: TypeAlias = Callable[[Root, Sequence[Change], int], None]
 """
-A callback that receives a store's name, its new changes, and a count of missed ones.
+A callback for new key changes. It receives the store (``v2`` or ``v3``), the changes,
+and the number of changes that could not be recorded.
 """
 
 _index: Final = itemgetter(0)
@@ -138,7 +140,7 @@ class StoreHistory:
 
     def add(self, changes: list[Change]) -> None:
         """
-        Record all changes made at one index. This loop runs for every write.
+        Record all key changes made at one store index. This runs for every write.
 
         :param changes: at least one change. A TTL refresh is always the only one.
         """
@@ -176,9 +178,7 @@ class StoreHistory:
         self.bytes += total
 
     def _record_timestamp(self, index: int, time_ms: int) -> None:
-        """
-        Add an entry to the index-to-time table, which happens about once a minute.
-        """
+        """Record when a store index was written. This is done about once a minute."""
         if self._is_after_gap:
             self._is_after_gap = False
             self.evicted_until_ms = time_ms
@@ -189,7 +189,7 @@ class StoreHistory:
 
     def evict_oldest(self, queue: _DirectoryQueue, wanted_bytes: int) -> int:
         """
-        Drop the oldest changes of a queue, and remove the queue if it becomes empty.
+        Drop the oldest changes of one directory, and remove its queue if none remain.
 
         :returns: the number of bytes freed.
         """
@@ -231,8 +231,8 @@ class ChangeHistory:
         self._clock = clock
         self._bytes_max = bytes_max
         self._timers = Timers(clock, self._on_error)
-        # The timer that continues recording the stores' new changes if one batch was
-        # not enough.
+        # The delayed call that records the next batch of key changes, if the last batch
+        # left some pending.
         self._call: IDelayedCall | None = None
         self._listener: Listener | None = None
         self._stores: dict[Root, StoreHistory] = {
@@ -270,15 +270,18 @@ class ChangeHistory:
     # -- Queries -----------------------------------------------------------------------
 
     def store_history(self, root: Root) -> StoreHistory:
-        """Record the pending changes, then return the history of one store."""
+        """
+        Return the change history of the v2 or v3 store, after bringing it up to date.
+        """
         while self.feed:
             self._record_next_batch()
         return self._stores[root]
 
     def complete_since_ms(self, root: Root, path: str) -> int | None:
         """
-        Return the time since which a path's history is complete; None if nothing is
-        lost.
+        Return the time in ms from which all changes below a path are still recorded.
+
+        Return None if no change below the path has been evicted or missed.
         """
         store_history = self.store_history(root)
         queues = store_history.queues_for_path(path)
@@ -291,7 +294,10 @@ class ChangeHistory:
         )
 
     def last_missing_index(self, root: Root, path: str) -> int:
-        """Return the highest index that may be missing from a path's history, or 0."""
+        """
+        Return the highest store index whose change below a path may have been evicted
+        or missed, or 0 if there is none.
+        """
         store_history = self.store_history(root)
         return max(
             [queue.lost for queue in store_history.queues_for_path(path)],
@@ -314,7 +320,7 @@ class ChangeHistory:
         self, root: Root, path: str, modified: int
     ) -> dict[str, object]:
         """
-        Return the JSON fields that describe the history of a key or directory.
+        Return a key's or directory's last change and recent changes as JSON fields.
 
         The fields are ``changed``, ``changes`` and ``changes_since``.
 
@@ -403,8 +409,9 @@ class ChangeHistory:
 
     def flush(self) -> None:
         """
-        Record pending key changes and send them to the listener, before a new
-        subscriber joins.
+        Record all pending key changes now, and deliver them to the listener.
+
+        Call this before adding a subscriber, so that it does not receive them twice.
         """
         while self.feed:
             self._record_next_batch()
@@ -454,7 +461,8 @@ class ChangeHistory:
 
     def _evict_until_within_limit(self) -> None:
         """
-        Evict the oldest changes of the longest queues, at most half a queue at a time.
+        Shrink the history to its size limit by evicting the oldest changes of the
+        largest per-directory queues, at most half a queue at a time.
 
         Queues within a factor of two of the longest count as equally long, and are
         trimmed in the order in which they were created.

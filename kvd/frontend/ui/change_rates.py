@@ -10,7 +10,9 @@ SECONDS_KEPT: Final = 300
 BUSY_SECONDS: Final = 60
 _SPAN_SECONDS: Final = 5
 DIRECTORIES_MAX: Final = 500
-"""Maximum number of directories with a change counter in each five-second period."""
+"""
+Maximum number of directories whose key changes are counted in one five-second period.
+"""
 
 NAME_MAX: Final = 200
 """Only this many leading characters of a path are used to identify its directory."""
@@ -25,7 +27,7 @@ class ChangeRates:
 
     def add(self, time_ms: int, number: int) -> dict[str, int]:
         """
-        Count ``number`` changes that were made at the same time.
+        Count ``number`` key changes that were made at the same time.
 
         :param time_ms: 0 for changes restored from a snapshot, which are not counted.
         :returns: the current counts per directory (at most two levels deep), which the

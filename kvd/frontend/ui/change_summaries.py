@@ -1,5 +1,6 @@
 """
-Folds many similar key changes into one summary line, and keeps rare ones separate.
+Merges many similar key changes into one summary line for the web UI, and keeps rare
+changes separate.
 
 Changes are grouped by parent directory, starting with the busiest directory. If too
 many lines remain, folding repeats one level higher::
@@ -23,7 +24,8 @@ LEVELS_MAX: Final = 6
 
 class ChangeSummary:
     """
-    A summary line for many changes at or below one directory.
+    One line in the web UI's event list that summarizes many key changes at or below a
+    directory.
 
     :ivar first: the lowest index of the changes.
     :ivar last: the highest index, whose timestamp is ``time_ms``.
@@ -107,7 +109,8 @@ def summarize_changes(
     root: Root, lines: Sequence[Line], *, lines_max: int
 ) -> list[Line]:
     """
-    Fold changes and summaries into at most ``lines_max`` lines, newest first.
+    Merge key changes into per-directory summaries until at most ``lines_max`` lines
+    remain, and return the lines newest first.
 
     :param lines_max: must be at least 1.
     """
@@ -137,7 +140,10 @@ def summarize_changes(
 def _summarize_busiest_directories(
     lines: list[tuple[str, Line]], lines_max: int
 ) -> list[tuple[str, Line]]:
-    """Summarize the busiest directories until at most ``lines_max`` lines remain."""
+    """
+    Replace each directory's changes with one summary line, busiest directory first,
+    until at most ``lines_max`` lines remain.
+    """
     groups: dict[str, list[Line]] = {}
     for directory, line in lines:
         groups.setdefault(directory, []).append(line)

@@ -27,9 +27,9 @@ Root: TypeAlias = Literal["v2", "v3"]
 
 StoredValue: TypeAlias = bytes | int | None
 """
-A key's state in the store's own encoding (a v2 file or a v3 record).
+A key's value and metadata, as encoded by the v2 or v3 store.
 
-For a large value, this is only the size. None means a missing key or a directory.
+A large value is replaced by its size. None stands for a missing key or a directory.
 """
 
 Change: TypeAlias = tuple[int, int, str, str, StoredValue, StoredValue, int, int]
@@ -44,7 +44,7 @@ Kind: TypeAlias = Literal["created", "set", "deleted", "expired"]
 
 IS_DIRECTORY: Final = 1
 WAS_DIRECTORY: Final = 2
-"""Change flag: the path was a directory before the change."""
+"""A flag of a key change: the path was a directory before the change."""
 REFRESHED: Final = 4
 """
 Change flag: only the key's TTL changed. Such a change is sent to browsers that display
@@ -52,14 +52,18 @@ the key, but is not kept in the history.
 """
 
 LONG_BYTES: Final = 16 << 10
-"""For values above this size, a change stores only the size."""
+"""The web UI's change history keeps only the size of values larger than this."""
 
 _CHANGE_BYTES: Final = 300  # memory overhead of a change, excluding path and values
 _REMOVALS: Final = frozenset({"delete", "compareAndDelete", "expire"})
 
 
 def change_from_v2_event(event: HistoryEvent) -> Change:
-    """Convert a v2 event to a change. This may run thousands of times per second."""
+    """
+    Convert a v2 store event to the web UI's record of a key change.
+
+    This may run thousands of times per second.
+    """
     node, previous, size = event.node, event.prev, event.weight + _CHANGE_BYTES
     now: StoredValue = node
     flags = 0
@@ -86,7 +90,9 @@ def change_from_v2_event(event: HistoryEvent) -> Change:
 
 
 def changes_from_v3_revision(revision: RevisionSummary) -> list[Change]:
-    """Convert a v3 revision to one change per key."""
+    """
+    Convert a v3 revision to the web UI's change records, one for each changed key.
+    """
     index, time_ms = revision.revision, revision.time_ns // 1_000_000
     changes: list[Change] = []
     for key, record, before in revision.changes:
@@ -105,7 +111,11 @@ def changes_from_v3_revision(revision: RevisionSummary) -> list[Change]:
 def changes_from_v3_history(
     path: str, history: Sequence[tuple[int, bytes | None]]
 ) -> list[Change]:
-    """Convert the MVCC history of a v3 key to changes without times, newest first."""
+    """
+    Convert the MVCC history of a v3 key to change records, newest first.
+
+    The records have no timestamps, because the store keeps none.
+    """
     before = [*[record for _, record in history][1:], None]
     return [
         _drop_large_values(
@@ -125,7 +135,10 @@ def _v3_value_size(record: bytes) -> int:
 
 
 def _drop_large_values(change: Change, size_of: Callable[[bytes], int]) -> Change:
-    """Replace large values with their sizes, and compute the change's memory use."""
+    """
+    Return a key change with large values replaced by their sizes, and its estimated
+    memory use updated.
+    """
     index, time_ms, action, path, now, previous, flags, size = change
     kept = [
         size_of(stored)
@@ -161,7 +174,7 @@ def change_json(root: Root, change: Change, *, text_max: int) -> dict[str, objec
     """
     index, time_ms, action, path, now, previous, flags, _ = change
     if action in _REMOVALS:
-        now = None  # a v2 deletion still has a node, which only carries indexes
+        now = None  # a v2 delete event has a node too, but that node has no value
     document: dict[str, object] = {
         "index": index,
         "root": root,

@@ -18,13 +18,18 @@ from kvd.frontend.ui.metric_rings import SampledMetric, Samples
 from kvd.frontend.ui.timelines import LeadershipPeriod, TimelineSpan, TimelineState
 
 NEAR_MS: Final = 15_000
-"""How close in time a cause, such as a slow fsync, must be to a cluster event."""
+"""
+A slow fsync or event-loop stall is reported as the cause of a cluster event only if it
+occurred within this many ms of the event.
+"""
 TOGETHER_MS: Final = 60_000
 """Snapshots by several members within this time are reported as one event."""
 SLOW_MS: Final = 500
 """An fsync or event-loop stall this long may explain a loss of leadership."""
 GAP_MS: Final = 500
-"""Periods without a leader that are shorter than this are not mentioned in events."""
+"""
+An election event mentions the time without a leader only if it is at least this long.
+"""
 
 
 @attrs.frozen
@@ -59,7 +64,7 @@ def build_cluster_events(
     noted = [note for note in ordered if note.member_id in names]
     all_names = {**former, **names}
     found = [*_election_events(all_names, leaderships), *_snapshot_events(names, noted)]
-    # Every remaining member records a removal. Use the earliest record.
+    # Each remaining member records the removal of a member. Use the earliest record.
     removals = {
         note.member_id: note.time
         for note in reversed(ordered)
@@ -98,7 +103,8 @@ _INCIDENT_MESSAGES: Final = {
     Incident.DEMOTED: ("lost", "{0} was demoted to a learner."),
 }
 """
-The icon kind and the message template for each type of incident.
+The icon and the message that the web UI shows for each kind of recorded event, such as
+low disk space.
 
 The template's arguments are a member name and a size.
 """
@@ -130,7 +136,8 @@ def explain_lost_leadership(
     samples: Mapping[int, Samples],
 ) -> Iterator[ClusterEvent]:
     """
-    Yield an event for each loss of leadership that a slow fsync or a stall explains.
+    Yield a cluster event for each leader that lost leadership around the time of a slow
+    fsync or an event-loop stall, naming that as the cause.
     """
     for leadership in leaderships[:-1]:
         own = samples.get(leadership.member_id)
@@ -159,8 +166,8 @@ def _longest_stall_or_fsync_near(
     step_ms = samples.step_seconds * 1000
     slowest = 0.0
     for slot, duration_ms in enumerate(samples.values_of(metric), samples.first):
-        # The slow fsync or event-loop stall ended during this metric sample's interval,
-        # so the end of the interval is the latest time at which it can have ended.
+        # A metric sample records only the interval in which a slow fsync or stall
+        # ended, so allow for its having ended at any time in that interval.
         end = (slot + 1) * step_ms
         if (
             duration_ms > slowest

@@ -1,4 +1,6 @@
-"""The ``cluster`` endpoint: health, member states over time, metrics and events."""
+"""
+The web UI's ``cluster`` endpoint: health, member state history, metrics and events.
+"""
 
 from __future__ import annotations
 
@@ -120,7 +122,7 @@ class ClusterPage:
 
     def status_summary(self) -> dict[str, object]:
         """
-        Return the short cluster status that all open tabs receive once a second.
+        Return the short cluster status that open browser tabs receive once a second.
 
         The status is based on local state and the last poll of the members. A new poll
         starts when the last one is too old.
@@ -191,7 +193,8 @@ class ClusterPage:
 
     def _summarize_health(self, seen: ClusterOverview) -> HealthSummary:
         """
-        Summarize the cluster's health, including any failed ``kvctl check`` check.
+        Summarize the cluster's health, taking the checks of ``kvctl check`` into
+        account.
 
         Failed checks are reported only if the cluster otherwise looks healthy. The
         slow-disk check is left out, because it covers all fsyncs since the member
@@ -213,7 +216,11 @@ class ClusterPage:
         return HealthSummary(Health.DEGRADED, f"{title}.", f"{advice}.", verdict.spare)
 
     def _latest_check_results(self) -> Sequence[Finding]:
-        """Return the check results for the last poll of the members, problems first."""
+        """
+        Run the cluster health checks on the members' latest status reports.
+
+        The results are cached until the members are polled again. Problems come first.
+        """
         polled, found = self._checked
         if polled != self._survey.polled_at:
             # Imported lazily, so that the checks load only if someone opens the UI.
@@ -226,7 +233,11 @@ class ClusterPage:
 
 
 def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:
-    """Return the backup's lag and last success in ms, or None if it is disabled."""
+    """
+    Return the continuous backup's lag and the time of its last upload, both in ms.
+
+    Return None if continuous backup is disabled.
+    """
     lags, times = (
         [
             value * 1000

@@ -45,7 +45,10 @@ REPORT: Final = "page-report"
 SAMPLES: Final = "page-samples"
 RESPONSE_TIMEOUT_SECONDS: Final = 2.0
 CACHE_SECONDS: Final = 1.0
-"""Browser tabs that refresh within this time share one poll of the members."""
+"""
+Browser tabs that refresh within this time share one round of status requests to the
+members.
+"""
 CLOCK_TOLERANCE_MS: Final = 1_000
 """Clock offsets between members below this value are ignored."""
 
@@ -165,8 +168,8 @@ class ClusterSurvey:
         if member_id in self._in_flight:
             return fail(DeferredTimeoutError())
         self._in_flight.add(member_id)
-        # A timeout cancels only this Deferred. The member stays in _in_flight until the
-        # underlying request completes.
+        # A timeout cancels only this Deferred, not the request to the peer. No further
+        # request is sent to that member until the first one completes.
         response: Deferred[bytes] = Deferred()
 
         def on_response(result: bytes | Failure) -> bytes | Failure:
@@ -180,7 +183,8 @@ class ClusterSurvey:
     # -- Serving requests from peers ---------------------------------------------------
 
     def _serve_status_report(self, _body: bytes) -> Deferred[bytes]:
-        # Building a status report needs the lazily imported metrics modules.
+        # Wait for the metrics modules, which are imported after startup, because the
+        # status report includes metrics.
         imported = self._member.late_imports.wait()
         return imported.addCallback(lambda _: encode_report(self._own()))
 

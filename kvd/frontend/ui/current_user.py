@@ -1,4 +1,4 @@
-"""The ``me`` endpoint, which describes the current user and the serving member."""
+"""The web UI's ``me`` endpoint, which describes the signed-in user and this member."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvd.store.v2.tree import Directory
 
 
 def describe_current_user(member: MemberContext, query: Query) -> EndpointResult:
-    """Return the viewer's identity and permissions, and this member's details."""
+    """Return the web UI user's identity and permissions, and details of this member."""
     viewer = query.viewer
     permissions = viewer.permissions
     config, client = member.config, query.request.client
@@ -37,7 +37,8 @@ def describe_current_user(member: MemberContext, query: Query) -> EndpointResult
         "roots": _visible_apis(member, viewer),
         "home": _default_api_to_show(member, viewer),
         "hidden": _hidden_v3_keys_notice(member, viewer),
-        # The browser uses this to correct for its own clock's offset.
+        # The browser compares the member's time with its own, to correct for clock
+        # skew.
         "time": member.now_ms,
     }
 
@@ -49,14 +50,19 @@ def _visible_apis(member: MemberContext, viewer: Viewer) -> list[str]:
 
 
 def _default_api_to_show(member: MemberContext, viewer: Viewer) -> str:
-    """Return the API that has the viewer's keys, preferring v3."""
+    """
+    Return the API, ``v2`` or ``v3``, whose keys the web UI shows when it opens.
+
+    That is the API in which the user has readable keys, or v3 if both have some.
+    """
     if not member.config.enable_v2:
         return "v3"
     top = member.v2.find("/")
     has_v2 = viewer.permissions.read and isinstance(top, Directory) and len(top)
     v3_keys = viewer.readable_v3_keys
     if v3_keys is None:
-        # A guest is asked to sign in, unless there are v2 keys to show.
+        # Open the v3 view, which asks an anonymous user to sign in, unless that user
+        # can read some v2 keys.
         must_sign_in = not viewer.user and member.v3.accounts.enabled
         return "v3" if must_sign_in and not has_v2 else "v2"
     is_v2_user = viewer.user and not viewer.user_of_v3

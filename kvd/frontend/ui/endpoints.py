@@ -53,7 +53,7 @@ def forbidden(
     viewer: Viewer, path: str, read: Sequence[str] | None = None
 ) -> QueryError:
     """
-    Create the error for a path that the viewer may not read: 401 for guests, or 403.
+    Create the error for a path that the user may not read: 401 if anonymous, else 403.
 
     :param read: the key patterns that the viewer may read. Defaults to the v2 patterns.
     """
@@ -78,7 +78,7 @@ def clean_path(path: str) -> str:
 
 def require_readable_v3_keys(viewer: Viewer) -> ReadableKeys:
     """
-    Return the v3 keys that a viewer may read.
+    Return a view of the v3 store with only the keys that a web UI user may read.
 
     :raises QueryError: the viewer may not read any v3 keys.
     """

@@ -1,4 +1,7 @@
-"""The ``events`` endpoint: recorded key changes, change rates and history retention."""
+"""
+The web UI's ``events`` endpoint: recent key changes, their rates, and how far back they
+are recorded.
+"""
 
 from __future__ import annotations
 
@@ -26,19 +29,24 @@ from kvd.frontend.ui.viewer import ReadableTree
 from kvd.net.admission.scheduler import Scheduler
 
 LINES_PER_SECOND: Final = 10
-"""Maximum number of event-list lines that summarize one second's key changes."""
+"""
+Maximum number of rows that the Events screen shows for one second. Further key changes
+in that second are merged into summary rows.
+"""
 
 _LIMIT_MAX: Final = 200
-_TEXT_MAX: Final = 1 << 20  # approximate limit on value characters per response
+# approximate limit on the total length of the values in one response
+_TEXT_MAX: Final = 1 << 20
 _DIRECTORIES_MAX: Final = 8
-# Key changes are merged into summary lines once this many have been collected.
+# While one second's key changes are being collected, they are merged into summary rows
+# whenever there are more than this many, to bound memory.
 _WAITING_MAX: Final = 1000
 
 
 @attrs.frozen
 class ChangeFilter:
     """
-    The subset of key changes that a viewer requested and may read.
+    Selects the key changes that a web UI user asked for and has permission to read.
 
     :ivar path: only changes at or below this path are included.
     :ivar readable_tree: the part of the store that the viewer may read, or None for
@@ -50,21 +58,27 @@ class ChangeFilter:
     readable_tree: ReadableTree | ReadableKeys | None
 
     def filter_readable(self, changes: list[Change]) -> list[Change]:
-        """Return only the changes that the viewer may read."""
+        """Return only the changes to keys that the web UI user may read."""
         if self.readable_tree is None:
             return changes
         reads = self.readable_tree.can_read
         return [change for change in changes if reads(change[3])]
 
     def may_show_change_count(self, directory: str) -> bool:
-        """Return whether a directory is below the requested path and fully readable."""
+        """
+        Return whether a directory's number of changes may be shown.
+
+        The directory must be at or below the requested path, and the user must be
+        allowed to read all keys in it.
+        """
         return self.includes_directory(directory) and (
             self.readable_tree is None or self.readable_tree.can_read_subtree(directory)
         )
 
     def includes_directory(self, directory: str) -> bool:
         """
-        Return whether a directory is at or below the path and visible to the viewer.
+        Return whether a directory is at or below the requested path, and the user may
+        list it.
         """
         above = self.path if self.root == "v3" else f"{self.path.rstrip('/')}/"
         return (directory == self.path or directory.startswith(above)) and (
@@ -151,7 +165,10 @@ class EventsEndpoint:
     def _count_changes_per_second(
         self, scope: ChangeFilter, now: int
     ) -> Generator[None, None, list[tuple[int, int]]]:
-        """Count the selected key changes for each second of the last five minutes."""
+        """
+        Count the key changes that match the filter, for each second of the last five
+        minutes.
+        """
         since = (now - SECONDS_KEPT) * 1000
         counts: Counter[int] = Counter()
         for changes in self.history.iter_newest_first(scope.root, below=scope.path):
@@ -170,7 +187,10 @@ class EventsEndpoint:
     def _busiest_directories(
         self, scope: ChangeFilter, now: int
     ) -> list[dict[str, object]]:
-        """Return the selected directories with the most changes in the last minute."""
+        """
+        Return the directories below the requested path that had the most key changes in
+        the last minute.
+        """
         found: Iterator[dict[str, object]] = (
             {"path": path, "count": count}
             for name, count in self.history.store_history(
@@ -182,7 +202,8 @@ class EventsEndpoint:
 
     def _history_start_times(self, scope: ChangeFilter) -> list[dict[str, object]]:
         """
-        Return how far back the history of each of the largest directories reaches.
+        Return how far back key changes are recorded, for each of the top-level
+        directories with the most recorded data.
         """
         found = [
             (since, path)
@@ -206,7 +227,8 @@ def _display_path(root: Root, name: str) -> str:
 
 class EventListBuilder:
     """
-    Collects the lines of the Events screen, summarizing each second's key changes.
+    Builds the rows of the Events screen, merging a busy second's key changes into
+    summary rows.
 
     :ivar found: the finished lines, newest first.
     """
@@ -218,12 +240,14 @@ class EventListBuilder:
         self._kinds = frozenset(filter(None, kinds.split(",")))
         self._single = single
         self._second = 0
-        self._pending: list[Line] = []  # lines that belong to self._second
+        self._pending: list[Line] = []  # rows for the second that is being collected
         self._has_more = False
 
     def add(self, changes: list[Change]) -> bool:
         """
-        Add a batch of older key changes. Return False once the page has enough lines.
+        Add the next batch of key changes, going back in time.
+
+        Return False once the page has enough rows.
         """
         for change in changes:
             if self._kinds and classify_change(change) not in self._kinds:
@@ -245,7 +269,9 @@ class EventListBuilder:
         return True
 
     def finish_page(self) -> bool:
-        """Finish the page of event lines, and return whether any lines did not fit."""
+        """
+        Finish the page of the Events screen, and return whether older rows remain.
+        """
         self._flush_changes_of_current_second()
         found = self.found
         count = count_names_fitting_in_response(

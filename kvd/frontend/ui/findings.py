@@ -39,7 +39,7 @@ def run_cluster_checks(cluster: ClusterOverview, *, cluster_id: int) -> list[Fin
 
 
 _QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
-"""Topics of the findings that merely follow from a loss of quorum."""
+"""Health check topics whose failures merely follow from a loss of quorum."""
 
 
 def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
@@ -70,7 +70,9 @@ def _run_checks(observations: Sequence[Observation]) -> Iterator[Finding]:
 def _observation_from_report(
     cluster: ClusterOverview, record: MemberRecord, *, cluster_id: int
 ) -> Observation:
-    """Convert a member's status report to the input of the ``kvctl check`` checks."""
+    """
+    Convert a member's status report to the ``Observation`` that health checks take.
+    """
     member = Member(
         f"{record.member_id:x}",
         record.name,

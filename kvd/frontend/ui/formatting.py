@@ -23,7 +23,10 @@ def join_names(names: Sequence[str]) -> str:
 
 
 def format_size(value: float) -> str:
-    """Format a byte count in decimal units with three digits, as the browser does."""
+    """
+    Format a byte count in decimal units with three significant digits, as the web UI's
+    JavaScript does.
+    """
     for unit in _UNITS:
         if value < 999.5 or unit == _UNITS[-1]:
             break

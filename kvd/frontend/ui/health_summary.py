@@ -22,7 +22,7 @@ START_SECONDS: Final = 5.0
 Grace period after startup, during which a member may still be connecting to peers.
 """
 CATCHING_UP_ENTRIES: Final = 1_000
-"""A member that lags by more entries is reported as catching up."""
+"""A member that lags by more than this many Raft entries is reported as catching up."""
 
 
 class Health(Enum):

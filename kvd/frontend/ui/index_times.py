@@ -7,17 +7,22 @@ from bisect import bisect_right
 from typing import Final
 
 PAIRS_MAX: Final = 2048
-"""Maximum number of 16-byte (index, time) pairs per table, or 64 KB for both stores."""
+"""
+Maximum number of (store index, time) pairs in a table. At 16 bytes each, the tables of
+the v2 and v3 stores take 64 KB together.
+"""
 
 STEP_MS: Final = 60_000
-# When the table is thinned, the time between two retained entries is their age divided
-# by this number.
+# When the index-to-time table is downsampled, the entries that remain are spaced at
+# their age divided by this number.
 _AGE_DIVISOR: Final = 128
 
 
 class IndexTimes:
     """
-    Maps a store's indexes to times, with one pair per minute and fewer for old writes.
+    Maps a store's indexes to the approximate times at which they were written.
+
+    It keeps one (index, time) pair per minute, and fewer for old writes.
 
     One year takes about 1,200 pairs, and ten years take 300 more.
     """

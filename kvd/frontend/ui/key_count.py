@@ -16,7 +16,10 @@ from kvd.store.v2.tree import Directory, expand_directory_chain
 CACHE_SECONDS: Final = 60.0
 STEP_NAMES: Final = 8_192
 _DIRECTORY_NAMES: Final = 8
-"""Entering a directory takes about as long as counting this many keys."""
+"""
+When the v2 keys are counted, visiting one directory takes about as long as counting
+this many keys.
+"""
 
 
 class KeyCounter:
@@ -24,8 +27,8 @@ class KeyCounter:
     Counts the keys of the v2 and the v3 store.
 
     A v2 directory knows only its direct children, so counting walks the whole tree. A
-    few thousand keys are counted on every call. Larger trees are counted in
-    steps, at most once a minute.
+    tree of up to a few thousand keys is recounted on every call. A larger one is
+    counted over several reactor iterations, at most once a minute.
     """
 
     _log = Logger()
@@ -82,7 +85,8 @@ class KeyCounter:
 
 def _iter_key_counts(directory: Directory) -> Iterator[int | Directory]:
     """
-    Yield a directory's subdirectories and its number of keys, one batch at a time.
+    For each batch of a v2 directory's children, yield the number of keys in the batch,
+    and then its subdirectories.
     """
     for part in directory.child_dicts():
         nodes = [

@@ -1,4 +1,6 @@
-"""The ``children``, ``key`` and ``value`` endpoints, which browse both stores."""
+"""
+The web UI's endpoints for listing directories and reading keys in the v2 and v3 stores.
+"""
 
 from __future__ import annotations
 
@@ -159,7 +161,8 @@ class KeysEndpoints:
                 result = change_json("v3", change, text_max=LONG_BYTES)
                 found[change[0]] = result | {"time": times.time_of_index(change[0])}
         newest = sorted(found, reverse=True)
-        # Each change repeats the path, so a long path leaves space for fewer changes.
+        # Each change includes the key's path, so fewer changes fit in the response if
+        # the path is long.
         count = count_names_fitting_in_response(
             (len(path) for _ in newest), HISTORY_MAX
         )
@@ -180,7 +183,10 @@ class KeysEndpoints:
 
     async def lease_ttl(self, lease_id: int) -> dict[str, object]:
         """
-        Fetch a lease's remaining TTL from the leader. Return no fields on timeout.
+        Fetch a lease's remaining TTL from the leader, as a dict of JSON fields.
+
+        The dict is empty if the lease does not exist or the leader does not respond in
+        time.
         """
         request = self.lease_seconds(lease_id).addTimeout(
             _LEADER_SECONDS, self.member.clock

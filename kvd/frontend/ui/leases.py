@@ -28,7 +28,9 @@ LEASES_EXAMINED_MAX: Final = 10_000
 KEYS_EXAMINED_MAX: Final = 100
 """Maximum number of keys that are examined for each lease."""
 QUEUE_MAX: Final = 1_000
-"""The holder of a lock is determined only if its queue has at most this many keys."""
+"""
+The web UI shows who holds a lock only if at most this many keys are queued for it.
+"""
 LISTING_BYTES: Final = 1 << 20
 """
 Approximate peak memory needed to build the largest allowed list of leases and locks.
@@ -82,7 +84,7 @@ class LeasesEndpoint:
         keys, is_root = require_readable_v3_keys(query.viewer), query.viewer.is_v3_root
         match = query.string_param("match")
         rows: list[Row] = []
-        lock_names: dict[bytes, None] = {}  # an ordered set
+        lock_names: dict[bytes, None] = {}  # a dict used as an ordered set
         count = 0
         examined = list(islice(self._store.leases.items(), LEASES_EXAMINED_MAX))
         more = len(self._store.leases) > len(examined)
@@ -121,7 +123,7 @@ class LeasesEndpoint:
 
 
 def _lock_name(key: bytes, lease_id: int) -> bytes | None:
-    """Return the name of the lock that a key is queued for, or None."""
+    """Return the lock name if a key has the form ``NAME/LEASE_ID``, or else None."""
     name, slash, last = key.rpartition(b"/")
     return name if slash and last == b"%x" % lease_id else None
 

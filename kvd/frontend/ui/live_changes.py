@@ -1,7 +1,7 @@
 """
 Encodes new key changes below a path as live updates for the subscribed browser tabs.
 
-At most ten messages are sent per second. Frequent changes are folded into a summary
+At most ten messages are sent per second. Frequent changes are merged into a summary
 line, so 1,000 changes per second need no more bandwidth than ten. A summary is resent
 for up to a second as it grows, and the browser updates it in place::
 
@@ -30,7 +30,7 @@ from kvd.frontend.ui.events import LINES_PER_SECOND, ChangeFilter
 
 BYTES_PER_SECOND: Final = 50_000
 _TICKS: Final = 10  # live updates per second
-# Maximum number of bytes that may be sent at once after a quiet period.
+# Maximum burst of live updates to a browser after a quiet period, in bytes.
 _BURST_BYTES: Final = 100_000
 _LINE_BYTES: Final = 250
 # Maximum size of a character in JSON, apart from rare surrogate pairs (12 bytes).
@@ -44,7 +44,8 @@ class LiveChanges:
         self._scope = scope
         self._selection = PathFilter(scope.root, scope.path)
         self._second = 0
-        self._lines_sent = 0  # lines sent in the current second
+        # event list lines sent to the browser in the current second
+        self._lines_sent = 0
         self._folds: dict[str, ChangeSummary] = {}
         self._budget_bytes = _BURST_BYTES
 
@@ -73,7 +74,7 @@ class LiveChanges:
 
     def _build_update_lines(self, changes: list[Change]) -> list[Line]:
         """
-        Return the lines for a live update, newest first.
+        Return the event list lines to send in the next live update, newest first.
 
         These are the new changes, and the summaries of the current second that have
         grown.
@@ -114,14 +115,16 @@ class LiveChanges:
         self, lines: list[Line], changes: list[Change], *, index: int, missed: int
     ) -> bytes:
         """
-        Encode a live update, including only the values that fit in its byte budget.
+        Encode a live update as a server-sent event. Key values are omitted if they
+        would exceed the bandwidth limit.
         """
         root = self._scope.root
         paths = sum(len(path_of(line)) for line in lines)
         budget = (
             self._budget_bytes - _LINE_BYTES * len(lines) - _CHARACTER_BYTES * paths
         )
-        # The lines exceed the byte budget even without values, so send one summary.
+        # The update would exceed the bandwidth limit even without key values, so
+        # replace all of its lines with one summary.
         if budget < 0:
             summary = ChangeSummary(self._scope.path)
             for change in changes:
@@ -142,7 +145,8 @@ def encode_changes_event(
     encoded: list[dict[str, object]], *, index: int, count: int, missed: int
 ) -> bytes:
     """
-    Encode a ``changes`` event that covers the store up to ``index``.
+    Encode a ``changes`` server-sent event, with the key changes up to store index
+    ``index``.
 
     :param count: the number of changes that the lines represent.
     :param missed: the number of changes that were skipped.

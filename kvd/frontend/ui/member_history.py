@@ -1,4 +1,7 @@
-"""A member's record of past leaders, peer connectivity and events such as snapshots."""
+"""
+A member's record of past leaders, peer connections and events such as snapshots, for
+the web UI.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,14 @@ NOTES_MAX: Final = 100
 
 
 class PeerState(Enum):
-    """The state in which one member observed another member, or itself."""
+    """
+    A state that a member observed: a peer was connected or disconnected, or a member
+    was the leader.
+    """
 
     LEADS = "leads"
-    CONNECTED = "heard"  # the peer is connected
-    DISCONNECTED = "missed"  # the peer is disconnected
+    CONNECTED = "heard"
+    DISCONNECTED = "missed"
 
 
 class Incident(Enum):
@@ -28,14 +34,15 @@ class Incident(Enum):
     The comments say what ``IncidentRecord.number`` means for each kind.
     """
 
-    SNAPSHOT = "snapshot"  # the snapshot's size in bytes
+    SNAPSHOT = "snapshot"  # recorded with the snapshot's size in bytes
     LOW_SPACE = "no-room"  # recorded with the free disk space in bytes
     SPACE_RECOVERED = "room"  # recorded with the free disk space in bytes
     NO_VOTES = "no-votes"  # recorded with the Raft term
     RECONNECTED = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"
-    # ADDED, PROMOTED and DEMOTED are recorded only if autopilot is enabled.
+    # Members being added, promoted and demoted is recorded only if autopilot is
+    # enabled.
     ADDED = "added"
     PROMOTED = "promoted"
     DEMOTED = "demoted"
@@ -96,7 +103,8 @@ class MemberHistory:
         connected: frozenset[int],
     ) -> None:
         """
-        Open and close intervals to match the current leader and peer connections.
+        Record the current leader and peer connections, starting a new interval for each
+        state that has changed.
 
         :param leader: the leader's ID, or 0 if there is none.
         :param others: the IDs of the other members.
@@ -125,7 +133,10 @@ class MemberHistory:
 
     @property
     def state_intervals(self) -> Sequence[PeerStateInterval]:
-        """All recorded member-state intervals, with those that have not ended last."""
+        """
+        The periods during which each member was seen as leader, connected or
+        disconnected. Periods that have not ended come last.
+        """
         present = [
             PeerStateInterval(*key, begin=begin)
             for key, begin in self._open_spans.items()

@@ -43,7 +43,10 @@ METRICS: Final = frozenset(
         "kvd_watches",
     }
 )
-"""The metrics in a status report, needed by the cluster checks and the member table."""
+"""
+The Prometheus metrics that a member includes in its status report. The web UI's health
+checks and member table need them.
+"""
 
 
 @attrs.frozen(kw_only=True)
@@ -91,7 +94,9 @@ class MemberReport:
 
     def adjust_for_clock_offset(self, ahead: int) -> MemberReport:
         """
-        Convert the report's times to the local clock, subtracting ``ahead`` ms of skew.
+        Convert the times in a peer's status report to the local clock.
+
+        :param ahead: how many ms the peer's clock is ahead of the local one.
         """
         if not ahead:
             return self
@@ -127,7 +132,7 @@ def _parse_finite_float(value: Any) -> float | None:  # noqa: ANN401 -- from JSO
 
 
 _BITS_MAX: Final = 64
-# the parser for each field type
+# The function that parses a status report's JSON value, for each field type.
 _READERS: Final[Mapping[Any, Callable[[Any], object]]] = {
     "int": _parse_int,
     "str": str,
@@ -154,13 +159,14 @@ def encode_report(report: MemberReport) -> bytes:
 
 def decode_report(data: bytes) -> MemberReport:
     """
-    Decode a peer's report, ignoring additions from other releases.
+    Decode a peer's status report, ignoring any fields, states and events that newer
+    releases have added.
 
     :raises PeerError: the report is malformed.
     """
     try:
         document = json.loads(data)
-        plain: dict[str, Any] = {  # the parsers guarantee the field types
+        plain: dict[str, Any] = {  # the parse functions check the types of the values
             name: parse(document[name]) for name, parse in _PLAIN.items()
         }
         return MemberReport(

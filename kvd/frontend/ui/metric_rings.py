@@ -27,10 +27,10 @@ class SampledMetric(IntEnum):
     """
 
     WRITES = 0  # writes per second
-    SYNC_MS = 1  # slowest WAL fsync
+    SYNC_MS = 1  # duration of the slowest WAL fsync
     LOOP_MS = 2  # longest event-loop delay
     BEHIND = 3  # lag of the slowest follower in entries; only set on the leader
-    BEHIND_MEMBER = 4  # the slowest follower's truncated member ID
+    BEHIND_MEMBER = 4  # ID of the slowest follower, truncated to fit in a float
     LEADS = 5  # 1 if the member was the leader
     REQUESTS = 6  # successful client requests per second
     REQUEST_MS = 7  # mean latency of successful client requests
@@ -46,7 +46,7 @@ Together, the rings hold 4,200 samples of 32 bytes, or 134 KB.
 """
 
 CHUNK_SAMPLES_MAX: Final = 500
-"""Maximum number of samples in one request to a peer (16 KB)."""
+"""Maximum number of metric samples (16 KB) that are requested from a peer at once."""
 
 _CODES: Final = 1 << 24  # a 32-bit float represents integers below this exactly
 
@@ -116,7 +116,11 @@ def decode_samples(data: bytes, window: SampleWindow) -> Samples:
 
 
 def concatenate_samples(chunks: Sequence[Samples], *, first: int) -> Samples:
-    """Concatenate consecutive chunks into samples that start at interval ``first``."""
+    """
+    Concatenate consecutive chunks of metric samples.
+
+    :param first: the time of the first sample, in sample intervals since the epoch.
+    """
     columns = tuple(
         [value for chunk in chunks for value in chunk.values_of(metric)]
         for metric in SampledMetric
@@ -132,7 +136,8 @@ class _RingBuffer:
         self._length = length
         # The time of the newest sample, in sample intervals since the epoch.
         self._newest = 0
-        # The number of one-second samples that were merged into the newest slot.
+        # The number of one-second samples that have been merged into the ring buffer's
+        # newest entry.
         self._seconds = 0
         empty = [nan] * length
         self._columns = [array("f", empty) for _ in SampledMetric]
@@ -178,9 +183,10 @@ class _RingBuffer:
 
     def _advance_to_slot(self, slot: int) -> None:
         """
-        Make ``slot`` the newest slot of the ring, and clear the slots in between.
+        Advance the ring buffer to the sample interval ``slot``, and mark the skipped
+        intervals as unknown.
 
-        ``slot`` precedes the previous newest slot if the clock was set back.
+        If the clock was set back, ``slot`` is earlier than the newest sample.
         """
         low, high = sorted((slot, self._newest + 1))
         for column in self._columns:
@@ -193,7 +199,8 @@ class MetricRingBuffers:
     """
     The metric ring buffers of one member.
 
-    The coarser rings store the average of a rate, and the maximum of other metrics.
+    Where one entry covers several seconds, it holds the average of each rate and the
+    maximum of each other metric.
     """
 
     def __init__(self) -> None:

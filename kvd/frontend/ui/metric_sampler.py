@@ -1,4 +1,7 @@
-"""Samples this member's metrics once a second and records incidents for the web UI."""
+"""
+Samples this member's metrics once a second for the web UI, and records events such as
+snapshots and failed elections.
+"""
 
 from __future__ import annotations
 
@@ -26,14 +29,16 @@ NO_VOTES_SECONDS: Final = 3
 """A member records a failed election after campaigning this long without a leader."""
 CAUGHT_UP_LAG_MAX: Final = 10
 """
-Maximum lag of a caught-up follower. Under load, it is always a few entries behind.
+A follower counts as caught up if it lags by at most this many Raft entries. Under load,
+it is always a few entries behind.
 """
 
 
 @attrs.define(eq=False, slots=False)
 class MetricSampler:
     """
-    Periodically updates this member's metric rings and incident history.
+    Samples this member's metrics once a second, and records cluster events for the web
+    UI.
 
     :param sync: returns the peak WAL fsync duration in seconds, or None without a WAL.
     :param loop_lag: the peak event-loop lag in seconds.
@@ -88,7 +93,8 @@ class MetricSampler:
         written = self._member.v2.index + self._member.v3.revision
         before, self._written = self._written, written
         sample = [nan] * len(SampledMetric)
-        # Restoring a snapshot can lower the write counter.
+        # Restoring a snapshot can lower the store's index. The write rate is then left
+        # unknown.
         if before is not None and written >= before:
             sample[SampledMetric.WRITES] = written - before
         sync = self._sync()
@@ -115,7 +121,10 @@ class MetricSampler:
 
     def _next_sample_second(self) -> int:
         """
-        Return the next sample's timestamp, keeping seconds consecutive despite jitter.
+        Return the timestamp of the next metric sample, in whole seconds.
+
+        Timer jitter of up to a second is ignored, so that no second is skipped or
+        repeated.
         """
         now = self._member.now_ms // 1000
         following = self._second + 1
@@ -181,7 +190,8 @@ class MetricSampler:
 
     def _record_reconnections(self, status: MemberStatus) -> None:
         """
-        On the leader, record each follower's lag when it reconnects and catches up.
+        On the leader, record an event when a lagging follower reconnects, and another
+        when it has caught up.
         """
         before, self._connected = self._connected, status.connected
         if not status.is_leader:

@@ -97,7 +97,10 @@ class ClusterOverview:
         self._commit = max([self._status.raft.commit, *commits])
 
     def is_reachable(self, member_id: int) -> bool:
-        """Return whether a member responded, or is connected and not yet polled."""
+        """
+        Return whether a member responded to the last status request. A member that has
+        not been queried yet counts as reachable if it is connected.
+        """
         if member_id in self._responses:
             return member_id in self.reports or member_id in self.declined
         return self._is_connected(member_id)
@@ -108,7 +111,9 @@ class ClusterOverview:
     # -- Health summary ----------------------------------------------------------------
 
     def cluster_state(self, floor_bytes: int) -> ClusterState:
-        """Return the input for the cluster's health summary."""
+        """
+        Collect the members' states, from which the cluster's health is summarized.
+        """
         since = self.leaderless_since
         return ClusterState(
             members=[self._member_state(item) for item in self.records],
@@ -143,9 +148,9 @@ class ClusterOverview:
         """
         Return the number of committed entries that a member has not applied.
 
-        Reports are taken milliseconds apart, which under load looks like lag. The
-        leader's lag metric is exact and is preferred, but a new leader does not have it
-        yet.
+        The members' status reports are taken milliseconds apart, which under load looks
+        like lag. The leader's lag metric is exact and is preferred, but a new leader
+        does not have it yet.
         """
         report = self.reports.get(member_id)
         if report is None:
@@ -206,7 +211,7 @@ class ClusterOverview:
         }
 
     def member_table_rows(self) -> list[dict[str, object]]:
-        """Return one row per member for the member table."""
+        """Return one JSON row per member for the web UI's table of members."""
         return [self._member_table_row(item) for item in self.records]
 
     def _member_table_row(self, record: MemberRecord) -> dict[str, object]:
@@ -257,7 +262,8 @@ class ClusterOverview:
 
     def _round_trip_ms(self, member_id: int) -> float | None:
         """
-        Return the mean leader-to-follower round-trip time since the baseline poll.
+        Return the mean round-trip time from the leader to a follower in ms, measured
+        since an earlier poll of the members.
         """
         total, count = _round_trip_totals(self._leader, member_id)
         known = self._before.get(self._status.leader)

@@ -30,7 +30,7 @@ def encode_path(path: str) -> bytes:
 @attrs.frozen
 class ReadableKeys:
     """
-    A view of the v3 store that hides the keys that the viewer may not read.
+    A view of the v3 store that hides the keys that a web UI user may not read.
 
     Methods that share a name with one of :class:`kvd.store.mvcc.machine.V3` behave like
     it.
@@ -70,14 +70,16 @@ class ReadableKeys:
     # -- Permission checks, with the same interface as ReadableTree for v2 -------------
 
     def can_read(self, path: str) -> bool:
-        """Return whether the viewer may read a key."""
+        """Return whether the web UI user may read a v3 key."""
         key = encode_path(path)
         return self._ranges.contains_range((key, key + b"\0"))
 
     def can_list(self, path: str) -> bool:
-        """Return whether the viewer may read any possible key in a directory."""
+        """
+        Return whether the web UI user may read any part of a directory's key range.
+        """
         return any(self._ranges.intersect_range(prefix_interval(encode_path(path))))
 
     def can_read_subtree(self, path: str) -> bool:
-        """Return whether the viewer may read every key in a directory."""
+        """Return whether the web UI user may read a directory's whole key range."""
         return self._ranges.contains_range(prefix_interval(encode_path(path)))

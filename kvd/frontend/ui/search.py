@@ -29,8 +29,8 @@ from kvd.store.v2.tree import Directory, expand_directory_chain
 HITS_MAX: Final = 200
 _STEP_WORK: Final = 2048
 _DIRECTORY_WORK: Final = 16
-# The cost of scanning one hash bucket of a v2 directory for subdirectories, as a
-# multiple of the cost of matching one key name.
+# The estimated cost of scanning one batch of a v2 directory's children for
+# subdirectories, relative to the cost of matching one key name.
 _PASSED_WORK: Final = 512
 _BATCH_KEYS: Final = 256
 _PATHS_SIZE_MAX: Final = 1 << 20
@@ -47,9 +47,10 @@ Hit: TypeAlias = tuple[str, bool]
 
 SearchSteps: TypeAlias = Iterator[tuple[int, int, list[Hit]]]
 """
-The steps of a search, each as (names scanned, work done, results).
+The progress of a key search. Each item gives the number of names just scanned, the
+estimated cost of that, and the matches among them.
 
-One unit of work is the cost of scanning a typical name in a large directory.
+Costs are relative to scanning one typical name in a large directory.
 """
 
 

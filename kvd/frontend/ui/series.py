@@ -23,7 +23,9 @@ UNFINISHED_MS: Final = 1_500
 
 def choose_sample_window(begin: int, end: int, *, now: int) -> SampleWindow:
     """
-    Choose the samples for a time range, given in milliseconds since the epoch.
+    Choose the resolution and range of the metric samples for a chart.
+
+    ``begin`` and ``end`` are in milliseconds since the epoch.
 
     This picks the finest resolution that reaches back far enough without too many
     points.
@@ -43,7 +45,8 @@ def build_chart_series(
     window: SampleWindow, samples: Mapping[int, Samples], names: Mapping[int, str]
 ) -> dict[str, object]:
     """
-    Build the chart series: the worst value of each metric across members, and its peak.
+    Build the data for the web UI's charts: for each metric, the worst value of any
+    member at each time, and the overall peak.
 
     The write rate is the leader's, because followers apply the same writes slightly
     later.
@@ -97,9 +100,11 @@ def _values_without_nan(samples: Samples, metric: SampledMetric) -> list[float]:
 
 def _write_rates(samples: Sequence[Samples]) -> list[float]:
     """
-    Return the leader's write rate per sample, or the highest if there was no leader.
+    Return the leader's write rate at each sample time, or the highest rate of any
+    member while there was no leader.
     """
-    # Each pair starts with an is-leader flag, so max() prefers the leader.
+    # Pair each write rate with an is-leader flag, so that max() picks the leader's
+    # rate.
     columns = [
         zip(
             [x == 1 for x in item.values_of(SampledMetric.LEADS)],

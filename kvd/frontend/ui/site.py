@@ -103,7 +103,8 @@ class UiApi:
         self._events = EventsEndpoint(changes, scheduler, member.wall_time_ns)
         self._search = SearchEndpoint(member.v2, scheduler)
         self._streams = LiveUpdateStreams(member, scheduler, changes, cluster)
-        # Use separate counters, so that the UI does not affect /v2/stats/store.
+        # Give the web UI its own v2 store counters, so that its permission checks do
+        # not show up in /v2/stats/store.
         self._authorization = port.authorization.with_store_stats(StoreStats())
 
     @app.route("/me", methods=["GET"])
@@ -117,7 +118,7 @@ class UiApi:
     @app.route("/cluster", methods=["GET"])
     @endpoint
     async def describe_cluster(self, request: server.Request) -> AnyResponse:
-        """Describe the cluster."""
+        """Describe the cluster's health, members, metrics and recent events."""
         return await self._serve(request, self._cluster.describe_cluster, early=True)
 
     @app.route("/children", methods=["GET"])
@@ -129,7 +130,7 @@ class UiApi:
     @app.route("/key", methods=["GET"])
     @endpoint
     async def describe_key(self, request: server.Request) -> AnyResponse:
-        """Describe a key."""
+        """Describe a key or directory, including its recent changes."""
         return await self._serve(request, self._keys.describe_key)
 
     @app.route("/value", methods=["GET"])
@@ -147,13 +148,13 @@ class UiApi:
     @app.route("/clients", methods=["GET"])
     @endpoint
     async def list_top_clients(self, request: server.Request) -> AnyResponse:
-        """List the heaviest clients."""
+        """List the clients that use the most resources on this member."""
         return await self._serve(request, self._top_clients)
 
     @app.route("/events", methods=["GET"])
     @endpoint
     async def list_key_changes(self, request: server.Request) -> AnyResponse:
-        """List recent changes."""
+        """List recent key changes."""
         return await self._serve(request, self._events.handle)
 
     @app.route("/search", methods=["GET"])
@@ -205,7 +206,7 @@ class UiApi:
         self, web_request: server.Request, operation: Endpoint, *, early: bool = False
     ) -> AnyResponse:
         """
-        Authenticate a request, run an operation, and encode its result.
+        Authenticate a web UI request, call its endpoint, and encode the result.
 
         :param early: true if the operation works before a leader has been elected,
             provided that the request does not ask for keys.
@@ -280,7 +281,8 @@ class UiApi:
         self, status: int, headers: bytes, body: Value
     ) -> AnyResponse:
         """
-        Stream a large body, counting it against the client's memory budget until read.
+        Stream a large response body. It counts against the client's memory budget until
+        the client has read it.
         """
         size = len(body)
         headers = b"%bContent-Length: %d\r\n" % (headers, size)
@@ -289,7 +291,11 @@ class UiApi:
 
 
 def _read_query(query: str) -> tuple[Root, Mapping[str, str]]:
-    """Parse a query string into store and parameters, or raise ``QueryError``."""
+    """
+    Parse a query string into the requested store (``v2`` or ``v3``) and all parameters.
+
+    :raises QueryError: the query string is invalid.
+    """
     fields: dict[bytes, bytes] = {}
     problem = parse_query_into(fields, query)
     if problem:

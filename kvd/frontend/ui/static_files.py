@@ -83,7 +83,7 @@ class StaticFiles:
     """Serves the static files of the web UI below ``/ui/``."""
 
     def __init__(self) -> None:
-        self._files = {  # keyed by URL path relative to /ui/
+        self._files = {  # the static files, by URL path relative to /ui/
             path.relative_to(STATIC_DIRECTORY).as_posix(): StaticFile(path)
             for path in STATIC_DIRECTORY.rglob("*")
             if path.is_file()

@@ -38,11 +38,14 @@ from kvd.net.http.exchange import BodySink
 
 METRICS_INTERVAL_SECONDS: Final = 1.0
 CAUGHT_UP_LINES: Final = 200
-"""Maximum number of event lines that a tab receives when it reconnects."""
+"""
+Maximum number of event list lines that are replayed to a browser tab that reconnects.
+"""
 
 _CAUGHT_UP_TEXT: Final = 200
 _KEY_TEXT: Final = 400
-# Maximum number of changes to the displayed key in one live update.
+# Maximum number of changes that one live update reports for the key that a browser tab
+# displays.
 _KEY_CHANGES: Final = 3
 
 
@@ -50,7 +53,10 @@ Key: TypeAlias = tuple[Root, str]
 
 
 def _displayed_key(query: Query) -> Key | None:
-    """Return the key that a tab displays, or None if there is no readable one."""
+    """
+    Return the key that a browser tab displays, or None if it shows none or the user may
+    not read it.
+    """
     path, viewer = query.string_param("key"), query.viewer
     if not path:
         return None
@@ -95,8 +101,8 @@ class BrowserTabStream:
 
     def send_changes(self, message: bytes, *, index: int, count: int) -> None:
         """
-        Send ``count`` key changes to the tab, or count them as missed if it is not
-        reading.
+        Send a message with ``count`` key changes to the browser tab. If the tab is not
+        reading, count the changes as missed instead.
         """
         self._index = index
         if not self.try_send(message):
@@ -112,16 +118,21 @@ class BrowserTabStream:
             self.send_changes(payload, index=self._index, count=missed)
 
     def stop(self) -> None:
-        """Unsubscribe the tab after its connection has closed."""
+        """Stop sending live updates to the browser tab, because it has disconnected."""
         self._streams.remove_stream(self)
 
     def finish(self) -> None:
-        """Unsubscribe the tab and end the response normally."""
+        """
+        Stop sending live updates to the browser tab, and end its response normally.
+        """
         self._streams.remove_stream(self)
         self._outlet.end()
 
     def abort(self) -> None:
-        """Drop the connection, to free its slot for another client."""
+        """
+        Abort the browser tab's connection, so that another client can open a live
+        update stream.
+        """
         self._streams.remove_stream(self)
         self._outlet.abort()
 
@@ -190,7 +201,8 @@ class LiveUpdateStreams:
         self, tab: BrowserTabStream, after: int | None
     ) -> BrowserTabStream:
         """
-        Send the cluster status to a new tab, and subscribe it to changes.
+        Send the cluster status to a newly connected browser tab, and subscribe it to
+        key changes.
 
         :param after: the last index that the tab received, or None to send only new
             changes.
@@ -212,7 +224,7 @@ class LiveUpdateStreams:
         return tab
 
     def remove_stream(self, tab: BrowserTabStream) -> None:
-        """Unsubscribe a tab from all updates."""
+        """Unsubscribe a browser tab from all live updates."""
         if tab not in self._tabs:
             return
         del self._tabs[tab]
@@ -236,7 +248,8 @@ class LiveUpdateStreams:
     @property
     def _current_permissions_version(self) -> tuple[int, object]:
         """A value that changes whenever any user's permissions change."""
-        # The v3 auth revision is not enough: enabling authentication leaves it as is.
+        # The v3 auth revision cannot be used here, because enabling authentication does
+        # not change it.
         return self._member.auth.index, self._member.v3.accounts.stamp
 
     def _close_all_streams(self) -> None:
@@ -244,7 +257,10 @@ class LiveUpdateStreams:
             tab.finish()
 
     def _on_error(self, failure: Failure) -> None:
-        """Log an unexpected error and close all streams. The tabs then reconnect."""
+        """
+        Log an unexpected error and close all live update streams. Browsers then
+        reconnect.
+        """
         self._log.failure("error while sending updates to web UI clients", failure)
         self._close_all_streams()
 
@@ -276,7 +292,9 @@ class LiveUpdateStreams:
     def _broadcast_changes(
         self, root: Root, changes: Sequence[Change], missed: int
     ) -> None:
-        """Send a store's new changes to the subscribed tabs."""
+        """
+        Send a store's new key changes to the browser tabs that subscribed to them.
+        """
         self._close_all_if_permissions_changed()
         index = self._history.store_history(root).index
         # Most subscribed paths have no new changes. The changed paths are joined into
@@ -325,7 +343,10 @@ class LiveUpdateStreams:
     def _send_missed_changes(
         self, tab: BrowserTabStream, scope: ChangeFilter, after: int
     ) -> None:
-        """Send a reconnecting tab the changes that it missed, then subscribe it."""
+        """
+        Send a reconnecting browser tab the key changes that it missed, and then
+        subscribe it to new ones.
+        """
         steps = self._send_history(tab, scope, after)
         caught_up = self._scheduler.queue_generator(steps)
         caught_up.addCallback(partial(self._subscribe, tab, scope))
@@ -335,12 +356,14 @@ class LiveUpdateStreams:
         self, tab: BrowserTabStream, scope: ChangeFilter, after: int | None
     ) -> None:
         """
-        Subscribe a tab to new changes, first sending any that follow index ``after``.
+        Subscribe a browser tab to new key changes, first sending it any recorded
+        changes after store index ``after``.
         """
         if tab not in self._tabs:
             return
-        # Flush pending changes to the other tabs first, or this tab would get them
-        # twice.
+        # Deliver pending key changes to the existing subscribers first. Otherwise this
+        # browser tab would get them twice: from the history, and again as a live
+        # update.
         self._history.flush()
         if after is not None:
             for _ in self._send_history(tab, scope, after):
@@ -353,7 +376,9 @@ class LiveUpdateStreams:
         self, tab: BrowserTabStream, scope: ChangeFilter, after: int
     ) -> Generator[None, None, int]:
         """
-        Send a tab the recorded changes after an index. Return the last index covered.
+        Send a browser tab the recorded key changes after store index ``after``.
+
+        :returns: the store index up to which the tab is now up to date.
         """
         root = scope.root
         index = self._history.store_history(root).index

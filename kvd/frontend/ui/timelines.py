@@ -1,5 +1,6 @@
 """
-Merges all members' histories into timelines of leader, follower and outage periods.
+Merges the members' observations into one timeline per member, which shows when it was
+the leader, a follower or unreachable.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from kvd.frontend.ui.member_report import MemberReport
 
 START_MS: Final = 5_000
 """
-Peers that a member has not connected to this soon after startup do not count as down.
+For this long after a member starts, the peers that it has not connected to yet are not
+shown as unreachable.
 """
 
 
@@ -96,7 +98,8 @@ def build_timelines(
     led: Iterable[LeadershipPeriod],
 ) -> dict[int, list[TimelineSpan]]:
     """
-    Build each member's timeline, from the oldest record until now.
+    Build each member's history of states, such as leader or unreachable, from the
+    oldest record until now.
 
     Periods without any records are left out.
 
@@ -156,7 +159,8 @@ This is a tuple because hundreds of them are created.
 
 def _merge_observed_spans(views: Iterable[_View]) -> list[TimelineSpan]:
     """
-    Merge overlapping intervals into one timeline, joining neighbors with equal states.
+    Merge overlapping observations of one member's state into a sequence of periods.
+    Adjacent periods with the same state are joined.
     """
     changes: dict[int, list[tuple[tuple[int, int], int]]] = {}
     for begin, end, state, term in views:

@@ -42,7 +42,8 @@ class V2Tree:
         self, query: ListingQuery, readable_tree: ReadableTree
     ) -> Generator[None, None, Listing]:
         """
-        List one page of a directory, yielding between steps.
+        List one page of a v2 directory, yielding to the reactor between batches of
+        names.
 
         :raises QueryError: the path does not exist or is not a directory.
         """
@@ -67,7 +68,7 @@ class V2Tree:
         self, path: str, readable_tree: ReadableTree
     ) -> Generator[None, None, dict[str, object]]:
         """
-        Describe a key or directory, yielding between steps.
+        Describe a v2 key or directory, yielding to the reactor while counting children.
 
         :raises QueryError: the path does not exist.
         """
@@ -120,7 +121,9 @@ class V2Tree:
         self, directory: Directory, query: ListingQuery, readable_tree: ReadableTree
     ) -> Generator[None, None, tuple[int, list[str]]]:
         """
-        Select the names for one page, plus one to detect a next page. Skip hidden keys.
+        Select the names for one page of a directory listing, skipping hidden keys.
+
+        One extra name is included, to show whether another page follows.
 
         :returns: the total number of matching names, and the selected names.
         """
@@ -145,7 +148,8 @@ class V2Tree:
             if readable_tree.can_read(path):
                 row["count"] = len(node)
             return row
-        # The viewer may only read paths below this key, so omit its value.
+        # The user may read only paths below this key, not the key itself, so omit its
+        # value.
         if not readable_tree.can_read(path):
             return {"name": name}
         value, _, _, expiration_ns = decode_file_node(node)
@@ -175,13 +179,15 @@ class _PageSelector:
         self._match = query.match.lower()
         self._limit = query.limit + 1
         self._names: list[str] = []
-        self._last: str | None = None  # names after this one cannot be on the page
+        # names that sort after this one cannot be on the listing page
+        self._last: str | None = None
         self._visible = readable_tree.visible_names_in(query.directory)
         self.weight = 4 if self._match or self._visible is not None else 1
 
     def add(self, names: Collection[str]) -> None:
         """Add a batch of directory entries as candidates for the listing page."""
-        # Join the names, so that one substring search covers them all.
+        # Join the names, so that a single substring search finds any hidden name among
+        # them.
         joined = f"/{'/'.join(names)}"
         if self._match:
             match = self._match

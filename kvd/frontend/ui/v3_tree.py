@@ -31,7 +31,7 @@ from kvd.store.mvcc.records import lease_of, revisions_and_version, value_memory
 _SLASH: Final = b"/"
 _BATCH_KEYS: Final = 1024
 _BATCH_KEYS_MIN: Final = 16
-_USUAL_BYTES: Final = 64  # size of a typical key
+_USUAL_BYTES: Final = 64  # typical key size, used to estimate the cost of scanning keys
 HISTORY_MAX: Final = 50
 """Maximum number of past revisions of a key that are shown."""
 
@@ -52,7 +52,8 @@ class V3Tree:
 
     def list_children(self, query: ListingQuery) -> Generator[None, None, Listing]:
         """
-        List one page of a directory, yielding between steps.
+        List one page of a v3 directory, yielding to the reactor between batches of
+        keys.
 
         :param query: if ``after`` names a directory, it includes the trailing slash.
         :raises QueryError: no key has the directory's prefix.
@@ -128,8 +129,9 @@ class V3Tree:
         return records[0] if records else None
 
     def _not_found_error(self, key: bytes) -> QueryError:
-        # Use binary search, because a key can have half a million levels. The length of
-        # the nearest existing ancestor is between ``low`` and ``high``.
+        # Find the missing key's nearest existing parent directory by binary search,
+        # because a key can have half a million levels. That directory's length is
+        # between ``low`` and ``high``.
         low, high = 0, len(key) - 1
         while True:
             middle = (low + high + 1) // 2
@@ -180,8 +182,8 @@ class V3Tree:
                     found_records.append(b"")
                     low = key[:slash] + BYTE_AFTER_SLASH
                     at = bisect_left(keys, low, at)
-            # Keys inside subdirectories are skipped, so use a smaller batch next if
-            # they made up most of this one.
+            # A listing skips the keys inside subdirectories. If most keys just read
+            # were skipped, read a smaller batch next.
             limit = _BATCH_KEYS if 2 * len(found) > len(keys) else _BATCH_KEYS_MIN
             yield found, found_records, work
 
@@ -237,7 +239,8 @@ def read_key_batch(
     """
     Read up to ``limit`` keys and records from a range, or fewer if the keys are long.
 
-    :returns: the keys, the records, and the cost of scanning them in typical keys.
+    :returns: the keys, the records, and the cost of scanning them, where a key of
+        typical size costs 1.
     """
     keys, records = store.scan(key_range, limit)
     count = count_names_fitting_in_response(map(len, keys), limit)

@@ -64,7 +64,8 @@ def full_value_json(value: Value) -> dict[str, object]:
 
 def count_names_fitting_in_response(sizes: Iterable[int], limit: int) -> int:
     """
-    Return how many names fit into a response: ``limit``, or fewer if they are long.
+    Return how many key names fit into one web UI response: ``limit``, or fewer if they
+    are long.
 
     :param sizes: the sizes of the names. The first name always fits.
     """

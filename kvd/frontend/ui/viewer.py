@@ -21,18 +21,21 @@ AuthMethod: TypeAlias = Literal["password", "certificate", "nobody"]
 
 
 VisibleNames: TypeAlias = tuple[frozenset[str], tuple[str, ...]] | None
-"""The visible names in a directory as (exact names, prefixes), or None for all."""
+"""
+The names in a directory that a user may see, as (exact names, name prefixes), or None
+if all are visible.
+"""
 
 
 def is_visible(name: str, seen: VisibleNames) -> bool:
-    """Return whether a name matches one of the visible names or prefixes."""
+    """Return whether a directory entry is among those that the user may see."""
     return seen is None or name in seen[0] or name.startswith(seen[1])
 
 
 @attrs.frozen(slots=False)
 class ReadableTree:
     """
-    The part of the v2 tree that a viewer may read, at one point in time.
+    The part of the v2 tree that a web UI user may read, at one point in time.
 
     :ivar permissions: the combined permissions of the viewer's roles.
     """
@@ -124,7 +127,7 @@ class Viewer:
     @property
     def is_root(self) -> bool:
         """
-        Whether the viewer has full v2 access, as everyone has if auth is disabled.
+        Whether the user has full v2 access. Everyone has it while v2 auth is disabled.
         """
         return self._auth.is_root(self._principal)
 
@@ -138,7 +141,9 @@ class Viewer:
     @property
     def is_v3_root(self) -> bool:
         """
-        Whether the user has full v3 access, which v2 root has if v3 auth is disabled.
+        Whether the user has full v3 access.
+
+        While v3 authentication is disabled, anyone with full v2 access has it.
         """
         if not self._v3.accounts.enabled:
             return self.is_root

@@ -28,7 +28,7 @@ _ROLE: Struct = {
 
 
 class UserRequestBody(NamedTuple):
-    """A user as a client describes it in a request."""
+    """The parsed body of a request that creates or changes a v2 user."""
 
     name: str
     password: str
@@ -44,7 +44,7 @@ def read_user(body: bytes, depth_max: int) -> UserRequestBody:
     """
     Parse the body of a request that creates or changes a user.
 
-    :raises BadDocumentError:
+    :raises BadDocumentError: the body is malformed or a field has the wrong type.
     """
     document = json_struct.parse_first_document(body, depth_max=depth_max)
     fields = json_struct.unmarshal_struct(document, _USER)
@@ -61,7 +61,7 @@ def read_role(body: bytes, depth_max: int) -> PutRole:
     """
     Parse the body of a request that creates or changes a role.
 
-    :raises BadDocumentError:
+    :raises BadDocumentError: the body is malformed or a field has the wrong type.
     """
     document = json_struct.parse_first_document(body, depth_max=depth_max)
     fields = json_struct.unmarshal_struct(document, _ROLE)
@@ -88,7 +88,9 @@ def _parse_permissions(fields: Fields | None) -> Permissions | None:
 
 
 def changed_user_json_parts(user: User) -> Iterator[str]:
-    """Yield the JSON of a changed user, with the names of its roles."""
+    """
+    Yield the JSON response to a change of a user, which lists its roles by name only.
+    """
     yield f'{{"user":{quoted(user.name)},"roles":'
     yield from _string_list_parts(user.roles)
     yield "}"
@@ -106,7 +108,7 @@ def user_json_parts(name: str, roles: Iterable[Role]) -> Iterator[str]:
 
 
 def role_json_parts(role: Role) -> Iterator[str]:
-    """Yield the JSON of a role, in parts."""
+    """Yield the JSON of a role and its permissions, as a sequence of strings."""
     yield f'{{"role":{quoted(role.name)}'
     for name, permissions in (
         ("permissions", role.permissions),

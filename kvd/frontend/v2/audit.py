@@ -67,7 +67,10 @@ class Audit:
         return audited_handler
 
     def _on_key_write_applied(self, request: Request, result: object) -> None:
-        """Record the change of a key, whether or not its client still waits."""
+        """
+        Write the audit line for an applied key write, even if its client has
+        disconnected.
+        """
         if not isinstance(result, Event):
             return
         request.on_applied = None
@@ -76,13 +79,16 @@ class Audit:
             fields = f'{_PUT}{json_string(key)},"index":{index}'
         elif method == "DELETE":
             fields = f'{_DELETE}[{json_string(key)}],"index":{index}'
-        else:  # POST creates a key that is named after its index
+        else:  # POST creates a key whose name is the index of the write
             key = f"{key.removesuffix('/')}/{index:020d}"
             fields = f'{_POST}{json_string(key)},"index":{index}'
         self._log.write(fields, request.user, request.client.address, "ok")
 
     def _on_admin_write_applied(self, request: Request, result: object) -> None:
-        """Record an applied import, or a change to users, roles or members."""
+        """
+        Write the audit line for an applied key import, or a change to users, roles or
+        members.
+        """
         if isinstance(result, (Event, AuthResult, MemberRecord)):
             request.on_applied = None
             what = json_string(f"{request.method} {request.path}")
@@ -92,7 +98,7 @@ class Audit:
     def _on_response(
         self, result: AnyResponse | Failure, request: Request, *, is_for_keys: bool
     ) -> AnyResponse | Failure:
-        """Record an asynchronous response, or the failure to produce one."""
+        """Audit a request once its Deferred response has fired or failed."""
         response = None if isinstance(result, Failure) else result
         self.record_response(request, response, is_for_keys=is_for_keys)
         return result

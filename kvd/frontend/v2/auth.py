@@ -88,7 +88,10 @@ class AuthApi:
 
     def resource(self, request: server.Request) -> IResource:
         """
-        Return the Klein resource. Its routes fail until the cluster version is decided.
+        Return the Klein resource for ``/v2/auth``.
+
+        As in etcd, its routes respond with 500 until the cluster version has been
+        decided.
         """
         path = request.postpath or [b""]
         is_known = path == [b"enable"] or path[0] in {b"users", b"roles"}
@@ -145,7 +148,7 @@ class AuthApi:
     def reject_invalid_path(
         self, _request: server.Request, **_variables: str
     ) -> Response:
-        """Reject a name that contains a slash."""
+        """Reject a user or role name that contains a slash."""
         return common_responses.json_error(400, "Invalid path")
 
     app.handle_errors(render_routing_error)
@@ -153,7 +156,10 @@ class AuthApi:
     # -- lists --
 
     def _list_accounts(self, kind: str, request: Request) -> RouteResult:
-        """List all users or roles. As in etcd, each one is read when it is rendered."""
+        """
+        List all users or all roles. As in etcd, each is looked up only when its JSON is
+        generated.
+        """
         auth = self._member.auth
         self._count_store_read(auth.written)
         if parse_query_into({}, request.query):
@@ -181,7 +187,8 @@ class AuthApi:
             return self._user_response(name, request)
         if request.method == "PUT":
             return self._put_user(by, name, request)
-        # etcd reads the enabled flag here, to check whether root may be removed.
+        # Count a store read, because etcd reads its auth-enabled flag here to check
+        # whether root may be removed.
         self._count_store_read(self._member.auth.written)
         return self._propose_change(request, by, RemoveUser(name))
 
@@ -217,7 +224,7 @@ class AuthApi:
         if not form.roles and self._get_user(name) is not None and not updates:
             self._count_store_read(
                 True
-            )  # etcd reads the user once more before updating it
+            )  # Count another read, as etcd makes one before updating a user.
 
         def propose_user(password_hash: str) -> Deferred[AnyResponse]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
@@ -265,7 +272,7 @@ class AuthApi:
         self, request: Request, by: Principal, *, on: bool
     ) -> Deferred[AnyResponse]:
         auth = self._member.auth
-        # etcd reads the enabled flag twice: in the handler, then in the store.
+        # Count two store reads, because etcd reads its auth-enabled flag twice here.
         for _ in range(2):
             self._count_store_read(auth.written)
         if on and not auth.enabled and self._get_user(ROOT) is not None:
@@ -380,7 +387,8 @@ class AuthApi:
             status,
             common_responses.JSON + self._member.cluster_id_header,
             join_into_chunks(chain(document, ("\n",))),
-            # The response shares the stored users and roles instead of copying them.
+            # The response needs no memory of its own, because it refers to the stored
+            # users and roles instead of copying them.
             buffered_bytes=0,
         )
 
@@ -396,6 +404,7 @@ class AuthApi:
 
     def _get_role(self, name: str) -> Role | None:
         role = self._member.auth.role(name)
-        if name != ROOT:  # etcd does not read the root role from its store
+        # etcd does not store the root role, so it counts no read for it
+        if name != ROOT:
             self._count_store_read(role is not None)
         return role

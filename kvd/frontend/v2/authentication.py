@@ -34,8 +34,8 @@ class Credentials:
     """
     A user's name and password, as a client sends them.
 
-    :ivar user: name, with surrogateescape.
-    :ivar password: password; left out of ``repr``.
+    :ivar user: the user name, decoded with ``surrogateescape``.
+    :ivar password: the password, which ``repr`` omits.
     """
 
     user: str
@@ -94,7 +94,7 @@ class Authentication:
         self._auth_index = auth_index
         self._checks = checks
         self._scheduler = scheduler
-        self._cost = config.bcrypt_cost  # the cost of hashing new passwords
+        self._cost = config.bcrypt_cost  # the bcrypt cost for hashing new passwords
         self._unknown_user_hash = dummy_hash(self._cost)
         # The caches are keyed by the whole ``Authorization`` header rather than the
         # password, so that response times do not reveal which users exist.
@@ -181,8 +181,10 @@ class Authentication:
         check: _PendingPasswordCheck,
     ) -> None:
         """
-        Resume the requests that waited for this password check. There may be thousands,
-        so each is scheduled as work of its own client connection.
+        Resume the requests that waited for this password check.
+
+        There may be thousands, so each one counts against the CPU share of its own
+        connection, and is queued if other clients are waiting.
         """
         self._in_flight.pop(field, None)
         user = result.user if isinstance(result, Principal) else ""

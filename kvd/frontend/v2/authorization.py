@@ -60,7 +60,8 @@ class Authorization:
 
     def with_store_stats(self, stats: StoreStats) -> Authorization:
         """
-        Return a copy that counts its reads of users and roles in different statistics.
+        Return a copy of this object that counts its lookups of users and roles in
+        ``stats``, instead of in the v2 store's statistics.
         """
         return Authorization(self._member, self._roots, self._authentication, stats)
 
@@ -173,7 +174,10 @@ class Authorization:
         return cast(AnyResponse | Deferred[AnyResponse], handle(principal))
 
     def attribute_to_user(self, request: Request, principal: Principal) -> None:
-        """Attribute a request to its user, for the audit log and admission control."""
+        """
+        Record the authenticated user of a request, for the audit log and for per-user
+        CPU and memory limits.
+        """
         request.user = principal.user
         if principal.user:
             self._member.admission.attribute_to_user(

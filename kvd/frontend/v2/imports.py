@@ -30,7 +30,7 @@ PREFIX: Final = "/v2/import"
 
 
 class ImportApi:
-    """Serves imports, which only root may make (``docs/design/import.rst``)."""
+    """Serves ``/v2/import``, which only root may use (``docs/design/import.rst``)."""
 
     def __init__(
         self, member: MemberContext, authorization: Authorization, scheduler: Scheduler
@@ -65,8 +65,8 @@ class ImportApi:
             result = error
         except Unavailable as error:
             if error.reason is UnavailableReason.FEATURE_LEVEL:
-                # Respond with 404, like this cluster's older members, which lack this
-                # endpoint.
+                # Some members are too old to support imports. Respond with 404, as they
+                # would.
                 return common_responses.json_error(404, error.reason.value)
             return unavailable_response(error, self._cluster_id)
         if isinstance(result, RequestError):

@@ -41,7 +41,7 @@ def event_json_chunks(event: Event, *, now_ns: int) -> Iterator[bytes]:
     """
     Yield the output of :func:`event_json` in chunks, each rendered in bounded time.
 
-    A chunk may be empty if its time was spent searching for a node to render.
+    A chunk may be empty, if walking the tree found no node to render in that time.
     """
     return join_into_chunks(_iter_event_json(event, event.time_ns or now_ns))
 
@@ -88,7 +88,7 @@ def _iter_error_json(
 
 def _node_json(node: NodeView, now_ns: int) -> str:
     data = node.data
-    # fast path for a key without a TTL
+    # Fast path for a key without a TTL.
     if data is not None and node.expiration_ns is None:
         if isinstance(data, bytes):
             value = data.decode("utf-8", "surrogateescape")
@@ -104,12 +104,12 @@ def _node_json(node: NodeView, now_ns: int) -> str:
 
 def _iter_node_json(root: NodeView, now_ns: int) -> Iterator[str]:
     """Yield the JSON of a node and its children, using a stack instead of recursion."""
-    # For each directory on the way down: its children not yet seen, and its closing
-    # text.
+    # A stack with an entry for each enclosing directory: its remaining children, and
+    # the JSON text that closes it.
     above: list[tuple[Iterator[NodeView | None], str]] = []
     children: Iterator[NodeView | None] = iter((root,))
     ending = ""
-    separator = ""  # the separator before the next child
+    separator = ""  # the JSON text to write before the next child node
     while True:
         for node in children:
             if node is None:

@@ -206,8 +206,8 @@ class PathLimits:
     def __init__(self, *, depth_max: int, bytes_max: int) -> None:
         self._depth_max = depth_max
         self._bytes_max = bytes_max
-        # A path of up to this many characters is within both limits, whatever its
-        # characters are.
+        # A key path of up to this many characters cannot exceed the depth or size
+        # limit, so it needs no check.
         self.safe_length = min(depth_max, bytes_max // _CHARACTER_BYTES_MAX)
 
     def check(self, path: str) -> None:

@@ -26,8 +26,8 @@ FROZEN_BYTES: Final = 1 << 20
 """
 Bytes counted against a client's memory budget while it receives a long listing.
 
-The listing keeps the old versions of nodes in memory if writes replace them meanwhile.
-This is an estimate of their size.
+A directory listing reads from a copy-on-write snapshot of the v2 tree, which keeps
+overwritten nodes in memory. This is an estimate of their size.
 """
 
 UNAUTHORIZED = 110
@@ -62,8 +62,8 @@ class KeyResponses:
     def __init__(self, member: MemberContext, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self._cluster_id = f"{member.node.cluster_id:x}"
-        # A large response is rendered over several reactor iterations, so its nodes
-        # must not change after they are read.
+        # Takes a copy-on-write snapshot of the v2 tree. A large response needs one,
+        # because it is rendered over several reactor iterations while writes continue.
         self._freeze = member.v2.freeze
         self._wall_time_ns = member.wall_time_ns
 
@@ -71,7 +71,7 @@ class KeyResponses:
         self, status: int, headers: bytes, event: Event, *, bodiless: bool = False
     ) -> Response | Deferred[AnyResponse]:
         """
-        Build the response for an event.
+        Build the HTTP response for the result of a v2 read or write.
 
         :param bodiless: whether this is the response to a HEAD request.
         """

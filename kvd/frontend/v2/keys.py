@@ -49,7 +49,9 @@ _NO_VALUE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap
 
 
 class _KeysRequest(ValueClass):
-    """A parsed ``/v2/keys`` request, with its timing."""
+    """
+    A parsed ``/v2/keys`` request, with the timestamps that the slow-request log needs.
+    """
 
     __slots__ = ("method", "path", "params", "timing")
 
@@ -63,7 +65,7 @@ class _KeysRequest(ValueClass):
 
 
 class Keys:
-    """The keys API of one member."""
+    """Serves ``/v2/keys`` on one member."""
 
     def __init__(
         self,
@@ -124,7 +126,8 @@ class Keys:
         # count one read in the store statistics.
         self._store.stats.count_get(ok=auth.written)
         if method == "GET" and not (auth.enabled or params.quorum or params.wait):
-            self._received["GET"] += 1  # fast path for a plain read
+            # fast path for a local read without authentication
+            self._received["GET"] += 1
             return self._read("GET", path, params, started_at, None)
         timing = RequestTiming(self._scheduler.current_flow, started_at)
         parsed = _KeysRequest(method, path, params, timing)
@@ -143,7 +146,9 @@ class Keys:
         self, request: Request, parsed: _KeysRequest, principal: Principal | None
     ) -> _KeysResult:
         """
-        Propose a write to Raft. Return a lightweight result, since a Deferred is slow.
+        Propose a v2 write to Raft, and return its pending response.
+
+        This returns a ``PendingResponse`` because a Deferred would be slower.
 
         :param principal: None if authentication is disabled.
         """
@@ -237,7 +242,8 @@ class Keys:
         """
         Read a key or directory.
 
-        :param timing: None on the fast path, which creates one only if it needs it.
+        :param timing: the request's timestamps for the slow-request log. None on the
+            fast path, which creates them only for a slow or failed read.
         """
         try:
             event = self._store.get(
@@ -381,7 +387,8 @@ class Keys:
         self, error: RequestError | Unavailable, method: str
     ) -> AnyResponse:
         """
-        Count a request that failed without a result, and build its error response.
+        Count a request that was rejected or found no quorum, and build its error
+        response.
         """
         response = (
             error_response(error, self._cluster_id)
@@ -410,8 +417,10 @@ class Keys:
 
     def _raft_headers(self, etcd_index: int) -> bytes:
         """
-        Return the response headers, which are cached until an index or the term
-        changes.
+        Return the response headers with the cluster ID, store index, Raft index and
+        term.
+
+        They are cached until one of those values changes.
         """
         member = self._member
         index, term = member.commit_index, member.applied_term
@@ -449,7 +458,8 @@ class _PendingWrite:
                 method=self._parsed.method,
             )
             response = INTERNAL_ERROR
-        # Test for the common case first, because testing for a Deferred is slow.
+        # Test for a plain Response first: it is the common case, and isinstance() is
+        # slow for Deferred.
         if isinstance(response, Response) or not isinstance(response, Deferred):
             self.response.deliver(response)
         else:

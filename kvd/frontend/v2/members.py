@@ -73,7 +73,10 @@ class MembersApi:
     @app.route("/<path:name>", methods=["GET"])
     @endpoint
     def get_member(self, _request: server.Request, name: str) -> Response:
-        """Show the leader. As in etcd, other members cannot be read individually."""
+        """
+        Return the leader for ``/v2/members/leader``. As in etcd, other members cannot
+        be read individually.
+        """
         if name != "leader":
             return self._message_response(404, "Not found")
         leader = self._member.cluster.member(self._member.node.status().leader)
@@ -98,10 +101,10 @@ class MembersApi:
 
         return self._authorization.require_root(http_request, propose_change)
 
-    # Klein requires this signature.
+    # The unused arguments are required by Klein's error handler signature.
     @app.handle_errors(MethodNotAllowed)
     def handle_wrong_method(self, request: object, failure: Failure) -> IResource:  # noqa: ARG002
-        """List the allowed methods in etcd's order."""
+        """Respond with 405, listing the allowed methods in the same order as etcd."""
         return ResponseResource(common_responses.method_not_allowed(ALLOWED))
 
     app.handle_errors(render_routing_error)

@@ -100,7 +100,8 @@ class StatsApi:
 
     def _append_entries_stats_json(self, direction: str, rate: AppendRate) -> str:
         """
-        Render the count and nonzero rates of append messages in one direction as JSON.
+        Render the count of AppendEntries messages sent or received, and their message
+        and byte rates if nonzero, as JSON fields.
         """
         packets, size = rate.rates(now=self._member.clock.seconds())
         shown = [f'"{direction}AppendRequestCnt":{rate.count}']
@@ -113,7 +114,7 @@ class StatsApi:
 
 def _format_local_time(time_ns: int) -> str:
     """
-    Format a time in the local time zone, as etcd does here. Its other times are UTC.
+    Format a time in the local time zone, which etcd uses only in ``/v2/stats/self``.
     """
     offset_seconds = time.localtime(time_ns // _SECOND_NS).tm_gmtoff
     return rfc3339_nano(time_ns, offset_seconds=offset_seconds)

@@ -20,7 +20,10 @@ from kvd.store.v2.watchers import WatchResult
 
 _log: Final = Logger(__name__)
 BACKLOG_BYTES_MAX: Final = 16 << 20
-"""Maximum size of the events queued for one client, not counting the first event."""
+"""
+Maximum size of the events queued for one watch. An empty queue accepts one event of any
+size.
+"""
 
 # Sending an event that is already rendered as JSON costs about one sixteenth as much
 # CPU time as rendering it.
@@ -29,7 +32,7 @@ _SEND_COST_DIVISOR = 16
 
 class ChunkedEvent:
     """
-    A large event that is rendered in chunks, once for all of its watchers.
+    A large watch event, whose JSON is rendered in chunks and shared by all watchers.
 
     A chunk is retained until every watcher that has started on the event has consumed
     it.
@@ -42,7 +45,7 @@ class ChunkedEvent:
         self.size = size
 
     def iter_chunks(self) -> Iterator[bytes]:
-        """Return a new iterator over all chunks, for one more watcher."""
+        """Return a new iterator over the event's JSON chunks, for one more watcher."""
         self._chunks, chunks = tee(self._chunks)
         return chunks
 
@@ -68,7 +71,7 @@ class Watches:
         # The most recently rendered event, whose bytes its other watchers reuse.
         self._event: Event | None = None
         self._rendered: Rendered = b""
-        # Whether a task is scheduled to clear the cached event.
+        # Whether a task is scheduled to drop the cached JSON of the last event.
         self._is_clear_scheduled = False
 
     def open(
@@ -105,7 +108,9 @@ class Watches:
         return StreamedResponse(200, headers(watch.watched.index), watch.start_sending)
 
     def render(self, event: Event) -> Rendered:
-        """Render an event, once for all watchers."""
+        """
+        Render an event as JSON. The result is cached for the event's other watchers.
+        """
         if event is not self._event:
             now_ns = self._wall_time_ns()
             size = estimate_event_size(event)
@@ -150,7 +155,8 @@ class Watch:
         self.flow = watches.scheduler.current_flow
         self._stream = stream
         self._outlet: BodySink | None = None
-        # Unsent events, where None marks the end. The deque is created on first use.
+        # The events that have not been sent to the client yet. A None item ends the
+        # watch. The deque is created on first use.
         self._backlog: deque[Rendered | None] | None = None
         self._backlog_bytes = 0
         # The unsent chunks of a large event.
@@ -158,7 +164,8 @@ class Watch:
         # Total size of the event that is being sent in chunks.
         self._chunked_event_bytes = 0
         self._is_scheduled = False  # a write to the client is already scheduled
-        self._is_ending = False  # end the watch once the large event has been sent
+        # end the watch once the event that is being sent is complete
+        self._is_ending = False
 
     def start_sending(self, outlet: BodySink) -> Watch:
         """Start sending events, after the response headers have been sent."""
@@ -224,8 +231,8 @@ class Watch:
 
     def resume(self) -> None:
         """Send the queued events, now that the client is reading again."""
-        # Each time the client has drained its buffer, it is sent a batch of STEP_BYTES.
-        # This counts the bytes left in the current batch.
+        # Whenever the client has read everything, it is sent up to STEP_BYTES more
+        # without checking for backpressure again. This is the rest of that allowance.
         left = 0
         while (outlet := self._outlet) is not None and (
             left > 0 or not outlet.is_blocked
@@ -253,7 +260,9 @@ class Watch:
 
     @property
     def buffered_bytes(self) -> int:
-        """The size of the unsent events, which other watchers may share."""
+        """
+        The size of this watch's unsent events. Other watches may share that memory.
+        """
         return self._backlog_bytes + self._chunked_event_bytes
 
     def stop(self) -> None:

@@ -23,9 +23,9 @@ from kvd.net.http import exchange
 from kvd.net.http.exchange import AnyResponse, Response
 from kvd.net.http.resources import ResponseResource, dispatch
 
-# The header names that are passed on to Twisted, which rejects some names that Go
-# accepts. Twisted also caches thousands of names for the life of the process, so their
-# length must be bounded.
+# Only headers whose names match this pattern are copied to the Twisted request. Twisted
+# rejects some names that Go accepts. It also caches thousands of names for the life of
+# the process, so their length must be bounded.
 _HEADER_NAME: Final = re.compile(rb"[a-z0-9-]{1,64}")
 # ``request.path`` is truncated to this length, because percent-encoding it is slow and
 # routing does not use it.
@@ -33,7 +33,9 @@ _SHOWN_PATH_MAX: Final = 1024
 
 
 class ResourceBridge:
-    """Serves a resource from kvd's HTTP/1, HTTP/2 and in-process connections."""
+    """
+    Serves a ``twisted.web`` resource to kvd's HTTP/1, HTTP/2 and in-process clients.
+    """
 
     def __init__(self, root: IResource, clock: IReactorTime) -> None:
         self._site = Site(root, reactor=clock)
@@ -42,7 +44,10 @@ class ResourceBridge:
         self, parsed: exchange.Request, request: Request | None = None
     ) -> Deferred[AnyResponse]:
         """
-        Render the resource. Pass ``request`` if a Twisted ``Site`` already built one.
+        Render the resource for a request, and return the response as a Deferred.
+
+        :param request: the ``twisted.web`` request, if an enclosing ``Site`` has
+            already built one.
         """
         if request is not None:
             return dispatch(self._site.resource, request, parsed)
@@ -65,7 +70,8 @@ class ResourceBridge:
         request.uri = request.path = path.encode("ascii")
         if parsed.query:
             request.uri += b"?" + parsed.query.encode("utf-8", "surrogateescape")
-        # HTTP/1.0 keeps twisted.web from chunking: framing is the connection's job.
+        # Declare HTTP/1.0, so that twisted.web does not apply chunked encoding. kvd's
+        # own connection frames the body.
         request.clientproto = b"HTTP/1.0"
         request.args, request.prepath = {}, []
         request.content = BytesIO(parsed.body)
@@ -78,13 +84,17 @@ class ResourceBridge:
 def _finish_request(
     result: AnyResponse | Failure, request: Request
 ) -> AnyResponse | Failure:
-    """Notify the request's observers, and release the request's path and headers."""
+    """
+    Finish a ``twisted.web`` request, which fires its ``notifyFinish`` Deferreds, and
+    free its path and headers.
+    """
     if not request.finished:
         if isinstance(result, Failure):
             request.connectionLost(result)
         else:
             request.finish()
-    # Klein leaves the request in a reference cycle until the next garbage collection.
+    # Clear the request's data now, because Klein leaves the request in a reference
+    # cycle that lasts until the next garbage collection.
     request.uri = request.path = b""
     request.prepath, request.postpath = [], []
     request.requestHeaders = Headers()
@@ -94,10 +104,11 @@ def _finish_request(
 
 class _Channel:
     """
-    The part of ``HTTPChannel`` that a request uses.
+    A stand-in for Twisted's ``HTTPChannel``, with only the methods that a request
+    calls.
 
-    What a route writes to the request itself is buffered, and sent when it finishes.
-    A route that streams must return a ``StreamedResponse``.
+    What a route writes to the request itself is buffered, and sent when it finishes. A
+    route that streams must return a ``StreamedResponse``.
     """
 
     transport = None

@@ -1,4 +1,6 @@
-"""Queues in-process requests until the member's HTTP port exists."""
+"""
+Queues HTTP requests from in-process clients until the member's HTTP server exists.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +22,15 @@ class CallQueue:
 
     def __init__(self, *, waiting_max: int) -> None:
         self._waiting_max = waiting_max
-        self._waiting: dict[Call, None] = {}  # used as an ordered set
+        # the queued requests; a dict is used as an ordered set
+        self._waiting: dict[Call, None] = {}
         self._port: HttpPort | None = None
         self._close_reason = ""
 
     def connect(self, port: HttpPort) -> None:
-        """Submit the queued requests, and all future ones, to this ``HttpPort``."""
+        """
+        Pass the queued requests, and all future ones, to the HTTP server ``port``.
+        """
         self._port = port
         waiting, self._waiting = self._waiting, {}
         for call in waiting:

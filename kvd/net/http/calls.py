@@ -52,7 +52,7 @@ STOPPED = "the member has stopped"
 @attrs.frozen(kw_only=True)
 class CallRequest:
     """
-    The method, target, headers and body of a :class:`Call`, already parsed.
+    The method, target, headers and body of an in-process, embedded or HTTP/2 request.
 
     :ivar target: the percent-encoded path and query.
     :ivar fields: the header fields, except those that describe the body's framing.
@@ -76,7 +76,8 @@ class CallRequest:
 
 class ResponseSink(Protocol):
     """
-    Receives the response to a :class:`Call`.
+    Receives the response to an in-process, embedded or HTTP/2 request, and passes it on
+    to the client.
 
     It gets either a complete response, or headers followed by body chunks and
     :meth:`finish`, or a rejection. The ``cors`` arguments are encoded CORS headers to
@@ -104,7 +105,7 @@ class ResponseSink(Protocol):
 
 class Call:
     """
-    The state of one HTTP request that has no HTTP/1 connection of its own.
+    The state of one in-process, embedded or HTTP/2 request and its response.
 
     The call is also the ``BodySink`` of its response, if that is streamed. ::
 
@@ -142,11 +143,14 @@ class Call:
 
     @property
     def has_started(self) -> bool:
-        """Whether an ``HttpPort`` has started to serve the request."""
+        """Whether the HTTP server has started to serve this request."""
         return self._server is not None
 
     def request_line_starts_with(self, starts: tuple[bytes, ...]) -> bool:
-        """Return whether the request line would start with one of these prefixes."""
+        """
+        Return whether this request, written as an HTTP/1 request line, starts with one
+        of these prefixes.
+        """
         request = self._request
         return (b"%b %b " % (request.method, request.target)).startswith(starts)
 
@@ -159,7 +163,10 @@ class Call:
 
     @property
     def buffered_bytes(self) -> int:
-        """The memory that the producer of a streamed body holds."""
+        """
+        The bytes of memory that a streamed response holds for data that is not sent
+        yet.
+        """
         return 0 if self._stream is None else self._stream.buffered_bytes
 
     def pause(self) -> None:
@@ -199,7 +206,7 @@ class Call:
             memory.close()
 
     def resume(self) -> None:
-        """Resume the streamed body, because the sink accepts chunks again."""
+        """Resume a streamed response, because the client is reading again."""
         self.is_blocked = False
         self._release_memory()
         if self._server is not None and self._flow is not None:
@@ -284,7 +291,7 @@ class Call:
     # -- BodySink methods for a streamed response --------------------------------------
 
     def send(self, chunk: bytes) -> None:
-        """Send one chunk of the response body to the sink."""
+        """Send one chunk of a streamed response body to the client."""
         if not self._finished:
             self._sink.write_chunk(chunk)
 
@@ -310,7 +317,7 @@ class Call:
         """
         Parse and route the request, and read its body if the route takes one.
 
-        :raises RequestRejected: the request is malformed.
+        :raises BadRequestError: the request is malformed.
         """
         call = self._request
         line, block = _parse_request_line_and_headers(server, call)
@@ -363,7 +370,10 @@ class Call:
 
     def is_finished(self) -> bool:
         """
-        Return whether the request has finished, which any response write can cause.
+        Return whether the request has finished.
+
+        Check this again after writing any part of the response, because the client may
+        cancel the request during the write.
         """
         return self._finished
 
@@ -419,9 +429,9 @@ def _parse_request_line_and_headers(
     server: HttpPort, request: CallRequest
 ) -> tuple[RequestLine, HeaderBlock]:
     """
-    Parse a call's request line and headers by the HTTP/1 rules.
+    Parse an in-process or HTTP/2 request's target and headers by the HTTP/1 rules.
 
-    :raises RequestRejected: the request is malformed.
+    :raises BadRequestError: the request is malformed.
     """
     line = parse_request_line(
         b"%b %b HTTP/1.%d" % (request.method, request.target, not request.is_http10),
@@ -433,9 +443,9 @@ def _parse_request_line_and_headers(
 
 def _parse_header_block(blocks: HeaderBlockCache, request: CallRequest) -> HeaderBlock:
     """
-    Validate a call's header fields by the HTTP/1 rules.
+    Validate an in-process or HTTP/2 request's header fields by the HTTP/1 rules.
 
-    :raises RequestRejected: a header field is invalid.
+    :raises BadRequestError: a header field is invalid.
     """
     data = b"\r\n".join([b"%b: %b" % field for field in request.fields])
     if not request.is_http10:
@@ -446,7 +456,7 @@ def _parse_header_block(blocks: HeaderBlockCache, request: CallRequest) -> Heade
 
 
 def _rejection_response(rejection: BadRequestError) -> Response:
-    """Build the error response that an HTTP/1 connection sends for a rejection."""
+    """Build the error response for a malformed request, the same as over HTTP/1."""
     status = int(rejection.status.partition(" ")[0])
     body = rejection.body.encode("ascii")
     return Response(status, PLAIN_TEXT, body, last=True, cors=False)

@@ -1,5 +1,5 @@
 """
-An HTTP/1 server connection, between a transport and the handlers of a port.
+The server side of an HTTP/1 connection, which passes requests to their handlers.
 
 Each request is read completely and served before the next one is parsed. Responses
 therefore stay in order, and a pipelined read sees the preceding write. Data that
@@ -60,7 +60,8 @@ if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
 _log: Final = Logger(__name__)
-_READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
+# Reading from the socket pauses when more than this many bytes are unparsed.
+_READ_AHEAD_MAX: Final = 16 << 10
 # A streamed response's queued data counts against the memory budget only after its
 # client has stopped reading for this long. Watchers share their events, so a brief
 # pause of many watchers retains little memory.
@@ -92,13 +93,16 @@ class Connection:
         self._is_processing = False
         self._paused = False  # reading from the transport is paused
         self.is_blocked = False  # the client is not reading its responses
-        self._yielded = False  # requests are queued for CPU time
-        self._closing = False  # further input is ignored
+        # this connection is waiting while other clients use the CPU
+        self._yielded = False
+        self._closing = False  # the connection is closing, so further input is ignored
         self._close_after_response = False
-        # When closing, half-close first, so that the client can finish sending.
+        # Whether to half-close the connection before closing it, so that a client that
+        # is still sending can read the response.
         self._linger = False
         self._awaits_body = False  # the headers are parsed, but the body is incomplete
-        # The current request is large enough that memory was reserved for it.
+        # Whether the current request is so large that it counts against the client's
+        # memory budget.
         self._is_large = False
         self._input_ended = False  # the client has half-closed the connection
         self.responses_sent = 0  # number of completed responses
@@ -210,12 +214,17 @@ class Connection:
     # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """Process buffered requests, once the server is ready or memory is granted."""
+        """
+        Process buffered requests, now that the server is ready or has memory for them.
+        """
         if self._can_start_request():
             self._process_requests()
 
     def time_out(self) -> None:
-        """Respond with 408 to an overdue request, or abort a close that is too slow."""
+        """
+        Handle an expired timeout: respond with 408 if a request is incomplete, or abort
+        the connection if it is taking too long to close.
+        """
         if self._closing:
             self._transport.abortConnection()
         else:
@@ -246,7 +255,10 @@ class Connection:
 
     @property
     def has_request_in_progress(self) -> bool:
-        """Whether a request is being served, excluding ones that wait for an event."""
+        """
+        Whether a request is being served. An idle watch or a waiting lock does not
+        count.
+        """
         if self._request is None:
             return False
         if self._stream is None:
@@ -255,7 +267,9 @@ class Connection:
 
     @property
     def is_idle(self) -> bool:
-        """Whether there is no request, or only one that is waiting for an event."""
+        """
+        Whether the connection has no request, or only an idle watch or a waiting lock.
+        """
         parser = self._parser
         if self._request is None:
             return not (parser.is_reading_body or parser.unparsed_bytes)
@@ -337,7 +351,10 @@ class Connection:
             self._serve_requests()
 
     def _serve_requests(self) -> None:
-        """Serve requests until one is incomplete or responds asynchronously."""
+        """
+        Serve buffered requests in order, until one is incomplete or its handler returns
+        a Deferred.
+        """
         self._is_processing = True
         parser = self._parser
         is_open = self._port.is_open
@@ -420,7 +437,10 @@ class Connection:
             self._transport.resumeProducing()
 
     def _handle_end_of_input(self) -> None:
-        """Respond to a request truncated by the end of input, if any, or else close."""
+        """
+        Handle the end of the client's input: respond to a truncated request if there is
+        one, or else close the connection.
+        """
         try:
             parsed = self._parser.end_of_input()
         except BadRequestError as rejection:
@@ -494,7 +514,9 @@ class Connection:
 
     def _on_pending_response(self, response: AnyResponse) -> None:
         """
-        Send a delayed response. Never raises, as the caller also serves other clients.
+        Send a response that has just become available.
+
+        Never raises, because the caller is delivering responses to other clients too.
         """
         try:
             self._on_deferred_response(response)
@@ -616,7 +638,11 @@ class Connection:
     # -- Closing -----------------------------------------------------------------------
 
     def _reject_request(self, rejection: BadRequestError) -> None:
-        """Send the rejection's error response, if it has a status, and close."""
+        """
+        Send the error response for a bad request, and close the connection.
+
+        Input that is not HTTP at all gets no response.
+        """
         if rejection.status:
             self._buffer.put(encode_rejection(rejection.status, rejection.body))
             self._linger = True

@@ -6,8 +6,8 @@ import re
 
 from kvd.base.gocompat import strings
 
-_LINE_MAX = 4096  # bytes in a chunk-size line, including extensions
-_TRAILER_MAX = 64 << 10  # bytes in all trailer fields together
+_LINE_MAX = 4096  # maximum bytes in a chunk-size line, including extensions
+_TRAILER_MAX = 64 << 10  # maximum bytes in all trailer fields together
 _HEX = re.compile(rb"[0-9a-fA-F]+")
 # A chunk-size line. The group excludes trailing whitespace and chunk extensions.
 _SIZE_LINE = re.compile(rb"([0-9a-fA-F]{1,15}+)(?:;[^\n]{0,4000}+|[ \t\r]{0,4000}+)\n")
@@ -64,7 +64,10 @@ class ChunkedBody:
         return rest
 
     def _read_complete_chunks(self) -> None:
-        """Decode all complete chunks in one loop, which keeps one-byte chunks cheap."""
+        """
+        Decode all fully received chunks in one tight loop, so that a body of one-byte
+        chunks is cheap.
+        """
         pending, data = self._pending, self.data
         at = 0
         while line := _SIZE_LINE.match(pending, at):

@@ -43,7 +43,8 @@ def go_style_text_response(body: bytes) -> Response:
     """
     Build a text response with ``Content-Type`` after ``Content-Length``.
 
-    Go uses this header order when etcd sets no type and Go has to detect it.
+    etcd's responses have this header order where it leaves Go to detect the content
+    type.
     """
     return Response(200, b"", body, late=PLAIN_TEXT)
 

@@ -15,8 +15,10 @@ class ConnectionsByAddress:
     """The open connections of a port, grouped by client address."""
 
     def __init__(self) -> None:
-        # Each connection maps to its number of completed responses when it was last
-        # examined. The connection that was examined longest ago comes first.
+        # For each client address, maps each connection to the number of responses it
+        # had sent when last considered for eviction. An unchanged number shows that it
+        # has been idle since. The connection that was considered longest ago comes
+        # first.
         self._by_address: dict[str, dict[PortConnection, int]] = {}
 
     def add(self, connection: PortConnection, address: str) -> None:
@@ -37,7 +39,7 @@ class ConnectionsByAddress:
 
     def _eviction_candidates(self, address: str) -> dict[PortConnection, int]:
         """
-        Return the connections of the client address that has the most.
+        Return the connections of the client address that has the most connections.
 
         The result is empty unless that address has at least two more connections than
         ``address``.
@@ -48,7 +50,8 @@ class ConnectionsByAddress:
 
     def find_connection_to_evict(self, address: str) -> PortConnection | None:
         """
-        Return a connection to evict in favor of ``address``, or None.
+        Return a connection to close so that one from ``address`` can be accepted, or
+        None.
 
         The victim belongs to the address with the most connections. The best one has
         been idle since the last search, and the worst one is serving a request.

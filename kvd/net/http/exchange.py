@@ -86,7 +86,8 @@ class Request:
         """
         Return the callback that audits this request once its write is applied.
 
-        The request's body is dropped if there is such a callback.
+        Return None if the request needs no audit record. Otherwise, this also frees the
+        request's body.
         """
         if self.on_applied is None:
             return None
@@ -160,7 +161,10 @@ class BodyProducer(Protocol):
 
     @property
     def buffered_bytes(self) -> int:
-        """Memory held for a client that is not reading, excluding transport buffers."""
+        """
+        Bytes held for a client that is not reading, apart from the transport's own
+        buffer.
+        """
 
     def resume(self) -> None:
         """Resume sending, because the client is reading again."""
@@ -213,7 +217,8 @@ class PendingResponse:
         self._on_cancel = on_cancel
         self._listener: Callable[[AnyResponse], None] | None = None
         self._observer: ResponseObserver | None = None
-        # The HTTP request to pass to the observer callback along with the response.
+        # The HTTP request, which is passed to the observer (the audit log) with the
+        # response.
         self._request: Request | None = None
 
     def set_observer(self, observer: ResponseObserver, request: Request) -> None:
@@ -241,8 +246,8 @@ class PendingResponse:
 
     def cancel(self) -> None:
         """
-        Stop waiting for the response, and notify its producer and any observer
-        callback.
+        Stop waiting for the response, and notify both the handler that would have
+        delivered it and the observer, if any.
         """
         if self._listener is not None:
             self._listener = None
@@ -268,5 +273,7 @@ Handler: TypeAlias = Callable[
 def as_value_or_deferred(
     response: AnyResponse | Deferred[AnyResponse] | PendingResponse,
 ) -> AnyResponse | Deferred[AnyResponse]:
-    """Convert a pending response to a Deferred. Return other values unchanged."""
+    """
+    Convert a ``PendingResponse`` to a Deferred, and return any other result unchanged.
+    """
     return response.as_deferred() if isinstance(response, PendingResponse) else response

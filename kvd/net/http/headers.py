@@ -18,7 +18,8 @@ HOST: Final = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;='\[\]_~]*")
 
 CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
 """
-The ``Connection`` option by which a client states that the TLS certificate is its own.
+A ``Connection`` header option with which a client asks to be authenticated by its TLS
+certificate.
 
 Browsers present their certificate on behalf of any page, and proxies on behalf of any
 client. Scripts may not set ``Connection`` (Fetch standard, "forbidden request-header"),
@@ -139,8 +140,11 @@ class HeaderBlock(ValueClass):
 
     def requests_certificate_auth(self) -> bool:
         """
-        Return whether the ``Connection`` header says that the client's TLS certificate
-        is its own, rather than presented by a browser or proxy for someone else.
+        Return whether the client asks, in its ``Connection`` header, to be
+        authenticated by its TLS certificate.
+
+        A browser or proxy that presents a certificate on behalf of someone else does
+        not send this option.
         """
         values = [value for name, value in self.fields if name == b"connection"]
         return CLIENT_CERTIFICATE_OPTION.encode("ascii") in _parse_tokens(values)
@@ -164,7 +168,7 @@ class HeaderBlockCache:
         :param block: all header lines, without the final line ending.
         :param is_http10: true for HTTP/1.0, which has no transfer codings and needs no
             ``Host``.
-        :raises RequestRejected: the block is malformed or has too many fields.
+        :raises BadRequestError: the block is malformed or has too many fields.
         """
         parsed = _parse_fields(
             _split_fields(block, self._count_max), is_http10=is_http10

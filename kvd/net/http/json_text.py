@@ -12,8 +12,9 @@ from kvd.net.admission.scheduler import STEP_BYTES
 
 _incremental_decoder = getincrementaldecoder("utf-8")
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 -- naive on purpose: printed with Z
-# Bytes to escape per chunk. Each byte can expand to six, and the last chunk stays in
-# memory while a client is not reading.
+# The number of bytes of a long string that are JSON-escaped at a time. It is small
+# because each byte can expand to six, and the last chunk stays in memory while a client
+# is not reading.
 _ESCAPED_BYTES = 8 << 10
 # Maximum number of short strings to join into one output chunk, which bounds the time
 # that a chunk takes to encode.
@@ -41,7 +42,8 @@ def quoted(text: str) -> str:
         and "<" not in text
         and ">" not in text
         and "&" not in text
-        and text.isprintable()  # excludes control characters, U+2028 and U+2029
+        # isprintable() is false for control characters, U+2028 and U+2029
+        and text.isprintable()
     ):
         return f'"{text}"'
     out = _plain_quote(text)

@@ -69,7 +69,8 @@ def _unescape_incrementally(
     while end - at > STEP_BYTES:
         cut = at + STEP_BYTES
         escape = data.find(b"%", cut - 2, cut)
-        cut = cut if escape < 0 else escape  # do not split a percent escape
+        # do not cut a chunk in the middle of a percent escape
+        cut = cut if escape < 0 else escape
         # Include two bytes beyond this chunk, because the error message for an invalid
         # percent escape quotes them.
         original = data[at : min(cut + 2, end)]

@@ -40,7 +40,10 @@ def incremental_response(
     """
 
     def render_first_chunks() -> Generator[None, None, AnyResponse]:
-        """Render chunks until it is clear whether the body needs chunked encoding."""
+        """
+        Render the start of the body, until it ends or is too long to be sent with
+        ``Content-Length``.
+        """
         body = b""
         for chunk in chunks:
             body += chunk
@@ -114,7 +117,7 @@ class BodyWriter:
         self._scheduler = scheduler
         self._chunks: Iterator[bytes] | None = chunks
         self._outlet = outlet
-        self._is_waiting = False  # a write is already queued
+        self._is_waiting = False  # writing the next chunk is already scheduled
         self.resume()
 
     def resume(self) -> None:
@@ -131,7 +134,7 @@ class BodyWriter:
             self.stopped.callback(None)
 
     def finish(self) -> None:
-        """Do nothing: the body is finite, so it may complete during shutdown."""
+        """Do nothing at shutdown, because unlike a watch, this body ends by itself."""
 
     def _write_next_chunk(self) -> None:
         self._is_waiting = False

@@ -89,7 +89,8 @@ class HttpPort(Factory):
         self.early: tuple[bytes, ...] = ()
         self.is_draining = False
         self.connections: set[PortConnection] = set()
-        self.calls: dict[Call, None] = {}  # used as an ordered set
+        # the in-process and HTTP/2 requests in flight; a dict is used as an ordered set
+        self.calls: dict[Call, None] = {}
         # Limits concurrent in-process, embedded and HTTP/2 requests, with a fair share
         # for each client address.
         self._call_quota = SharedLimit(config.connections_max)
@@ -98,7 +99,8 @@ class HttpPort(Factory):
         self._rejected: set[PortConnection] = set()
         self._rejections_max = REJECTIONS_MAX
         self._by_address = ConnectionsByAddress()
-        # When each connection's request, close or idle timeout expires.
+        # The time at which each connection times out while waiting for a request, for a
+        # close, or while idle.
         self.deadlines: dict[PortConnection, float] = {}
         # Connections that are waiting for the first byte of their next request.
         self._idle: set[PortConnection] = set()
@@ -133,7 +135,8 @@ class HttpPort(Factory):
 
     # -- Life cycle --------------------------------------------------------------------
 
-    # Factory declares a narrower return type.
+    # The type error is ignored because Twisted's Factory declares a narrower return
+    # type.
     def buildProtocol(  # type: ignore[override]
         self, addr: IAddress | None
     ) -> Connection | None:
@@ -220,7 +223,10 @@ class HttpPort(Factory):
         return False
 
     def track_connection(self, client: Client) -> Flow:
-        """Create the ``Flow`` that tracks a new connection's CPU time and memory."""
+        """
+        Start tracking a new connection's CPU time and memory, and return the ``Flow``
+        that records them.
+        """
         return self.admission.track_connection(
             client.address, client.names, is_auth_enabled=self.is_auth_enabled
         )
@@ -229,7 +235,8 @@ class HttpPort(Factory):
 
     def submit(self, call: Call) -> None:
         """
-        Serve an in-process, embedded or HTTP/2 request (a *call*) once serving starts.
+        Accept an in-process, embedded or HTTP/2 request (a *call*), and serve it once
+        the server is ready.
 
         ``connections-max`` limits calls separately from connections, and calls beyond
         it are rejected. A remote address may use no more of the limit than it leaves
@@ -246,7 +253,10 @@ class HttpPort(Factory):
                 call.start(self)
 
     def on_call_finished(self, call: Call) -> None:
-        """Stop counting a finished :class:`Call` against ``connections-max``."""
+        """
+        Stop counting a finished in-process or HTTP/2 request against
+        ``connections-max``.
+        """
         if self.calls.pop(call, self) is None:
             self._call_quota.release(call.address, 1)
         self._finish_drain_if_idle()
@@ -305,7 +315,9 @@ class HttpPort(Factory):
         return None
 
     def connection_closed(self, connection: PortConnection) -> None:
-        """Remove a closed connection from all of the port's bookkeeping."""
+        """
+        Remove a closed connection from the server's connection count and timeouts.
+        """
         self.connections.discard(connection)
         self._rejected.discard(connection)
         self._by_address.remove(connection, connection.address)
@@ -314,7 +326,11 @@ class HttpPort(Factory):
         self._finish_drain_if_idle()
 
     def start_request_timeout(self, connection: PortConnection, *, body: bool) -> bool:
-        """Start the header or body timeout. Return False if one is already running."""
+        """
+        Start the timeout for receiving a request's headers or body.
+
+        Return False if such a timeout is already running.
+        """
         if connection in self._idle:
             self.clear_timeout(connection)
         if connection in self.deadlines:
@@ -344,7 +360,10 @@ class HttpPort(Factory):
         self._set_deadline(connection, self.settings.body_timeout / 1000)
 
     def monitor_stalled_client(self, connection: StalledClient) -> None:
-        """Periodically measure the unsent data of a client that has stopped reading."""
+        """
+        Start checking periodically how much unsent data is held for a client that has
+        stopped reading.
+        """
         self._blocked.add(connection)
         self._schedule_timeout_check()
 
@@ -395,7 +414,8 @@ class HttpPort(Factory):
 
     def path_redirect_handler(self, line: RequestLine) -> Handler | None:
         """
-        Return a handler for the target ``*`` or for a path that needs a redirect.
+        Return a handler that redirects a non-normalized path, or responds to the
+        request target ``*``.
 
         Return None for any other request.
         """
@@ -424,10 +444,10 @@ def constant_handler(response: Response) -> Handler:
 
 
 empty = constant_handler(common_responses.EMPTY)
-"""Handler for OPTIONS: an empty 200."""
+"""The handler for OPTIONS requests, which responds with an empty 200."""
 
 not_found = constant_handler(common_responses.NOT_FOUND)
-"""Handler for the paths of a disabled API."""
+"""The handler that responds with 404, for example to requests for a disabled API."""
 
 reject_cross_origin_write = constant_handler(
     common_responses.plain_error(403, CROSS_ORIGIN_MESSAGE)

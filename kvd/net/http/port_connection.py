@@ -6,7 +6,10 @@ from typing import Protocol
 
 
 class PortConnection(Protocol):
-    """An HTTP/1 or HTTP/2 connection, as needed to enforce limits and timeouts."""
+    """
+    The methods of an HTTP/1 or HTTP/2 connection that the server needs to enforce its
+    connection limit and timeouts.
+    """
 
     @property
     def address(self) -> str:
@@ -14,7 +17,7 @@ class PortConnection(Protocol):
 
     @property
     def responses_sent(self) -> int:
-        """The number of completed responses."""
+        """The number of responses that have been completed on this connection."""
 
     @property
     def has_request_in_progress(self) -> bool:
@@ -22,13 +25,19 @@ class PortConnection(Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether every request, if any, is only waiting for an event, like a watch."""
+        """
+        Whether the connection has no requests, or only ones that wait for an event,
+        such as watches.
+        """
 
     def resume(self) -> None:
         """Process buffered requests, now that the server has started serving."""
 
     def time_out(self) -> None:
-        """Handle the expiry of the timeout for an incoming request or for a close."""
+        """
+        Handle an expired timeout: a request took too long to arrive, or the connection
+        to close.
+        """
 
     def drain(self) -> None:
         """Close gracefully: complete the requests in flight, but end watches early."""

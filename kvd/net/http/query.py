@@ -10,8 +10,8 @@ from kvd.net.http.exchange import Request
 
 FIELDS_MAX: Final = 1000
 """Maximum number of fields in a form or query string. etcd defines only 14."""
-# These characters are stored as integers, because searching bytes for an integer is ten
-# times faster than for a one-byte string.
+# The bytes ``;``, ``%`` and ``+`` as integers. Searching a bytes object for an integer
+# is ten times faster than for a one-byte string.
 _SEMICOLON, _PERCENT, _PLUS = b";%+"
 _TOO_MANY = f"more than {FIELDS_MAX} fields"
 

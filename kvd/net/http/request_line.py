@@ -20,9 +20,11 @@ _CONTROL = bytes((*range(0x21), 0x7F))
 _ABSOLUTE = re.compile(rb"[A-Za-z][A-Za-z0-9+.\-]*:")
 _PORT = re.compile(rb"(?::[0-9]*)?")
 _IN_HEADER = [chr(byte) if byte < 0x80 else f"%{byte:02x}" for byte in range(256)]
-_REDIRECTED_BYTES_MAX = 64 << 10  # maximum size of the path and query together
+# maximum size of the path and query of a request that is redirected
+_REDIRECTED_BYTES_MAX = 64 << 10
 
-# The common methods. Any other method takes the fully validating slow path.
+# The HTTP methods that the fast request line parser accepts. Any other method takes the
+# fully validating slow path.
 _METHODS: Final = {
     method.encode(): method
     for method in ("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH")
@@ -88,7 +90,11 @@ class RequestLine(ValueClass):
 
 
 def parse_typical_request_line(line: bytes) -> RequestLine | None:
-    """Parse a typical HTTP/1.1 request line quickly, or return None for any other."""
+    """
+    Parse a request line that has a common method, a normalized path and HTTP/1.1.
+
+    This is a fast path. It returns None for any other line.
+    """
     words = line.split(b" ")
     if len(words) == 3 and words[2] == b"HTTP/1.1":
         method = _METHODS.get(words[0])
@@ -119,7 +125,7 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
 
     :param line: the line, without its line ending.
     :param first: true for the first request on a connection.
-    :raises RequestRejected: the line is malformed.
+    :raises BadRequestError: the line is malformed.
     """
     common = parse_typical_request_line(line)
     if common is not None:
@@ -207,7 +213,7 @@ def redirect(path: bytes, query: str, prefix: bytes = b"") -> Redirect | None:
     Return a redirect to the normalized path, or None if it is already normalized.
 
     :param prefix: see :class:`RequestLine`.
-    :raises RequestRejected: a redirect is needed, but the path and query exceed 64 KiB.
+    :raises BadRequestError: a redirect is needed, but the path and query exceed 64 KiB.
     """
     if strings.is_clean_path(path):
         return None

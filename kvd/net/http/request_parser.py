@@ -85,9 +85,10 @@ class RequestParser:
         self.secure = False
         self._data: bytes | bytearray = b""
         self._position = 0  # offset of the first unparsed byte
-        self._scanned = 0  # unparsed bytes already searched for the blank line
+        # unparsed bytes already searched for the blank line that ends the headers
+        self._scanned = 0
         self._line_bytes = -1  # length of the current request line, once known
-        self._first = True  # no request has been parsed yet
+        self._first = True  # true until the connection's first request has been parsed
         self._credentials_block = b""
         self._credentials_fields: HeaderBlock | None = None
         self._body: _PartialBody | None = None
@@ -132,7 +133,10 @@ class RequestParser:
 
     @property
     def memory_needed_bytes(self) -> int:
-        """The memory that the incoming request may need, or 0 while it is small."""
+        """
+        The memory to reserve for the request that is arriving, or 0 while the request
+        is small.
+        """
         body = self._body
         if body is None:
             is_long = self.unparsed_bytes > SMALL_BYTES
@@ -145,7 +149,7 @@ class RequestParser:
         """
         Parse the next request, or return None if it is incomplete.
 
-        :raises RequestRejected: the request is malformed. The parser cannot continue.
+        :raises BadRequestError: the request is malformed. The parser cannot continue.
         """
         if self._body is not None:
             return self._read_body(self._body)
@@ -203,7 +207,8 @@ class RequestParser:
         buffer = self._data
         at = self._position
         settings = self._settings
-        # Resume the search where it stopped, so that trickled bytes are not rescanned.
+        # Resume the search for the end of the headers where it last stopped, so that
+        # input is not rescanned if it arrives a few bytes at a time.
         found = _HEAD_END.search(buffer, at + self._scanned)
         size = (found.start() if found else len(buffer)) - at
         line_bytes = self._line_bytes
@@ -320,12 +325,12 @@ class RequestParser:
         Handle the end of input, after :meth:`next_request` has returned None.
 
         :returns: the request whose body was truncated, if any.
-        :raises RequestRejected: the input ended within a request's headers.
+        :raises BadRequestError: the input ended within a request's headers.
         """
         body = self._body
         if body is not None:
-            # Go sends "Connection: close" here, except when it was reading a body of
-            # known length.
+            # When a request body is truncated, Go responds with "Connection: close",
+            # unless it was reading a body of known length.
             is_delimited = body.chunked is not None or not body.wanted
             cut_off = self._complete_request(body, b"", "unexpected EOF")
             return cut_off._replace(last=is_delimited)

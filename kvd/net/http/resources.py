@@ -45,15 +45,15 @@ from kvd.net.http.exchange import (
     as_value_or_deferred,
 )
 
-# the order in etcd's Allow headers
+# The order in which etcd lists methods in an Allow header.
 _METHOD_ORDER: Final = ("GET", "PUT", "POST", "DELETE")
-# Klein sees at most this much of a path. Routes that accept longer paths match only on
-# a prefix, and take the full path from kvd's parsed request.
+# Klein routes on at most this many characters of a path. Routes that accept longer
+# paths match only on a prefix, and take the full path from kvd's parsed request.
 _ROUTED_LENGTH_MAX: Final = 64 << 10
 # Maximum number of leading path segments that mounted Klein applications may consume.
 _DEPTH_MAX: Final = 8
-# Stands in for a line feed in escaped paths. It is the first character after Latin-1,
-# so no byte maps to it.
+# Replaces line feeds in the paths that are passed to Klein for routing. It is the first
+# character after Latin-1, so it cannot be confused with any byte of the path.
 _LINE_FEED: Final = "\u0100"
 
 _Route: TypeAlias = Callable[
@@ -62,12 +62,16 @@ _Route: TypeAlias = Callable[
 
 
 class _IRequestContext(Interface):
-    """The key of the :class:`_RequestContext` component of a request."""
+    """
+    The interface under which a ``twisted.web`` request stores its
+    :class:`_RequestContext`.
+    """
 
 
 class _RequestContext:
     """
-    Links a ``twisted.web`` request to the ``HttpPort`` that sends its response.
+    Links a ``twisted.web`` request to the request as kvd parsed it, and to the Deferred
+    for its response.
 
     :ivar running: the result of the route. Canceling ``response`` cancels it.
     """
@@ -79,7 +83,10 @@ class _RequestContext:
 
 
 class ResponseResource(Resource):
-    """Renders a response or a failure by passing it to the request's ``HttpPort``."""
+    """
+    A resource that hands a route's response or failure to kvd's HTTP server, instead of
+    writing it to the request.
+    """
 
     isLeaf = True
 
@@ -89,7 +96,7 @@ class ResponseResource(Resource):
 
     def render(self, request: Request) -> int:
         """
-        Pass the route's result to the ``HttpPort``, unless the request was canceled.
+        Hand the route's result to kvd's HTTP server, unless the request was canceled.
         """
         pending = request.getComponent(_IRequestContext)
         if pending is not None:
@@ -101,7 +108,7 @@ def dispatch(
     root: IResource, request: Request, parsed: exchange.Request
 ) -> Deferred[AnyResponse]:
     """
-    Render a request that a port has admitted, and return the route's response.
+    Render a request with a ``twisted.web`` resource, and return the route's response.
 
     Klein and werkzeug reject some paths and host names that etcd accepts. They are
     shown an escaped path, which :func:`endpoint` unescapes, and a fixed host.
@@ -128,7 +135,9 @@ def dispatch(
 
 def _escape(path: str) -> bytes:
     """
-    Encode any path as valid UTF-8 without line feeds, one character for each byte.
+    Escape a URL path so that Klein can route it, whatever bytes it contains.
+
+    The result is valid UTF-8 without line feeds, with one character for each byte.
 
     Percent-encoding would take over 100 ms for the longest paths.
     """
@@ -143,7 +152,8 @@ def _unescape(variable: str) -> str:
 
 def kvd_request_of(request: Request) -> exchange.Request:
     """
-    Return the request as kvd parsed it, with its client and its size-limited body.
+    Return kvd's own request object for a ``twisted.web`` request, with its client and
+    its size-limited body.
 
     This form follows Go's rules for paths, queries and forms. It is used by
     authentication, the audit log, and the handlers that can also be called without
@@ -197,5 +207,6 @@ def render_routing_error(self: object, request: object, failure: Failure) -> IRe
         valid = error.valid_methods or ()
         allowed = [method for method in _METHOD_ORDER if method in valid]
         return ResponseResource(method_not_allowed(allowed))
-    # This includes werkzeug's redirects to a path with a trailing slash.
+    # Any other routing exception becomes a 404, including werkzeug's redirects to a
+    # path with a trailing slash.
     return ResponseResource(NOT_FOUND if isinstance(error, HTTPException) else failure)

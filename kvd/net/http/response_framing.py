@@ -10,7 +10,8 @@ from typing import Final
 from kvd.net.http.exchange import Request, Response, StreamedResponse
 
 _SECOND_NS: Final = 1_000_000_000
-LENGTH_MAX: Final = 2048  # As in Go, a larger body is sent with chunked encoding.
+# As in Go, a response body larger than this is sent with chunked encoding.
+LENGTH_MAX: Final = 2048
 # Newer Python releases use a different reason phrase for 413 than Go does.
 REASONS = {http_status.value: http_status.phrase for http_status in HTTPStatus}
 REASONS[413] = "Request Entity Too Large"
@@ -67,7 +68,8 @@ class ResponseEncoder:
 
     def encode_keep_alive_response(self, response: Response, origin: bytes) -> bytes:
         """
-        Encode the common case: a keep-alive response to a non-HEAD HTTP/1.1 request.
+        Encode a response in the common case: an HTTP/1.1 request other than HEAD, on a
+        connection that stays open.
         """
         body = response.body
         size = len(body)
@@ -102,8 +104,8 @@ class ResponseEncoder:
         # HTTP/1.0 has no chunked encoding, so closing the connection ends a large body.
         endless = request.is_http10 and len(response.body) > LENGTH_MAX
         last = last or endless or response.last
-        # A response that is marked as the connection's last already has its own
-        # Connection header.
+        # A response that itself closes the connection already includes a Connection
+        # header.
         connection = (
             b""
             if response.last

@@ -58,10 +58,13 @@ response is sent back.
 
 
 class UpgradedConnection(BodySink, Protocol):
-    """An HTTP/1 connection after a response with status 101."""
+    """An HTTP/1 connection that has been upgraded to WebSocket by a 101 response."""
 
     def take_received_bytes(self, on_more: Callable[[], None]) -> bytes:
-        """Return the bytes received so far, and call ``on_more`` for further ones."""
+        """
+        Return the bytes received so far, and arrange to call ``on_more`` when more
+        arrive.
+        """
 
 
 class WebSocket:
@@ -97,14 +100,19 @@ class WebSocket:
             self._flow, self._abort_to_free_memory
         )
         self._protocol: Final = Connection(SERVER)
-        # A chunk of the response may end in the middle of a character.
+        # An incremental decoder is needed because a response chunk may end in the
+        # middle of a UTF-8 character.
         self._decoder: Final = codecs.getincrementaldecoder("utf-8")("replace")
         self._message = bytearray()
-        self._wanted: Deferred[bytes] | None = None  # fires with the next message
-        self._pending: Deferred[AnyResponse] | None = None  # the handler's response
+        # fires with the next message from the client
+        self._wanted: Deferred[bytes] | None = None
+        # the handler's response, while it is pending
+        self._pending: Deferred[AnyResponse] | None = None
         self._body: BodyProducer | None = None
-        self._is_reading = False  # _read() is running or queued
-        self._is_in_line = False  # the last message sent is incomplete
+        # reading from the connection is in progress or scheduled
+        self._is_reading = False
+        # the last WebSocket message has been sent only in part
+        self._is_in_line = False
         self._is_closed = False
 
     def handshake(self, subprotocol: bytes = b"") -> AnyResponse:
@@ -156,7 +164,9 @@ class WebSocket:
 
     def receive(self) -> Deferred[bytes]:
         """
-        Return a Deferred for the client's next message, and free the previous one.
+        Return a Deferred that fires with the client's next WebSocket message.
+
+        The previous message stops counting against the client's memory budget.
         """
         self._memory.release()
         wanted: Deferred[bytes] = Deferred()
@@ -177,8 +187,8 @@ class WebSocket:
         self._scheduler.queue_request(self._flow, self._read)
 
     def _may_read(self) -> bool:
-        # Stop reading while the client is not reading, or replies to its pings would
-        # pile up in memory.
+        # Do not read from a client that is not reading its responses, or the pongs for
+        # its pings would pile up in memory.
         if self._is_closed or self._connection.is_blocked:
             return False
         return self._wanted is not None or not self._is_duplex

@@ -18,7 +18,8 @@ from twisted.protocols.policies import ProtocolWrapper
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
 _BUFFER_BYTES: Final = 16 << 10
-_JOINED_MAX: Final = 64 << 10  # flush early beyond this many buffered bytes
+# the buffer is flushed early if it holds more than this many bytes
+_JOINED_MAX: Final = 64 << 10
 _UNSENT_BYTES: Final = 128 << 10
 _UNSENT_OPTION: int | None = getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
@@ -59,7 +60,7 @@ def limit_kernel_send_queue(transport: object) -> None:
         transport = transport.transport
     handle = transport.getHandle() if ISystemHandle.providedBy(transport) else None
     if isinstance(handle, socket.socket) and _UNSENT_OPTION is not None:
-        with suppress(OSError):  # not a TCP socket
+        with suppress(OSError):  # setting the option fails if this is not a TCP socket
             handle.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, _UNSENT_BYTES)
 
 
@@ -73,7 +74,8 @@ def replace_protocol(transport: Transport, protocol: IProtocol, data: bytes) -> 
     if isinstance(transport, ProtocolWrapper):
         transport.wrappedProtocol = protocol
     else:
-        owner: Any = transport  # no interface declares a transport's protocol
+        # typed as Any, because no Twisted interface declares transport.protocol
+        owner: Any = transport
         owner.protocol = protocol
     protocol.makeConnection(cast(ITransport, transport))
     protocol.dataReceived(data)

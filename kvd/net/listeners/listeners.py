@@ -63,7 +63,8 @@ class PlaceholderFactory(Factory):
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
         if self.inner is None:
             return None
-        # Factory declares a narrower return type than other factories provide.
+        # The type error is ignored because Twisted's Factory declares a narrower return
+        # type than other factories provide.
         return self.inner.buildProtocol(addr)  # type: ignore[return-value]
 
     def set_factory(self, inner: Factory) -> None:
@@ -97,7 +98,7 @@ class ListenerGroup:
     _after_reading: AfterReading | None = attrs.field(default=None, kw_only=True)
     _speaks_http2: bool = attrs.field(default=False, kw_only=True)
     _open: list[Port] = attrs.field(factory=list, init=False)
-    # paths of the Unix socket files
+    # The paths of the Unix socket files that this group listens on.
     _paths: list[str] = attrs.field(factory=list, init=False)
     _factory: PlaceholderFactory = attrs.field(init=False)
 
@@ -118,7 +119,9 @@ class ListenerGroup:
         for url in self.urls:
             is_shared = not url.startswith(PREFIX) and _host_and_port(url) in shared
             if is_shared and urlsplit(url).scheme == "https":
-                continue  # The port of the http URL serves both schemes.
+                # Skip the https URL: the listener for the http URL on this address
+                # accepts TLS too.
+                continue
             try:
                 opened = self._listen(url, is_shared=is_shared)
             except (CannotListenError, OSError) as error:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from kvd.net.listeners.tcp import PolledServer
 
 _log: Final = Logger(__name__)
-_EVENTS_MAX: Final = 256  # maximum events per poll
+_EVENTS_MAX: Final = 256  # maximum number of events to fetch in one epoll call
 READ_SECONDS: Final = 0.01
 """
 Time limit for reading from a port's connections in one reactor iteration.
@@ -66,7 +66,8 @@ class PollSet:
         self._unwritten: list[PolledServer] = []
         # Poll events that have not been handled yet, in reverse order.
         self._readable: list[tuple[int, int]] = []
-        self._batched: list[PolledServer] = []  # connections with a batched response
+        # connections whose responses are waiting to be sent together
+        self._batched: list[PolledServer] = []
         self._is_reading = False
         self.iteration = 0
 
@@ -94,7 +95,8 @@ class PollSet:
 
     def batch_response(self, connection: PolledServer) -> bool:
         """
-        Schedule a connection's response to be sent with others in this iteration.
+        Delay a connection's response until later in this reactor iteration, to send it
+        together with those of other connections.
 
         :return: False if there are no other connections, so batching would not help.
         """

@@ -22,8 +22,8 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.tls import TlsManager
 
-# The interval of the check for reactor stalls. It matches the other periodic timers, so
-# the check causes no extra wakeups.
+# How often to check whether the reactor has stalled. This matches the interval of the
+# other periodic timers, so the check causes no extra wakeups.
 _WATCH_INTERVAL_SECONDS: Final = 0.1
 
 

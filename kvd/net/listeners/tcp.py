@@ -1,4 +1,7 @@
-"""A TCP server transport that uses its port's ``PollSet`` instead of the reactor's."""
+"""
+A TCP server transport that is polled by its port's own epoll object (``PollSet``)
+instead of by the reactor.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +23,11 @@ from zope.interface import implementer_only
 
 from kvd.net.listeners.poll_set import PollSet
 
-# Responses up to this size may be batched. Larger ones are sent immediately.
+# Responses up to this size may be delayed briefly, to be sent in a batch with those of
+# other connections. Larger ones are sent immediately.
 _BATCHED_BYTES_MAX: Final = 16 << 10
 
-_Accepted = Any  # Twisted's internal arguments for a server transport
+_Accepted = Any  # the arguments that Twisted passes to a server transport's constructor
 
 
 class IServerTransport(
@@ -44,18 +48,21 @@ class IServerTransport(
 
 @implementer_only(IServerTransport)
 class PolledServer(tcp.Server):
-    """An inbound TCP connection whose reads and writes a ``PollSet`` drives."""
+    """An inbound TCP connection whose reads and writes are driven by a ``PollSet``."""
 
     def __init__(self, poll_set: PollSet, *accepted: _Accepted) -> None:
         self._poll_set: Final = poll_set
-        self._descriptor = -1  # the descriptor registered in the poll set, or -1
-        # The polling round in which data was last written directly to the socket,
-        # bypassing Twisted's buffer.
+        # the file descriptor that is registered with epoll, or -1 if not reading
+        self._descriptor = -1
+        # The ``PollSet`` iteration in which data was last written directly to the
+        # socket, bypassing Twisted's buffer.
         self._last_write_iteration = -1
         self._waiting = b""  # a response waiting to be sent in a batch
         self._wants_write = False  # Twisted has buffered data or a pending close
-        self._queued = False  # queued to write at the end of this reactor iteration
-        self._polled = False  # registered with the reactor as a writer
+        # a write is scheduled for the end of this reactor iteration
+        self._queued = False
+        # this transport is registered with the reactor as a writer
+        self._polled = False
         self._half_closed = False  # loseWriteConnection was called
         super().__init__(*accepted)
         # Nagle's algorithm would delay a watch event until the previous one is
@@ -162,8 +169,8 @@ class PolledServer(tcp.Server):
     def abortConnection(self) -> None:
         self.flush_batched_response()
         super().abortConnection()  # type: ignore[no-untyped-call]
-        # Buffered data may have been dropped, so later writes must not bypass Twisted's
-        # buffer.
+        # Aborting may have dropped buffered data. Later writes must therefore not go
+        # directly to the socket, or the stream would have a gap.
         self._wants_write = True
 
     def startWriting(self) -> None:
@@ -180,7 +187,10 @@ class PolledServer(tcp.Server):
 
     def write_now(self) -> None:
         """
-        Write what the socket accepts. Leave the rest, and closing, to the reactor.
+        Write as much buffered data as the socket accepts.
+
+        If data remains or the connection must be closed, register with the reactor as a
+        writer.
         """
         self._queued = False
         if not self._wants_write or self.disconnected:

@@ -125,7 +125,8 @@ class TlsManager:
 
     def certificate_days_left(self) -> tuple[tuple[str, float], ...]:
         """
-        Return the days until the earliest expiry in each certificate file, by option.
+        Return the days until the first certificate in each TLS file expires, paired
+        with the name of the file's option.
         """
         return self._rotation.days_left()
 
@@ -163,7 +164,10 @@ class TlsManager:
         return port.endpoint(tcp_endpoint, host or _host_of(url))
 
     def _renew_certificates(self) -> bool:
-        """Renew ``auto-tls`` certificates that expire soon. Return whether any were."""
+        """
+        Renew ``auto-tls`` certificates that expire soon. Return whether any were
+        renewed.
+        """
         renewed = False
         for port in (self.client, self.peer):
             settings = port.settings
@@ -228,6 +232,9 @@ def _host_of(url: str) -> str:
 
 
 def read_tls_file(path: str) -> bytes:
-    """Read a TLS file, up to one byte more than its size limit."""
+    """
+    Read a TLS file. At most one byte beyond the size limit is read, which is enough to
+    detect an oversized file.
+    """
     with open(path, "rb") as file:
         return file.read(FILE_BYTES_MAX + 1)

@@ -11,7 +11,8 @@ from typing import Final
 
 PREFIX: Final = "unix://"
 PATH_BYTES_MAX: Final = 107  # the maximum length of a socket path on Linux
-MODE: Final = 0o600  # only the owner can connect, as with etcd and a typical umask
+# socket file mode: only the owner can connect, as with etcd and a typical umask
+MODE: Final = 0o600
 
 
 def socket_path(url: str) -> str:

@@ -23,7 +23,8 @@ SUITES: Final = {
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256": "ECDHE-RSA-AES128-SHA256",
     "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA": "ECDHE-RSA-AES256-SHA",
 }
-# etcd accepts these names too, but TLS 1.3 always enables all of its suites.
+# TLS 1.3 cipher suite names. They are accepted as in etcd, but TLS 1.3 always enables
+# all of its suites.
 SUITES_1_3: Final = frozenset(
     {
         "TLS_AES_128_GCM_SHA256",

@@ -80,11 +80,13 @@ def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
     oldest, newest = settings.versions
     if settings.cipher_suites and SUITES_1_3.issuperset(settings.cipher_suites):
-        oldest = "TLS1.3"  # only TLS 1.3 suites are configured
+        # require TLS 1.3, because all configured cipher suites are TLS 1.3 suites
+        oldest = "TLS1.3"
     context.set_min_proto_version(_VERSIONS.get(oldest, SSL.TLS1_2_VERSION))
     context.set_max_proto_version(_VERSIONS.get(newest, 0))
     context.set_options(SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION)
-    # Free the 32 KiB of buffers while a connection is idle, as most are.
+    # Let OpenSSL free a connection's 32 KiB of buffers while it is idle, as most
+    # connections are.
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     try:
         context.set_cipher_list(openssl_cipher_list(settings.cipher_suites))

@@ -146,7 +146,8 @@ class _CertificateDirectory:
         if is_there and not replace:
             return self.read(name)
         created = make()
-        if is_there:  # the old certificate would not match the new key
+        # remove the old certificate first, since it would not match the new key
+        if is_there:
             os.remove(self._path(f"{name}.pem"))
         self.write(f"{name}.key", created.key_pem)
         self.write(f"{name}.pem", created.certificate_pem)

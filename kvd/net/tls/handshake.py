@@ -44,7 +44,10 @@ CLOSED_BY_PEER: Final = "the connection was closed during the handshake"
 """The failure reason if the peer disconnects without a TLS alert."""
 
 _NORMAL_HANDSHAKE_BYTES: Final = 12 << 10
-"""Larger handshakes count as oversized. Most take 2 KiB, or 5 with certificates."""
+"""
+A TLS handshake that receives more bytes than this counts as oversized. Most take 2 KiB,
+or 5 KiB with certificates.
+"""
 
 
 class InnerFactory(Shape):
@@ -80,7 +83,10 @@ class HandshakePolicy:
 
 
 class PendingConnection(Protocol):
-    """A connection that is waiting, with a timeout, for its application protocol."""
+    """
+    A connection that is still waiting for its first byte or for its TLS handshake,
+    subject to a timeout.
+    """
 
     def __init__(
         self, factory: PendingConnectionFactory, address: IAddress | None
@@ -116,7 +122,8 @@ class PendingConnection(Protocol):
 
 class PendingConnectionFactory(Factory):
     """
-    Creates pending connections, and evicts the oldest when there are too many.
+    A factory for connections that have not completed their TLS handshake. It aborts the
+    oldest when there are too many.
 
     :param inner: the wrapped factory, which is started and stopped with this one.
     :ivar pending: the pending connections, oldest first.
@@ -158,7 +165,9 @@ class Handshake(PendingConnection):
     """The protocol of a connection while its TLS handshake is in progress."""
 
     _why = ""
-    _quiet = False  # true if the peer is not to blame, so no failure is reported
+    # true if the server closed the connection itself, so no handshake failure is
+    # reported
+    _quiet = False
     _received_bytes = 0
 
     def count_received_bytes(self, size: int) -> None:
@@ -204,7 +213,7 @@ class Handshake(PendingConnection):
             self.abort_handshake(str(unwanted))
             return
         inner = self._factory.inner.buildProtocol(self._address)
-        if inner is None:  # the inner factory is not accepting connections
+        if inner is None:  # the application's factory is not accepting connections
             self._quiet = True
             self._tls_transport.loseConnection()  # type: ignore[no-untyped-call]
             cast(TLSMemoryBIOProtocol, self._tls_transport.transport).loseConnection()  # type: ignore[no-untyped-call]

@@ -151,7 +151,11 @@ class _MaterialReader:
     def read_key_pair(
         self, prefix: str, cert_path: str, key_path: str
     ) -> tuple[tuple[x509.Certificate, ...], PrivateKeyTypes | None]:
-        """Read a chain and its key, whose option names start with ``prefix``."""
+        """
+        Read a certificate chain and its private key, and check that they match.
+
+        :param prefix: the prefix of their option names, for error messages.
+        """
         chain = self.read_certificates(f"{prefix}cert-file", cert_path)
         key = self.read_private_key(f"{prefix}key-file", key_path)
         if chain and key is not None and chain[0].public_key() != key.public_key():
@@ -239,7 +243,8 @@ def _is_truncated_pem(data: bytes) -> bool:
     Parsers silently skip such a block, which would drop a CA or a revocation list.
     """
     if _PEM_BEGIN not in data:
-        return False  # The file is DER, or so invalid that parsing will fail.
+        # Not PEM: the file is either DER, or invalid and will fail to parse.
+        return False
     is_open = False
     for kind in _PEM_LINE.findall(data):
         if (kind == b"BEGIN") is is_open:

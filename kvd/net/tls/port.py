@@ -67,7 +67,8 @@ class _LoadedContexts:
     @cached_property
     def outbound_context(self) -> SSL.Context:
         """
-        The outbound context, built lazily because members without TLS rarely use it.
+        The OpenSSL context for outbound connections. It is built lazily, because
+        members without TLS rarely need it.
         """
         return outbound_context(self.settings, self.material)
 
@@ -96,7 +97,8 @@ class TlsPort:
     _current: _LoadedContexts | None = attrs.field(default=None, init=False)
     _rejections_logged: dict[str, float] = attrs.field(factory=dict, init=False)
     _factories: list[HandshakeFactory] = attrs.field(factory=list, init=False)
-    rejected: int = attrs.field(default=0, init=False)  # failed inbound handshakes
+    # number of failed inbound handshakes
+    rejected: int = attrs.field(default=0, init=False)
     accepted: int = attrs.field(default=0, init=False)
 
     # -- TLS files ---------------------------------------------------------------------
@@ -233,7 +235,8 @@ class TlsPort:
         """
         Count a failed handshake, and log each distinct reason at most once a minute.
         """
-        # This is normal for a canceled connection attempt or a TCP health check.
+        # A peer that disconnects during the handshake is normal for a canceled
+        # connection attempt or a TCP health check, so log it only at debug level.
         if why == CLOSED_BY_PEER:
             self._log.debug("{address}: {why}", address=address, why=why)
             return
@@ -269,7 +272,8 @@ class TlsPort:
         """
         connection = VerifiedConnection(self._loaded_contexts().outbound_context)
         connection.set_connect_state()
-        if host == "localhost" or not normalize_ip(host):  # SNI allows no IP address
+        # SNI does not allow IP addresses
+        if host == "localhost" or not normalize_ip(host):
             connection.set_tlsext_host_name(host.encode("idna"))
         return connection
 
@@ -280,7 +284,10 @@ class TlsPort:
         on_failure: Callable[[str, str], None],
         on_success: Callable[[IProtocol], None],
     ) -> HandshakePolicy:
-        """Return the handshake policy for an outbound connection to this host."""
+        """
+        Return the handshake timeout, certificate check and callbacks for an outbound
+        TLS connection to this host.
+        """
 
         def verify_host(connection: SSL.Connection) -> None:
             if self.settings.verifies_servers:
@@ -308,7 +315,9 @@ class TlsEndpoint:
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
         """
-        Connect. Fails with :class:`HandshakeError` or the wrapped endpoint's error.
+        Connect, and complete the TLS handshake.
+
+        The Deferred fails with :class:`HandshakeError` or the wrapped endpoint's error.
         """
 
         def cancel(_: object) -> None:

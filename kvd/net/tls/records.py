@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.twisted_compat import openssl_bindings, openssl_handles
 
-# A record starts with its type, version and length (RFC 8446 5.1).
+# The size of a TLS record's header: its type, version and length (RFC 8446 5.1).
 HEADER_BYTES: Final = 5
 _DATA: Final = 23
 _CONTENT_BYTES_MAX: Final = 1 << 14
@@ -137,7 +137,8 @@ def record_layer(
 
 class RecordFastPath:
     """
-    The fast path for a request in one TLS record and a response in one record.
+    A fast path around Twisted's TLS transport, for requests and responses that each fit
+    in one TLS record.
 
     ::
 
@@ -202,19 +203,23 @@ class RecordFastPath:
 
     def write(self, data: bytes) -> None:
         """
-        Encrypt and send the first write after a read at once, and buffer the others.
+        Encrypt and send data immediately if it is the first write since data was
+        received, as a response is. Otherwise, let Twisted buffer it.
         """
         transport = self._transport
         if not self.expects_response:
             transport.write_aggregator.write(data)
             return
         self.expects_response = False
-        transport.write_aggregator.flush()  # keep earlier writes in order
+        # send earlier buffered writes first, to keep the order
+        transport.write_aggregator.flush()
         if 0 < len(data) <= _CONTENT_BYTES_MAX and self._can_use_fast_path():
             try:
                 record, size = self._layer.encrypt(data)
             except SSL.Error:
-                pass  # Twisted's write below will fail too, and close the connection.
+                # Fall back to Twisted's write, which fails too and closes the
+                # connection.
+                pass
             else:
                 self._below.write(record)
                 if size == len(data):

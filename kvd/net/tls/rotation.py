@@ -125,7 +125,8 @@ class CertificateReloader:
 
     def days_left(self) -> tuple[tuple[str, float], ...]:
         """
-        Return the days until the earliest expiry in each certificate file, by option.
+        Return the days until the first certificate in each TLS file expires, paired
+        with the name of the file's option.
         """
         now = self._now()
         return tuple(

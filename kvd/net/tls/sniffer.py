@@ -25,13 +25,16 @@ _HANDSHAKE: Final = 22  # the record type of a TLS handshake (RFC 8446 5.1)
 
 
 class AwaitingFirstByteProtocol(PendingConnection):
-    """A connection that has not sent any data, so its protocol is still unknown."""
+    """
+    A connection that has sent no data yet, so it is not known whether it uses TLS.
+    """
 
     _factory: SnifferFactory
 
     def dataReceived(self, data: bytes) -> None:
         self._remove_from_pending()
-        transport: Any = self.transport  # no interface declares .protocol
+        # typed as Any, because no Twisted interface declares transport.protocol
+        transport: Any = self.transport
         protocol = self._factory.factory_for(data).buildProtocol(self._address)
         if protocol is None:  # the factory is not accepting connections
             transport.loseConnection()
@@ -64,7 +67,9 @@ class SnifferFactory(PendingConnectionFactory):
         self._plain = plain
 
     def factory_for(self, data: bytes) -> Any:  # noqa: ANN401 -- no common factory type
-        """Choose the factory for a connection that starts with these bytes."""
+        """
+        Choose the TLS or the plaintext factory, by the first byte that the client sent.
+        """
         return self.inner if data[0] == _HANDSHAKE else self._plain
 
     def logPrefix(self) -> str:

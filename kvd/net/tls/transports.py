@@ -24,7 +24,8 @@ from kvd.net.tls.records import HEADER_BYTES, RecordFastPath, record_layer
 
 RECORDS_MAX: Final = 16
 """
-Maximum number of records to process per step, and of records without data per read.
+Maximum number of TLS records to pass to OpenSSL at once. It also limits the records
+without application data, such as key updates, in one socket read.
 
 Go has the same limit. A key update takes OpenSSL 0.1 ms, and a single socket read can
 contain 2,400 of them.
@@ -45,7 +46,8 @@ class RecordBoundary:
 
     def __init__(self) -> None:
         self._header = b""  # the received part of an incomplete record header
-        self._missing_bytes = 0  # content bytes still due for the current record
+        # bytes of the current TLS record that have not arrived yet
+        self._missing_bytes = 0
 
     @property
     def is_at_boundary(self) -> bool:
