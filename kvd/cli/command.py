@@ -20,11 +20,17 @@ import sys
 from importlib import import_module
 
 _SUBCOMMANDS = ("backup", "restore", "salvage")
+_UNSUPPORTED_ETCD_SUBCOMMANDS = ("gateway", "grpc-proxy")
 
 
 def main() -> None:
     """Run a member in the foreground, or run backup, restore or salvage."""
     command = sys.argv[1] if len(sys.argv) > 1 else ""
+    if command in _UNSUPPORTED_ETCD_SUBCOMMANDS:
+        raise SystemExit(
+            f"kvd: the {command} command of etcd is not supported. Connect clients to "
+            "the members directly, or use a load balancer (docs/load-balancers.rst)."
+        )
     is_subcommand = command in _SUBCOMMANDS
     # On a signal, a member exits with status 0, but an interrupted backup, restore or
     # salvage exits with status 1.

@@ -387,6 +387,16 @@ def test_kvd_command_runs_twistd_in_the_foreground_without_a_pid_file(monkeypatc
     assert options.subOptions.loaded.config.name == "a"
 
 
+@pytest.mark.usefixtures("restore_signal_handlers")
+@pytest.mark.parametrize("subcommand", ["gateway", "grpc-proxy"])
+def test_etcd_proxy_subcommands_are_rejected_with_an_alternative(
+    monkeypatch, subcommand
+):
+    monkeypatch.setattr(sys, "argv", ["kvd", subcommand, "start"])
+    with pytest.raises(SystemExit, match=f"{subcommand} .* not supported.* balancer"):
+        command.main()
+
+
 def test_kvd_console_script_is_installed():
     (script,) = [
         entry_point
