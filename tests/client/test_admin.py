@@ -161,7 +161,7 @@ NO_ROLE = {"message": "auth: Role r does not exist."}
 
 
 @pytest.mark.parametrize(("status", "found"), [(200, ANN), (404, NO_ROLE)])
-def test_existing_user_cannot_be_created_but_can_change_password(
+def test_for_an_existing_user_create_fails_and_change_password_succeeds(
     cluster, status, found
 ):
     auth = cluster.client().auth
@@ -178,7 +178,7 @@ def test_existing_user_cannot_be_created_but_can_change_password(
     assert json.loads(cluster.last.body) == {"user": "ann", "password": "pw"}
 
 
-def test_missing_user_can_be_created_but_cannot_change_password(cluster):
+def test_for_a_missing_user_change_password_fails_and_create_succeeds(cluster):
     auth = cluster.client().auth
     changed = auth.change_password("ann", "pw")
     cluster.last.reply_with(404, NO_ANN)
@@ -192,7 +192,9 @@ def test_missing_user_can_be_created_but_cannot_change_password(cluster):
     assert json.loads(cluster.last.body) == {"user": "ann", "password": "pw"}
 
 
-def test_user_is_not_written_when_its_lookup_is_denied(cluster):
+def test_create_user_and_change_password_write_nothing_if_reading_the_user_is_denied(
+    cluster,
+):
     auth = cluster.client().auth
     for call in (auth.create_user, auth.change_password):
         outcome = call("ann", "pw")
@@ -213,7 +215,7 @@ def test_rejection_includes_the_servers_message(cluster):
         result(requested)
 
 
-def test_health_request_goes_only_to_the_given_member(cluster):
+def test_health_check_of_a_given_member_does_not_fail_over(cluster):
     client = cluster.client()
     requested = client.health(C)
     assert cluster.last.endpoint == C

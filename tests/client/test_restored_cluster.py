@@ -48,7 +48,7 @@ def test_a_v3_watch_waits_for_a_future_revision(gateway):
     assert result(change).revision == 23
 
 
-def test_v3_watch_relists_if_the_cluster_revision_falls_below_one_it_had_reached(
+def test_v3_watch_relists_if_the_cluster_revision_goes_backwards(
     gateway,
 ):
     change = gateway.client().watch("/k", after=22).next()
@@ -60,7 +60,9 @@ def test_v3_watch_relists_if_the_cluster_revision_falls_below_one_it_had_reached
     assert result(change) == v3_client.Relisted((), 3)
 
 
-def test_a_v2_watch_waits_for_a_future_index_and_then_detects_a_restore(cluster):
+def test_v2_watch_accepts_a_future_start_index_but_not_an_index_that_goes_backwards(
+    cluster,
+):
     watch = v2_at(cluster, 3).watch("/k", after_index=22)
     change = watch.next()
     cluster.last.reply_with(200, event(index=23), Etcd_Index=3)
@@ -69,7 +71,9 @@ def test_a_v2_watch_waits_for_a_future_index_and_then_detects_a_restore(cluster)
     assert cluster.last.send_headers(Etcd_Index=3).dropped
 
 
-def test_v2_watch_on_a_path_under_a_file_survives_a_lagging_member(cluster):
+def test_v2_watch_tolerates_a_not_a_directory_error_when_checking_for_a_restore(
+    cluster,
+):
     change = v2_at(cluster, 22).watch("/k/below", after_index=22).next()
     cluster.last.send_headers(Etcd_Index=3)
     cluster.last.reply_with(400, error_body(104, index=22))
@@ -172,7 +176,7 @@ def test_config_watcher_sees_a_new_value_at_a_revision_reused_after_a_restore(ga
     assert dict(config) == {"limit": "new"}
 
 
-def test_topic_subscription_reports_a_gap_when_offsets_are_reused_after_a_restore(
+def test_topic_subscription_reports_missed_messages_after_a_cluster_restore(
     cluster,
 ):
     item = Topic(cluster.client(), "/topic").subscribe(after=22).next()

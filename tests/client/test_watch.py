@@ -149,7 +149,9 @@ def test_fresh_listing_has_no_node_when_the_watched_key_is_gone(cluster):
         ("/d/\ufffd", True),
     ],
 )
-def test_events_from_history_are_filtered_like_live_events(cluster, key, notified):
+def test_recursive_watch_drops_replayed_events_for_hidden_and_unrelated_keys(
+    cluster, key, notified
+):
     watch = cluster.client().watch("/d/", recursive=True, after_index=4)
     change = watch.next()
     cluster.last.reply_with(200, event("delete", key, index=5))
@@ -165,7 +167,9 @@ def test_watch_on_a_hidden_key_delivers_its_events(cluster):
     assert result(change).index == 5
 
 
-def test_idle_watch_health_checks_its_member_and_fails_over(cluster):
+def test_idle_watch_checks_its_members_health_and_fails_over_if_it_is_unreachable(
+    cluster,
+):
     client = cluster.client(A, B, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
@@ -188,7 +192,7 @@ def test_idle_watch_health_checks_its_member_and_fails_over(cluster):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_health_check_skipped_due_to_too_many_requests_in_flight_is_sent_later(cluster):
+def test_watch_retries_a_health_check_that_hit_the_clients_request_limit(cluster):
     """One skipped probe does not stop later probes."""
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30, pending_max=1))
     client.watch("/k", after_index=4).next()
@@ -277,7 +281,7 @@ def test_watch_reports_when_it_was_last_up_to_date(cluster):
     assert result(change).unwatched_seconds == asked_seconds + 1 - 39
 
 
-def test_busy_watch_health_checks_its_member_periodically(cluster):
+def test_watch_that_keeps_receiving_events_still_checks_its_members_health(cluster):
     """A live event after a probe shows that the watch was current at the probe."""
     clock = cluster.clock
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
@@ -362,7 +366,7 @@ def test_watch_closed_during_start_sends_no_more_requests(cluster, when):
     assert len(cluster.requests) == 1
 
 
-def test_watch_started_from_a_non_quorum_read_is_not_reported_as_up_to_date(cluster):
+def test_newly_started_watch_does_not_claim_to_be_up_to_date(cluster):
     watch = cluster.client().watch("/k")
     watch.start()
     cluster.last.reply_with(200, event("get"), Etcd_Index=30)

@@ -294,7 +294,7 @@ def test_request_is_aborted_after_the_drain_timeout(embedded):
         result(write)
 
 
-def test_in_process_requests_are_queued_until_the_embedded_member_is_available(
+def test_requests_are_queued_up_to_a_limit_until_the_member_has_started(
     embedded,
 ):
     queue = CallQueue(waiting_max=2)
@@ -312,7 +312,7 @@ def test_in_process_requests_are_queued_until_the_embedded_member_is_available(
     assert not embedded.site.calls
 
 
-def test_requests_to_a_closed_queue_fail_with_the_reason_it_was_closed(embedded):
+def test_closing_the_request_queue_fails_its_requests_with_the_given_reason(embedded):
     queue = CallQueue(waiting_max=2)
     client = embedded.client(calls=queue)
     first = client.set("/a", "")
@@ -389,7 +389,7 @@ def test_a_client_may_act_as_another_user(embedded):
 
 
 @pytest.mark.parametrize("user", ["nobody", None])
-def test_unknown_user_is_a_guest(embedded, user):
+def test_unknown_user_gets_the_permissions_of_the_guest_role(embedded, user):
     embedded.users()
     client = embedded.client(user=user)
     assert embedded.settle(client.set("/a", "1")).node.value == "1"
@@ -400,7 +400,7 @@ def test_unknown_user_is_a_guest(embedded, user):
         embedded.settle(client.set("/a", "2"))
 
 
-def test_explicit_password_credentials_override_the_user_argument_of_the_client(
+def test_password_given_to_the_client_takes_precedence_over_its_default_user(
     embedded,
 ):
     embedded.users("ann")

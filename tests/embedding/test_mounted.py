@@ -200,7 +200,7 @@ def test_large_response_is_chunked_as_on_the_client_port():
     assert site == own
 
 
-def test_http_1_0_response_differs_only_in_connection_headers():
+def test_http_1_0_request_gets_the_same_response_as_on_the_client_port():
     outer = MountedMember()
     outer.put("a", "1")
     own, site = outer.request_both("GET", "/v2/keys/a", version="1.0")
@@ -226,7 +226,7 @@ def test_http2_request_needs_no_host_header():
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT"])
 @pytest.mark.parametrize("place", ["/kvd", "/a/b", "/with%20space"])
 @pytest.mark.parametrize("target", ["//v2/keys/a", "/v2/./keys", "/x/../../etc?<q>"])
-def test_unclean_path_redirect_includes_the_mount_point(method, place, target):
+def test_redirect_to_a_normalized_path_includes_the_mount_point(method, place, target):
     outer = MountedMember(place=place.replace("%20", " "))
     outer.place = place
     own, site = outer.request_both(method, target)
@@ -239,7 +239,7 @@ def test_unclean_path_redirect_includes_the_mount_point(method, place, target):
     assert method == "HEAD" or lengths[1] == lengths[0] + longer
 
 
-def test_handler_exception_keeps_the_connection_to_the_host_site_open(
+def test_handler_exception_returns_500_and_keeps_the_connection_open(
     logged_failures, monkeypatch
 ):
     outer = MountedMember()
@@ -444,7 +444,7 @@ def test_request_body_above_the_size_limit_is_not_read():
     assert not outer.member.proposals
 
 
-def test_unread_watch_on_an_embedding_site_counts_against_the_budget_until_aborted():
+def test_stalled_watch_counts_against_the_memory_budget_and_is_eventually_aborted():
     outer = MountedMember(body_timeout=5000)
     ledger = outer.site.admission.ledger
     _, transport = watch(outer, stream=True)
@@ -462,7 +462,7 @@ def test_unread_watch_on_an_embedding_site_counts_against_the_budget_until_abort
     assert (ledger.used_bytes, outer.site.watches.watcher_count) == (0, 0)
 
 
-def test_large_body_on_an_embedding_site_counts_against_the_budget_until_its_response():
+def test_request_body_counts_against_the_memory_budget_until_the_response_is_sent():
     outer = MountedMember()
     ledger = outer.site.admission.ledger
     channel, transport = outer.connect()

@@ -53,7 +53,7 @@ def test_timer_can_be_canceled_reset_and_delayed(timeline):
         gone.reset(1)
 
 
-def test_a_fast_clock_makes_a_looping_call_come_sooner(timeline):
+def test_looping_call_fires_twice_as_often_on_a_clock_running_at_double_speed(timeline):
     process = process_on(timeline, rate=2.0)
     assert verifyObject(IReactorTime, process)
     calls = []
@@ -65,7 +65,7 @@ def test_a_fast_clock_makes_a_looping_call_come_sooner(timeline):
     assert len(process.getDelayedCalls()) == 1
 
 
-def test_a_monotonic_clock_keeps_its_reading_when_its_rate_changes(timeline):
+def test_changing_the_clock_rate_does_not_make_the_monotonic_time_jump(timeline):
     clock = DriftingClock(timeline, epoch_ns=0)
     timeline.run(10)
     clock.set_rate(0.5)

@@ -62,7 +62,7 @@ def test_fsynced_data_in_an_fsynced_directory_survives_every_power_loss():
         assert content(disk, "/d/a").startswith(b"kept")
 
 
-def test_power_loss_keeps_any_prefix_of_unsynced_bytes_possibly_padded_with_zeros():
+def test_power_loss_keeps_a_random_prefix_of_unsynced_data_and_may_pad_with_zeros():
     ends = set()
     zeros = 0
     for seed in range(400):
@@ -95,7 +95,7 @@ def test_allocated_space_reads_as_zeros_until_it_is_written(disk):
     assert content(disk, "/d/a") == b"onetwo" + bytes(2)
 
 
-def test_full_disk_fails_preallocation_but_accepts_preallocated_writes(disk):
+def test_preallocated_space_stays_writable_when_the_disk_is_full(disk):
     disk.capacity = 10
     file = disk.create("/d/a")
     assert file.preallocate(8)
@@ -107,7 +107,7 @@ def test_full_disk_fails_preallocation_but_accepts_preallocated_writes(disk):
     assert disk.used == 10
 
 
-def test_preallocated_file_keeps_its_length_but_may_lose_any_sector():
+def test_power_loss_may_zero_unsynced_sectors_of_a_preallocated_file():
     seen = set()
     for seed in range(400):
         disk = fresh(seed)
@@ -122,7 +122,7 @@ def test_preallocated_file_keeps_its_length_but_may_lose_any_sector():
     assert seen == {sectors(text.ljust(10, b"\0")) for text in texts}
 
 
-def test_an_allocation_that_was_not_synced_may_be_lost():
+def test_power_loss_may_undo_an_unsynced_preallocation():
     sizes = set()
     for seed in range(100):
         disk = fresh(seed)
@@ -362,7 +362,7 @@ def test_directory_is_renamed_with_its_contents(disk):
     assert disk.list("/f") == []
 
 
-def test_copied_disk_is_complete_durable_and_independent():
+def test_disk_copy_keeps_unsynced_data_and_is_independent_of_the_original():
     one, other = FaultyDisk(Random(1)), FaultyDisk(Random(2))
     one.make_directory("/d")
     one.create("/d/f").append(b"not synced")

@@ -39,7 +39,7 @@ class Case(KvdTestMixin, unittest.TestCase):
         self.member.reactor.callLater(5, print)
 
 
-def test_case_mixin_closes_the_members_that_it_created():
+def test_unittest_mixin_closes_the_members_that_it_created():
     case = Case()
     with pytest.warns(LeftoverWarning, match="timers"):
         result = case.run()

@@ -107,7 +107,9 @@ def submit_save(world, *, sync_seconds=1.0):
     return results
 
 
-def test_power_loss_can_leave_a_jobs_write_durable_but_its_result_undelivered(world):
+def test_power_loss_after_fsync_keeps_the_write_but_never_delivers_the_job_result(
+    world,
+):
     results = submit_save(world)
     world.timeline.run(0.76)  # the job runs after 0.25 to 0.75 s
     assert results == []

@@ -144,12 +144,12 @@ def test_instance_address_may_be_a_url_with_a_path(cluster, agent, network):
     assert network.last.url == "https://w1.example/base/x"
 
 
-def test_urls_that_name_no_service_are_passed_to_the_underlying_agent(agent, network):
+def test_plain_http_url_is_passed_to_the_underlying_agent(agent, network):
     agent.request(b"GET", b"http://elsewhere/a")
     assert network.last.url == "http://elsewhere/a"
 
 
-def test_instance_list_changes_apply_immediately(cluster, agent, network):
+def test_requests_follow_instances_as_they_register_and_expire(cluster, agent, network):
     request_with_instances(cluster, agent, node("w1", 7))
     send_event(cluster, "expire", node("w1", 51), 51)
     with pytest.raises(NoInstance, match="no instance of web is registered"):
@@ -207,7 +207,9 @@ def test_number_of_instances_tried_per_request_is_limited(cluster, registry, net
     assert len(network.sent) == 2
 
 
-def test_request_body_is_retried_only_if_it_was_not_read_yet(cluster, agent, network):
+def test_request_is_not_retried_once_its_body_has_started_to_be_sent(
+    cluster, agent, network
+):
     request_with_instances(
         cluster, agent, *(node(f"w{number}", 7) for number in range(4))
     )
@@ -314,7 +316,9 @@ def test_request_counts_as_in_flight_until_its_body_is_complete(
     assert kept.code == 200
 
 
-def test_discarded_response_no_longer_counts_as_in_flight(cluster, registry, network):
+def test_garbage_collected_response_no_longer_counts_as_in_flight(
+    cluster, registry, network
+):
     agent = ServiceAgent(registry, network, picker=LeastRequests)
     pending = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.send_headers(200)
@@ -326,7 +330,9 @@ def test_discarded_response_no_longer_counts_as_in_flight(cluster, registry, net
     assert [load.in_flight for load in loads] == [0, 0]
 
 
-def test_response_without_a_body_completes_immediately(cluster, registry, network):
+def test_request_with_an_empty_response_body_stops_counting_as_in_flight_at_once(
+    cluster, registry, network
+):
     agent = ServiceAgent(registry, network, picker=LeastRequests)
     pending = request_with_instances(cluster, agent, node("w1", 7))
     response = FakeResponse(204, {})
@@ -432,7 +438,7 @@ def test_exception_from_the_underlying_agent_fails_the_request(cluster, registry
         result(pending)
 
 
-def test_synchronous_response_leaves_no_timeout_pending(cluster, registry):
+def test_immediate_response_leaves_no_timeout_timer_behind(cluster, registry):
     @implementer(IAgent)
     class Quick:
         def request(self, *_):

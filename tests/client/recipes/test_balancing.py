@@ -115,7 +115,9 @@ def test_ejected_instance_gets_one_trial_request_at_a_time(clock):
     assert set(service.picks(2)) == {"a", "b"}
 
 
-def test_abandoned_trial_request_allows_another_trial(clock):
+def test_ejected_instance_is_tried_again_if_its_trial_request_ends_without_a_result(
+    clock,
+):
     service = Service(clock, LeastRequests(), *"ab")
     service.fail("a")
     clock.advance(1)
@@ -123,7 +125,7 @@ def test_abandoned_trial_request_allows_another_trial(clock):
     assert service.pick() == "a"
 
 
-def test_concurrent_failures_of_an_instance_count_as_one_for_its_ejection_time(clock):
+def test_concurrent_failures_of_an_instance_do_not_lengthen_its_ejection(clock):
     service = Service(clock, RoundRobin(), *"ab")
     loads = [service.start_request("a") for _ in range(50)]
     for load in loads:

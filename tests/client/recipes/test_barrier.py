@@ -62,7 +62,9 @@ def test_first_call_to_block_creates_the_barrier_key(cluster, barrier):
     assert result(checking) is True
 
 
-def test_releasing_and_blocking_the_barrier_update_the_same_key(cluster, barrier):
+def test_release_and_block_both_use_compare_and_swap_on_the_barrier_key(
+    cluster, barrier
+):
     releasing = barrier.release()
     respond_to_read(cluster, "blocked x", index=9)
     accept_swap(cluster, "open u1", 9)
@@ -103,7 +105,9 @@ def test_delayed_request_to_release_the_barrier_cannot_undo_a_later_block(
     assert result(blocking) is None
 
 
-def test_blocking_the_barrier_rereads_its_key_after_losing_a_race(cluster, barrier):
+def test_block_rereads_the_barrier_key_and_retries_after_a_compare_failure(
+    cluster, barrier
+):
     blocking = barrier.block()
     respond_to_read(cluster, "open x", index=9)
     cluster.last.reply_with(412, error_body(101))
@@ -156,7 +160,7 @@ def test_waiting_clients_pass_when_barrier_is_released(cluster, barrier, change)
 
 
 @pytest.mark.parametrize("now", ["open z", None])
-def test_barrier_wait_uses_the_current_value_after_the_event_history_is_lost(
+def test_waiter_rereads_the_barrier_key_when_the_watch_history_is_cleared(
     cluster, barrier, now
 ):
     passing = barrier.wait()

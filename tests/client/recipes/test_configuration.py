@@ -179,9 +179,7 @@ def test_invalid_value_is_logged_when_there_is_no_callback(
     assert event["name"] == "a"
 
 
-def test_changes_missed_when_the_event_history_was_lost_are_applied_together(
-    cluster, client
-):
+def test_changes_found_by_relisting_are_reported_in_a_single_callback(cluster, client):
     listener, reported = Listener(), []
     config = ConfigWatcher(
         client,
@@ -257,9 +255,7 @@ def test_number_of_settings_is_limited_by_the_keys_max_argument(cluster, client)
     assert config.problem is None
 
 
-def test_reported_config_staleness_stays_accurate_when_the_watch_is_denied(
-    cluster, client
-):
+def test_config_age_keeps_growing_while_its_watch_is_denied(cluster, client):
     config = ConfigWatcher(client, "/config/web")
     config.start()
     respond_with_listing(cluster, node("a", "1", 7))

@@ -53,7 +53,7 @@ def accept_swap(cluster, value, prev_index, index=8):
     cluster.last.reply_with(200, {"action": "compareAndSwap", "node": node})
 
 
-def test_first_addition_creates_the_counter_key(cluster, counter):
+def test_first_add_creates_the_counter_key(cluster, counter):
     adding = counter.add(5)
     respond_to_read(cluster, None)
     assert last_form(cluster) == {"value": "5 1 u1", "prevExist": "false"}
@@ -62,7 +62,7 @@ def test_first_addition_creates_the_counter_key(cluster, counter):
     assert result(adding) == 5
 
 
-def test_addition_returns_the_new_value(cluster, counter):
+def test_add_returns_the_new_counter_value(cluster, counter):
     adding = counter.add(-2)
     respond_to_read(cluster, "5 1 a")
     accept_swap(cluster, "3 2 a u1", 7)
@@ -83,7 +83,7 @@ def test_counter_starts_from_a_plain_number_in_the_key(cluster, counter):
     assert result(adding) == 42
 
 
-def test_addition_rereads_the_value_after_losing_a_race(cluster, counter):
+def test_add_rereads_the_counter_and_retries_after_a_compare_failure(cluster, counter):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a", index=7)
     cluster.last.reply_with(412, error_body(101))
@@ -92,7 +92,7 @@ def test_addition_rereads_the_value_after_losing_a_race(cluster, counter):
     assert result(adding) == 3
 
 
-def test_addition_retries_after_losing_the_race_to_create_the_key(cluster, counter):
+def test_add_retries_if_another_client_creates_the_counter_key_first(cluster, counter):
     adding = counter.add()
     respond_to_read(cluster, None)
     cluster.last.reply_with(412, error_body(105))
@@ -109,7 +109,7 @@ def test_increment_is_recognized_as_applied_after_a_lost_response(cluster, count
     assert result(adding) == 2
 
 
-def test_unapplied_increment_is_resent_with_the_same_prev_index_condition(
+def test_add_is_resent_unchanged_if_its_response_is_lost_and_the_key_is_unchanged(
     cluster, counter
 ):
     adding = counter.add()
@@ -122,7 +122,9 @@ def test_unapplied_increment_is_resent_with_the_same_prev_index_condition(
     assert result(adding) == 2
 
 
-def test_resent_addition_is_counted_once_if_the_first_attempt_applies(cluster, counter):
+def test_add_is_counted_once_if_the_original_request_applies_after_the_resend(
+    cluster, counter
+):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     cluster.last.drop_connection()
@@ -144,7 +146,9 @@ def test_increment_is_recognized_as_applied_despite_later_increments_by_others(
     assert result(adding) == 2, "the value right after this addition"
 
 
-def test_addition_that_certainly_failed_is_retried(cluster, counter):
+def test_add_is_retried_if_a_reread_shows_that_the_lost_request_was_not_applied(
+    cluster, counter
+):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     cluster.last.drop_connection()
@@ -155,7 +159,7 @@ def test_addition_that_certainly_failed_is_retried(cluster, counter):
     assert result(adding) == 4
 
 
-def test_outcome_is_unknown_if_later_additions_evicted_the_operation_id(
+def test_add_raises_outcome_unknown_if_later_adds_pushed_its_id_out_of_the_history(
     cluster, counter
 ):
     adding = counter.add()
@@ -167,7 +171,9 @@ def test_outcome_is_unknown_if_later_additions_evicted_the_operation_id(
         result(adding)
 
 
-def test_outcome_is_unknown_when_the_verifying_read_gets_no_response(cluster, counter):
+def test_add_raises_outcome_unknown_if_its_response_is_lost_and_rereading_fails(
+    cluster, counter
+):
     """The addition may have been applied, and a failed read cannot rule that out."""
     adding = counter.add()
     respond_to_read(cluster, "1 1 a", index=7)
@@ -179,7 +185,9 @@ def test_outcome_is_unknown_when_the_verifying_read_gets_no_response(cluster, co
         result(adding)
 
 
-def test_outcome_is_unknown_when_the_verifying_read_is_denied(cluster, counter):
+def test_add_raises_outcome_unknown_if_its_response_is_lost_and_rereading_is_denied(
+    cluster, counter
+):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a", index=7)
     cluster.last.drop_connection()
@@ -188,7 +196,7 @@ def test_outcome_is_unknown_when_the_verifying_read_is_denied(cluster, counter):
         result(adding)
 
 
-def test_repeated_operation_id_is_not_applied_again(cluster, counter):
+def test_add_with_an_already_recorded_operation_id_changes_nothing(cluster, counter):
     adding = counter.add(10, operation="order-17")
     respond_to_read(cluster, "12 2 order-17 x")
     assert result(adding) == 12
@@ -209,7 +217,7 @@ def test_empty_or_whitespace_operation_id_is_rejected(cluster, counter, name):
     assert not cluster.requests
 
 
-def test_addition_that_is_never_sent_raises_no_response_error(cluster, counter):
+def test_add_that_reaches_no_member_raises_no_response_error(cluster, counter):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     for _ in range(26):
@@ -221,7 +229,7 @@ def test_addition_that_is_never_sent_raises_no_response_error(cluster, counter):
 
 
 @pytest.mark.parametrize("responses", [True, False])
-def test_outcome_is_unknown_when_writes_are_never_acknowledged(
+def test_add_raises_outcome_unknown_if_every_response_is_lost(
     cluster, counter, responses
 ):
     adding = counter.add()
@@ -240,7 +248,9 @@ def test_outcome_is_unknown_when_writes_are_never_acknowledged(
         result(adding)
 
 
-def test_outcome_stays_unknown_when_retries_cannot_be_sent(cluster, counter):
+def test_add_raises_outcome_unknown_if_its_response_is_lost_and_resending_fails(
+    cluster, counter
+):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     cluster.last.drop_connection()

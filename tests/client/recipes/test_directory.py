@@ -66,13 +66,13 @@ def test_updating_a_directory_ttl_keeps_its_keys_in_the_view(cluster, name):
     assert set(view.nodes) == {"/d/a", "/d/in/x", "/d/in/y"}
 
 
-def test_key_replaced_by_a_directory_leaves_the_view(cluster):
+def test_key_replaced_by_a_directory_is_removed_from_the_view(cluster):
     view = loaded_view(cluster)
     result(send_change(cluster, view, event("set", "/d/a", None, 11, dir=True)))
     assert set(view.nodes) == {"/d/in/x", "/d/in/y"}
 
 
-def test_shallow_view_tracks_only_direct_children(cluster):
+def test_non_recursive_view_tracks_only_direct_children(cluster):
     view = loaded_view(cluster, deep=False)
     result(send_change(cluster, view, event("create", "/d/in/z", index=11)))
     result(send_change(cluster, view, event("create", "/d/b", index=12)))

@@ -113,7 +113,9 @@ def test_opening_the_barrier_is_recognized_as_successful_after_a_lost_response(
     assert result(entering).round == 51
 
 
-def test_client_beyond_the_barrier_size_waits_for_the_next_group(cluster, barrier):
+def test_extra_client_waits_until_the_previous_group_has_left_the_barrier(
+    cluster, barrier
+):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     before = round_of("05", "06", index=40)
@@ -132,7 +134,7 @@ def test_client_beyond_the_barrier_size_waits_for_the_next_group(cluster, barrie
     assert cluster.last.body == b"value=u2+07+51&prevIndex=40"
 
 
-def test_client_that_arrived_after_the_barrier_filled_does_not_open_it(
+def test_client_outside_the_first_full_group_does_not_try_to_open_the_barrier(
     cluster, barrier
 ):
     barrier.enter()
@@ -179,7 +181,9 @@ def test_participant_key_is_renewed_and_its_loss_is_reported(cluster, barrier):
 
 
 @pytest.mark.parametrize("seen", ["by itself", "by looking"])
-def test_client_reenters_if_its_key_is_lost_while_waiting(cluster, barrier, seen):
+def test_waiting_client_creates_a_new_key_if_its_own_key_is_lost(
+    cluster, barrier, seen
+):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     if seen == "by looking":
@@ -207,7 +211,7 @@ def test_canceling_a_wait_deletes_the_waiters_key(cluster, barrier):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_client_enters_a_barrier_that_another_client_opened_after_a_lost_response(
+def test_client_enters_if_its_open_request_was_lost_and_another_client_opened(
     cluster, barrier
 ):
     entering = barrier.enter()

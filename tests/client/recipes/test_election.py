@@ -135,7 +135,7 @@ def test_observer_closed_before_start_sends_no_request(cluster, election):
     assert not cluster.requests
 
 
-def test_observer_closed_during_start_yields_only_the_first_leader(cluster, election):
+def test_closing_an_observer_lets_its_pending_first_lookup_finish(cluster, election):
     observer = election.observe()
     first = observer.next()
     observer.close()
@@ -145,7 +145,7 @@ def test_observer_closed_during_start_yields_only_the_first_leader(cluster, elec
         result(observer.next())
 
 
-def test_candidate_canceled_after_losing_leadership_does_not_campaign(
+def test_canceling_during_cleanup_after_lost_leadership_does_not_campaign_again(
     cluster, election
 ):
     async def work(_held):

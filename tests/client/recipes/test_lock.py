@@ -162,7 +162,7 @@ def test_failed_refresh_of_the_lock_key_is_retried_promptly(cluster, lock):
     assert held.is_held
 
 
-def test_lock_survives_hung_member_if_ttl_is_twice_the_request_timeout(cluster):
+def test_lock_refresh_fails_over_from_a_hung_member_before_the_ttl_runs_out(cluster):
     limits = Limits(watch_idle_seconds=1e6, request_seconds=TTL / 2)
     client = cluster.client(A, B, limits=limits)
     held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
@@ -176,7 +176,7 @@ def test_lock_survives_hung_member_if_ttl_is_twice_the_request_timeout(cluster):
     assert held.is_held
 
 
-def test_holder_is_notified_before_its_key_can_expire(cluster, lock):
+def test_holder_is_told_that_the_lock_is_lost_before_its_key_can_expire(cluster, lock):
     """
     The time counts from when the last successful refresh was sent, less the margin.
     """
@@ -195,7 +195,7 @@ def test_holder_is_notified_before_its_key_can_expire(cluster, lock):
 
 
 @pytest.mark.parametrize("look", [lambda held: held.is_held, lambda held: None])
-def test_suspended_holder_sees_that_the_lock_is_lost_before_its_timers_run(
+def test_lock_reads_as_lost_right_after_a_long_process_pause_before_timers_run(
     cluster, lock, look
 ):
     held = acquired(cluster, lock)
@@ -207,7 +207,7 @@ def test_suspended_holder_sees_that_the_lock_is_lost_before_its_timers_run(
     assert result(held.when_lost()) == "the TTL could not be renewed in time"
 
 
-def test_lock_loss_is_detected_on_time_even_if_the_expiry_timer_was_set_late(
+def test_lock_is_lost_at_its_deadline_even_if_the_process_stalls_setting_the_timer(
     cluster, lock, monkeypatch
 ):
     call_later = cluster.clock.callLater
@@ -291,7 +291,7 @@ def test_lock_renewal_continues_after_the_response_to_a_refresh_is_lost(cluster,
     assert is_pending(lost)
 
 
-def test_failed_check_of_lock_key_ownership_is_retried_until_the_lock_is_lost(
+def test_lock_is_lost_at_its_deadline_if_its_ownership_cannot_be_verified(
     cluster, lock
 ):
     held = acquired(cluster, lock)
@@ -360,7 +360,9 @@ def test_lock_release_is_retried_until_the_lock_key_has_expired(cluster, lock):
     assert result(released) is None
 
 
-def test_release_retries_for_a_full_ttl_after_an_unacknowledged_refresh(cluster, lock):
+def test_release_is_retried_for_one_ttl_after_a_refresh_whose_response_was_lost(
+    cluster, lock
+):
     """That refresh may have extended the key beyond the last acknowledged one."""
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
@@ -373,7 +375,7 @@ def test_release_retries_for_a_full_ttl_after_an_unacknowledged_refresh(cluster,
     assert cluster.clock.seconds() > 10 + TTL - 1
 
 
-def test_release_retries_for_a_full_ttl_after_an_in_flight_refresh(cluster, lock):
+def test_release_is_retried_for_one_ttl_if_a_refresh_is_still_in_flight(cluster, lock):
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.clock.advance(5)
@@ -405,9 +407,7 @@ def test_lock_release_is_retried_when_the_client_has_too_many_requests_in_flight
     assert result(released) is None
 
 
-def test_deleting_the_key_of_a_canceled_acquire_stops_retrying_after_one_ttl(
-    cluster, lock
-):
+def test_cleanup_after_a_canceled_acquire_gives_up_after_one_ttl(cluster, lock):
     acquiring = lock.acquire()
     acquiring.addErrback(lambda _: None).cancel()
     while cluster.clock.getDelayedCalls():
@@ -417,7 +417,7 @@ def test_deleting_the_key_of_a_canceled_acquire_stops_retrying_after_one_ttl(
     assert cluster.clock.seconds() > TTL - 1
 
 
-def test_canceled_deferreds_waiting_for_lock_loss_are_not_retained(cluster, lock):
+def test_canceled_waits_for_lock_loss_are_garbage_collected(cluster, lock):
     held = acquired(cluster, lock)
     first, second = held.when_lost(), held.when_lost()
     first.addCallback(lambda _: second.cancel())
@@ -520,9 +520,7 @@ def test_waiter_queues_again_when_lock_directory_is_deleted(cluster, lock):
     assert result(acquiring).token == 9
 
 
-def test_lookup_of_a_lock_key_whose_creation_had_an_unknown_outcome_is_retried(
-    cluster, lock
-):
+def test_search_for_the_lock_key_is_retried_after_a_lost_create_response(cluster, lock):
     acquiring = lock.acquire()
     cluster.last.drop_connection()
     cluster.last.refuse()

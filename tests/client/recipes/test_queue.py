@@ -141,7 +141,7 @@ def test_put_is_recognized_as_successful_after_a_lost_response(cluster, queue):
     assert result(putting) == "08", "although the item is already claimed"
 
 
-def test_put_is_recognized_as_successful_even_if_its_item_has_already_failed(
+def test_put_with_a_lost_response_succeeds_if_its_item_is_already_dead_lettered(
     cluster, queue
 ):
     putting = queue.put("sweep")
@@ -161,7 +161,7 @@ def test_put_whose_item_is_not_found_after_a_lost_response_raises_outcome_unknow
     assert len(cluster.requests) == 2, "the item is not put again"
 
 
-def test_lookup_of_a_possibly_written_item_is_retried_for_the_configured_time(
+def test_search_for_an_item_after_a_lost_put_response_stops_after_retry_seconds(
     cluster, make
 ):
     putting = make(retry_seconds=1).put("sweep")
@@ -327,7 +327,7 @@ def test_claiming_an_item_is_recognized_as_successful_after_a_lost_response(
     assert result(queue).token == 51
 
 
-def test_worker_does_not_assume_it_owns_an_item_after_a_lost_claim_response(
+def test_worker_skips_an_item_if_a_reread_shows_that_another_worker_claimed_it(
     cluster, queue
 ):
     queue = queue.take()
@@ -342,7 +342,9 @@ def test_worker_does_not_assume_it_owns_an_item_after_a_lost_claim_response(
     assert is_pending(queue)
 
 
-def test_newer_item_is_not_taken_while_a_claim_outcome_is_unknown(cluster, queue):
+def test_take_retries_the_same_item_after_a_lost_claim_request_to_keep_the_order(
+    cluster, queue
+):
     queue = queue.take()
     items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
@@ -353,7 +355,9 @@ def test_newer_item_is_not_taken_while_a_claim_outcome_is_unknown(cluster, queue
     assert is_pending(queue)
 
 
-def test_late_write_from_an_older_claim_does_not_block_a_new_claim(cluster, queue):
+def test_take_succeeds_despite_a_late_update_of_the_item_by_its_previous_worker(
+    cluster, queue
+):
     """A suspended worker records its attempt late, and this one is counted after it."""
     queue = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
@@ -379,7 +383,7 @@ def test_worker_gives_up_an_item_that_another_worker_claimed_later(cluster, queu
     assert is_pending(queue)
 
 
-def test_worker_abandons_an_item_if_its_claim_expires_before_the_attempt_is_counted(
+def test_take_skips_an_item_if_the_claim_key_expires_before_the_take_completes(
     cluster, queue
 ):
     queue = queue.take()
@@ -477,9 +481,7 @@ def test_marking_an_item_done_is_retried_until_the_outcome_is_known(cluster, que
     assert result(finishing) is None
 
 
-def test_marking_an_item_done_after_losing_the_claim_reports_the_other_claim(
-    cluster, queue
-):
+def test_done_raises_claim_lost_if_another_worker_has_claimed_the_item(cluster, queue):
     claim = take_item(cluster, queue)
     lost = claim.when_lost()
     finishing = claim.done()
@@ -503,7 +505,7 @@ def test_marking_an_item_done_is_tried_only_once_after_the_claim_has_expired(
         result(finishing)
 
 
-def test_outcome_of_marking_done_stays_unknown_when_the_retry_cannot_be_sent(
+def test_done_raises_outcome_unknown_if_its_response_is_lost_and_resending_fails(
     cluster, queue
 ):
     claim = take_item(cluster, queue)
@@ -554,9 +556,7 @@ def test_releasing_an_item_deletes_its_claim_key(cluster, queue):
 # -- too many attempts -----------------------------------------------------------------
 
 
-def test_item_out_of_attempts_is_dead_lettered_without_counting_another_attempt(
-    cluster, make
-):
+def test_item_that_reached_max_attempts_is_moved_to_the_failed_directory(cluster, make):
     queue = make(attempts_max=2).take()
     respond_with_listing(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
     accept_claim(cluster, "07", 51)
@@ -624,7 +624,7 @@ def test_taking_an_item_fails_on_a_malformed_response(cluster, make):
         result(queue)
 
 
-def test_claim_token_imported_from_another_cluster_does_not_block_a_new_claim(
+def test_imported_item_with_a_claim_index_from_another_cluster_can_be_claimed(
     cluster, queue
 ):
     """Imported items may name claims that do not exist here yet."""
@@ -635,9 +635,7 @@ def test_claim_token_imported_from_another_cluster_does_not_block_a_new_claim(
     assert result(queue).item == Item("07", "sweep", 3)
 
 
-def test_item_whose_header_has_oversized_numbers_is_treated_as_plain_text(
-    cluster, queue
-):
+def test_item_with_a_huge_attempt_count_is_treated_as_plain_text(cluster, queue):
     looking = queue.items()
     text = f"{'1' * 5000} 2 p sweep"
     node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", text, 7)]}
@@ -645,7 +643,9 @@ def test_item_whose_header_has_oversized_numbers_is_treated_as_plain_text(
     assert result(looking) == (Item("07", text, 0),)
 
 
-def test_put_outcome_is_unknown_when_its_lookup_is_denied(cluster, queue):
+def test_put_raises_outcome_unknown_if_its_response_is_lost_and_rereading_is_denied(
+    cluster, queue
+):
     putting = queue.put("sweep")
     cluster.last.drop_connection()
     cluster.last.reply_with(401, error_body(110))
@@ -653,7 +653,9 @@ def test_put_outcome_is_unknown_when_its_lookup_is_denied(cluster, queue):
         result(putting)
 
 
-def test_directory_at_a_claim_key_does_not_cause_a_busy_loop(cluster, queue):
+def test_take_backs_off_if_an_unclaimed_item_repeatedly_cannot_be_claimed(
+    cluster, queue
+):
     queue = queue.take()
     for name in ("u1", "u2"):
         respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])

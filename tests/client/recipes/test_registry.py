@@ -145,7 +145,7 @@ def test_stop_removes_the_key_even_if_its_deferred_is_canceled(cluster, registry
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_canceled_deferreds_waiting_for_registration_changes_are_not_retained(
+def test_canceled_waits_for_registration_changes_are_garbage_collected(
     cluster, registry
 ):
     registration = registered(cluster, registry)
@@ -281,7 +281,9 @@ def test_a_stopped_instance_removes_its_own_key(cluster, registry):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_instance_stopped_while_unregistered_still_deletes_its_key(cluster, registry):
+def test_stopping_during_reregistration_still_deletes_the_instance_key(
+    cluster, registry
+):
     registration = registered(cluster, registry)
     cluster.clock.advance(10)
     accept_refresh(cluster, status=404, document=error_body(100))
@@ -306,7 +308,7 @@ def test_canceled_registration_deletes_its_possibly_written_key(cluster, registr
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_registration_finishes_when_its_client_is_closed(cluster):
+def test_registration_ends_when_its_client_is_closed(cluster):
     client = cluster.client(A)
     registration = registered(
         cluster, ServiceRegistry(client, ttl=TTL, unique=lambda: "s1")
@@ -368,9 +370,7 @@ def test_callback_runs_once_for_each_change_to_the_instance_list(cluster, regist
     assert lists[3:] == [[]]
 
 
-def test_relisting_after_lost_event_history_runs_the_callback_only_on_a_change(
-    cluster, registry
-):
+def test_callback_runs_after_a_relist_only_if_the_instances_changed(cluster, registry):
     lists = []
     instances = registry.instances("web", lists.append)
     instances.start()

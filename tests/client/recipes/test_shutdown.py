@@ -79,7 +79,7 @@ async def use_every_recipe(client):
     return stops
 
 
-def test_all_recipes_together_stop_within_a_single_shutdown_timeout(
+def test_all_recipes_stop_within_one_shared_timeout_if_the_cluster_is_unreachable(
     cluster, client, cut_off
 ):
     stops = cluster.result_of(use_every_recipe(client))
@@ -104,7 +104,7 @@ def test_lock_canceled_during_key_creation_cleans_up_within_the_shutdown_deadlin
     assert seconds_for(cluster, lock.withdrawn()) < DEADLINE + 0.1
 
 
-def test_release_still_completes_after_the_shutdown_timeout_if_the_cluster_returns(
+def test_lock_release_that_timed_out_completes_once_the_cluster_is_back(
     cluster, client
 ):
     held = cluster.result_of(Lock(client, "/lock", ttl=600).acquire())
@@ -123,7 +123,7 @@ def test_release_still_completes_after_the_shutdown_timeout_if_the_cluster_retur
 
 
 @pytest.mark.parametrize("is_leader", [True, False])
-def test_leader_only_service_stops_within_a_single_shutdown_timeout(
+def test_leader_only_service_stops_in_time_while_the_cluster_is_unreachable(
     cluster, client, cut_off, is_leader
 ):
     if not is_leader:

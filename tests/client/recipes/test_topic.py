@@ -112,7 +112,9 @@ def test_message_is_looked_up_after_a_lost_publish_response(cluster, topic):
     assert result(publishing) == 7
 
 
-def test_publish_outcome_is_unknown_when_its_lookup_is_denied(cluster, topic):
+def test_publish_raises_outcome_unknown_if_the_search_for_its_message_is_denied(
+    cluster, topic
+):
     publishing = topic.publish("one")
     cluster.last.drop_connection()
     cluster.last.reply_with(401, error_body(110))
@@ -120,7 +122,9 @@ def test_publish_outcome_is_unknown_when_its_lookup_is_denied(cluster, topic):
         result(publishing)
 
 
-def test_publish_outcome_is_unknown_when_message_is_not_found(cluster, topic):
+def test_publish_raises_outcome_unknown_if_its_message_is_not_found_afterwards(
+    cluster, topic
+):
     publishing = topic.publish("one")
     cluster.last.drop_connection()
     cluster.last.reply_with(404, error_body(100))
@@ -150,9 +154,7 @@ def test_publish_trims_the_oldest_messages_before_it_completes(cluster, client):
     assert result(publishing) == 9
 
 
-def test_topic_is_trimmed_each_time_a_tenth_of_its_maximum_size_has_been_published(
-    cluster, client
-):
+def test_topic_is_trimmed_once_per_tenth_of_its_maximum_message_count(cluster, client):
     topic = topic_with_retain_max(client, 40)
     offset = 100
 
@@ -242,7 +244,9 @@ def test_subscription_after_offset_zero_starts_with_the_oldest_message(cluster, 
     assert result(item) == Message(61, "m61")
 
 
-def test_only_key_creations_in_the_topic_are_messages(cluster, topic):
+def test_subscription_ignores_events_other_than_the_creation_of_message_keys(
+    cluster, topic
+):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
     send_event(cluster, "expire", node(41, value=None))
@@ -299,7 +303,7 @@ def test_possibly_expired_messages_are_reported_as_missed(cluster, topic):
         node(45, ttl=15),  # with clock skew, a newer message may have expired
     ],
 )
-def test_gap_is_reported_after_lost_history_even_if_an_older_message_is_retained(
+def test_missed_messages_are_reported_if_retention_cannot_rule_out_their_expiry(
     cluster, topic, seen
 ):
     subscription = topic.subscribe(after=45)
@@ -310,7 +314,7 @@ def test_gap_is_reported_after_lost_history_even_if_an_older_message_is_retained
     assert result(item) == Missed(45, 77)
 
 
-def test_no_gap_is_reported_while_the_last_received_message_is_far_from_expiry(
+def test_relist_reports_no_missed_messages_if_the_last_one_seen_is_far_from_expiry(
     cluster, topic
 ):
     subscription = topic.subscribe(after=45)
@@ -334,7 +338,7 @@ def test_no_messages_are_reported_missed_within_the_retention_time(cluster, topi
     assert result(item) == Missed(40, 77)
 
 
-def test_no_gap_is_reported_if_recent_health_checks_showed_the_watch_was_up_to_date(
+def test_relist_reports_no_missed_messages_if_the_watch_was_recently_up_to_date(
     cluster, topic
 ):
     subscription = subscribed(cluster, topic)
@@ -352,7 +356,7 @@ def test_no_gap_is_reported_if_recent_health_checks_showed_the_watch_was_up_to_d
     assert result(item) == Message(77, "m77")
 
 
-def test_gap_is_reported_despite_an_event_buffered_during_a_process_pause(
+def test_messages_that_may_have_expired_during_a_process_pause_are_reported_missed(
     cluster, topic
 ):
     """An event that arrived during a pause says nothing about later messages."""
@@ -530,7 +534,7 @@ def test_durable_subscription_reports_missed_messages(cluster, topic):
     assert result(done) is None
 
 
-def test_durable_subscriptions_started_concurrently_with_one_name_share_a_position(
+def test_durable_subscription_adopts_the_position_that_another_one_saved_first(
     cluster, topic
 ):
     started = topic.durable("bill").start()

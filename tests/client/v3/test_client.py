@@ -165,7 +165,7 @@ def test_unknown_compare_field_or_operator_is_rejected_locally():
         Compare("/a", "version", "==", 3)
 
 
-def test_integer_value_is_rejected_locally(gateway):
+def test_put_rejects_an_integer_value_before_sending(gateway):
     with pytest.raises(TypeError, match="str or bytes, not int"):
         gateway.client().put("/a", 5)
 
@@ -232,7 +232,7 @@ def test_rejection_of_a_retry_after_a_lost_response_is_reported_as_unknown_outco
         result(txn)
 
 
-def test_range_result_reports_the_requested_revision_instead_of_the_current_one(
+def test_range_at_a_past_revision_reports_that_revision_and_not_the_current_one(
     gateway,
 ):
     """A watch after the header's revision would miss the changes in between."""
@@ -254,7 +254,9 @@ def test_range_result_reports_the_requested_revision_instead_of_the_current_one(
         (412, 9, "lease already exists", RequestRejected),
     ],
 )
-def test_error_class_is_chosen_by_message_text(gateway, status, code, text, kind):
+def test_exception_class_is_chosen_by_the_servers_error_message(
+    gateway, status, code, text, kind
+):
     pending = gateway.client().get("/k")
     gateway.refuse(status, code, f"etcdserver: {text}")
     with pytest.raises(RequestRejected) as caught:
@@ -263,7 +265,7 @@ def test_error_class_is_chosen_by_message_text(gateway, status, code, text, kind
     assert (caught.value.code, caught.value.message) == (code, f"etcdserver: {text}")
 
 
-def test_error_formats_of_etcd_3_6_and_of_streams_are_parsed(gateway):
+def test_errors_are_parsed_in_both_the_etcd_3_6_format_and_the_stream_format(gateway):
     for document in (
         {"code": 5, "message": "etcdserver: requested lease not found"},
         {"error": {"grpc_code": 5, "message": "etcdserver: requested lease not found"}},
@@ -282,7 +284,9 @@ def test_error_formats_of_etcd_3_6_and_of_streams_are_parsed(gateway):
         (400, b"CommonName of client sending a request ...", "without a common name"),
     ],
 )
-def test_unavailable_gateway_error_includes_a_hint(gateway, status, text, hint):
+def test_error_includes_a_hint_when_the_grpc_gateway_cannot_be_used(
+    gateway, status, text, hint
+):
     pending = gateway.client().get("/k")
     gateway.last.reply_with(status, text)
     with pytest.raises(RequestRejected, match=hint):

@@ -80,7 +80,7 @@ def test_canceled_acquire_revokes_its_lease(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_new_lease_is_granted_if_first_expires_before_key_creation(
+def test_lock_requests_a_new_lease_if_the_first_expires_before_its_key_is_written(
     gateway,
 ):
     acquiring = Lock(gateway.client(A), "/lock", ttl=TTL).acquire()

@@ -265,7 +265,7 @@ def test_watch_resumes_from_its_last_revision_after_token_expiry(gateway):
         assert gateway.last.headers["Authorization"] == f"t.{revision}"
 
 
-def test_watch_error_is_raised_once_after_the_buffered_changes_are_delivered(gateway):
+def test_buffered_changes_are_delivered_before_a_watch_error_is_raised(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = open_stream(gateway)
@@ -291,7 +291,7 @@ def test_error_response_with_a_stalled_body_times_out(gateway):
     assert [gateway.methods, is_pending(change)] == [["watch"] * 2, True]
 
 
-def test_closing_a_paused_watch_resumes_reading_so_that_the_connection_can_close(
+def test_closing_a_paused_watch_unpauses_its_transport_so_tls_shutdown_can_finish(
     gateway,
 ):
     """A TLS shutdown has to read the member's close_notify."""

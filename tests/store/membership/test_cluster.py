@@ -48,7 +48,9 @@ def writes(cluster) -> list[tuple[str, str]]:
     return [(write.action, write.key) for write in only_writes(cluster)]
 
 
-def test_membership_changes_increment_the_v2_read_statistics_as_in_etcd(cluster):
+def test_membership_changes_count_as_v2_store_reads_in_the_statistics_as_in_etcd(
+    cluster,
+):
     """etcd does these reads too, which shows in its store statistics."""
 
     def looks():
@@ -114,7 +116,7 @@ def test_duplicate_member_id_or_peer_url_is_rejected(cluster):
     assert writes(cluster) == []
 
 
-def test_most_recently_removed_member_ids_are_remembered(cluster):
+def test_ids_of_removed_members_are_remembered_up_to_a_limit(cluster):
     for n in range(4, FORMER_MAX + 6):
         add(cluster, record(n))
         cluster.change(ConfigChange(ConfigChangeKind.REMOVE, n))
@@ -189,7 +191,7 @@ def manual_learner(n: int) -> MemberRecord:
     return record(n, stays_learner=True)
 
 
-def test_cluster_allows_only_one_learner_that_is_exempt_from_automatic_promotion(
+def test_only_one_manually_promoted_learner_is_allowed_by_default(
     cluster,
 ):
     learner = add(cluster, manual_learner(4), ConfigChangeKind.ADD_LEARNER)
@@ -244,17 +246,19 @@ def test_malformed_member_record_is_rejected(cluster, context):
 @pytest.mark.parametrize(
     "body", [b"", b"null", b'{"publish": 1}', b'{"version": 3}', b'{"x": {}}']
 )
-def test_malformed_request_returns_an_error(cluster, body):
+def test_malformed_membership_request_returns_an_error(cluster, body):
     assert isinstance(apply_request(cluster, body), RequestError)
     assert writes(cluster) == []
 
 
-def test_unknown_member_cannot_publish_attributes(cluster):
+def test_unknown_member_cannot_publish_its_name_and_client_urls(cluster):
     notified = apply_request(cluster, encode_publish_request(9, "nine", ()))
     assert rejection_reason(notified) is RejectionReason.NOT_FOUND
 
 
-def test_cluster_version_only_increases_and_each_increase_counts_as_a_v2_write(cluster):
+def test_cluster_version_only_increases_and_each_increase_advances_the_v2_index(
+    cluster,
+):
     assert cluster.version == ""
     assert apply_request(cluster, encode_version_request("3.4.0")) == "3.4.0"
     assert writes(cluster) == [("set", "/0/version")]

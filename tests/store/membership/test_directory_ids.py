@@ -59,7 +59,7 @@ def test_data_directory_ids_logged_before_the_local_member_joined_are_ignored(cl
     assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
 
 
-def test_removed_member_still_knows_the_data_directory_ids_of_the_members(cluster):
+def test_removed_member_still_knows_the_data_directory_ids_of_its_former_peers(cluster):
     """A removed leader must not count responses from a member that lost its data."""
     apply_request(cluster, encode_publish_request(2, "two", ("http://c2:2379",), 0xF2))
     cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 3))
@@ -87,13 +87,15 @@ def test_only_initial_members_with_their_original_data_directory_may_bootstrap(
     assert known.may_peer_bootstrap(member_id, directory_id) is may
 
 
-def test_member_that_has_published_its_attributes_may_not_bootstrap_again(cluster):
+def test_member_that_has_already_run_may_not_bootstrap_again(cluster):
     known = directory_ids(cluster)
     apply_request(cluster, encode_publish_request(1, "one", ("http://c1:2379",), 0xF1))
     assert not known.may_peer_bootstrap(1, 0xF1)
 
 
-def test_data_directory_ids_are_in_snapshots_but_not_in_the_cluster_info(cluster):
+def test_data_directory_ids_are_in_snapshots_but_not_in_the_cluster_info_for_peers(
+    cluster,
+):
     apply_request(cluster, encode_publish_request(2, "two", ("http://c2:2379",), 0xF2))
     section = cluster.snapshot()
     other = type(cluster)()

@@ -102,11 +102,11 @@ def test_unsupported_feature_level_stops_the_member_and_leaves_its_state_unchang
     assert content(old) == before
 
 
-def test_old_release_ignores_a_feature_level_above_what_its_member_record_supports():
+def test_rejected_request_to_raise_the_feature_level_does_not_stop_an_old_member():
     assert raise_level(cluster_of(2, 1, known=1), 2) == 1
 
 
-def test_snapshot_keeps_feature_levels_and_older_releases_reject_it():
+def test_feature_level_survives_a_snapshot_and_older_releases_refuse_to_load_it():
     cluster = cluster_of(3, 2)
     raise_level(cluster, 2)
     again = restored(content(cluster), known=2)
@@ -117,7 +117,7 @@ def test_snapshot_keeps_feature_levels_and_older_releases_reject_it():
         restored(content(cluster), known=1)
 
 
-def test_feature_level_is_checked_before_the_rest_of_a_snapshot():
+def test_snapshot_from_a_newer_feature_level_raises_upgrade_required():
     data = b'{"members":["?"],"removed":[],"version":"","level":7}'
     with pytest.raises(UpgradeRequired, match="level 7"):
         restored(data, known=6)
@@ -132,7 +132,7 @@ def test_records_encoded_at_feature_level_1_omit_the_level_field():
 
 
 @pytest.mark.parametrize("shown", [None, True, "2", 0, -1, 2.0, [2]])
-def test_invalid_level_field_defaults_to_level_1(shown):
+def test_invalid_feature_level_in_json_is_read_as_level_1(shown):
     assert feature_level_from_json(shown) == 1
 
 
@@ -143,7 +143,9 @@ def test_cluster_info_includes_the_feature_level():
 
 
 @pytest.mark.parametrize(("level", "stored"), [(4, (0, False)), (5, (3, True))])
-def test_autopilot_attributes_are_stored_only_from_feature_level_5(level, stored):
+def test_expected_cluster_size_and_stopping_flag_are_stored_only_from_level_5(
+    level, stored
+):
     cluster = cluster_of(5)
     raise_level(cluster, level)
     body = encode_publish_request(

@@ -121,7 +121,7 @@ def test_bulk_key_permission_check_matches_checking_each_key(given_, asked):
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends, st.lists(keys))
-def test_granted_key_ranges_split_an_interval_into_its_permitted_parts(
+def test_intersecting_a_key_range_with_granted_ranges_gives_its_permitted_parts(
     given_, least, end, asked
 ):
     parts = list(KeyRanges(given_).intersect_range((least, end)))
@@ -407,7 +407,9 @@ def test_requests_are_checked_against_a_users_permissions_and_root_may_do_anythi
     assert guarded.v3.check_permission(guarded.by, request_) is None
 
 
-def test_lease_permissions_are_checked_once_per_request(guarded, monkeypatch):
+def test_permissions_for_a_lease_used_by_many_puts_in_a_txn_are_checked_once(
+    guarded, monkeypatch
+):
     """A transaction may attach thousands of keys to one lease."""
     guarded.grant(7)
     for number in range(50):
@@ -427,7 +429,9 @@ def test_lease_permissions_are_checked_once_per_request(guarded, monkeypatch):
     assert len(looks) == 1
 
 
-def test_lease_permission_checks_have_a_work_limit(guarded, monkeypatch):
+def test_txn_is_rejected_if_checking_its_lease_permissions_takes_too_much_work(
+    guarded, monkeypatch
+):
     monkeypatch.setattr(permissions, "RANGE_LOOKUPS_MAX", 5)
     for lease in (7, 8):
         guarded.grant(lease)
@@ -485,7 +489,7 @@ def test_permissions_stay_correct_after_eviction_from_the_permission_cache(
         assert (found is None) == (name == "ann")
 
 
-def test_permission_to_list_all_leases_is_checked_incrementally(guarded):
+def test_permission_check_for_listing_all_leases_runs_in_small_steps(guarded):
     guarded.grant_permission("web", b"/x")
     for lease in range(1, 600):
         guarded.grant(lease)
@@ -568,7 +572,7 @@ def test_raising_the_feature_level_leaves_the_snapshot_unchanged(subject):
     assert b"".join(subject.v3.snapshot().chunks) == before
 
 
-def test_recreating_a_user_invalidates_the_identity_authenticated_as_the_old_user(
+def test_deleting_and_recreating_a_user_invalidates_the_old_users_credentials(
     guarded,
 ):
     ann = Principal("ann", guarded.v3.accounts.revision)

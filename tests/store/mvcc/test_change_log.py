@@ -31,7 +31,7 @@ def test_changes_in_a_large_revision_are_found_by_key_and_keep_their_order(chang
         changes[b"7"]
 
 
-def test_map_of_changes_by_key_is_freed_incrementally(changes):
+def test_changes_of_a_revision_are_freed_a_few_at_a_time(changes):
     changes.free(2)  # Frees from at most one dict.
     assert len(changes) == 6
     for _ in range(6):

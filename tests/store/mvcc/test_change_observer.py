@@ -83,7 +83,7 @@ def test_observer_receives_each_revision_with_the_timestamp_of_its_request():
     assert [past.time_ns for past in noted] == [123]
 
 
-def test_observer_receives_only_the_first_changes_of_a_large_revision(
+def test_number_of_changes_reported_to_the_observer_per_revision_is_capped(
     subject, monkeypatch
 ):
     noted = []
@@ -96,7 +96,7 @@ def test_observer_receives_only_the_first_changes_of_a_large_revision(
     assert [key for key, _, _ in summarize(noted[0])[2]] == [b"a", b"b"]
 
 
-def test_snapshot_restore_reports_recent_revisions_to_observer_without_timestamps(
+def test_observer_is_told_of_the_latest_revisions_in_a_restored_snapshot(
     subject, monkeypatch
 ):
     monkeypatch.setattr(machine, "OBSERVED_CHANGES_MAX", 3)
@@ -121,7 +121,7 @@ def test_snapshot_restore_reports_recent_revisions_to_observer_without_timestamp
     assert change_log.OBSERVED_CHANGES_MAX > 3
 
 
-def test_the_changes_of_a_revision_stay_intact_after_its_compaction(subject):
+def test_copy_of_a_revisions_changes_stays_readable_after_compaction(subject):
     for key in (b"a", b"bc"):
         subject.put(key)
     subject.delete(b"a", range_end=b"c")

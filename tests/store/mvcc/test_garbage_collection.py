@@ -171,7 +171,7 @@ def test_key_can_be_overwritten_while_its_revision_is_partly_garbage_collected(
     assert subject.v3.size == subject.v3.live_size, "nothing else is left"
 
 
-def test_previous_value_lookup_stays_correct_while_its_revision_is_being_freed(
+def test_prev_kv_lookup_never_returns_a_wrong_value_during_garbage_collection(
     subject,
 ):
     """A watcher may receive a revision while that revision is being freed."""
@@ -293,7 +293,7 @@ def test_compaction_retains_previous_key_values_for_slow_watchers(compacted):
     assert [mod_revision_of(other) for other in others] == [2, 3, 4, 5]
 
 
-def test_history_for_slow_watchers_is_released_after_two_cleanup_intervals():
+def test_stalled_watcher_loses_its_compacted_history_after_two_cleanup_intervals():
     reader = SlowWatchClient()
     for _ in range(2):
         reader.v3.release_stalled_watcher_history()
@@ -303,19 +303,19 @@ def test_history_for_slow_watchers_is_released_after_two_cleanup_intervals():
 @pytest.mark.parametrize(
     ("limit", "received"), [(1500, [3, 4, 5, 6]), (1000, ["compacted"])]
 )
-def test_history_for_slow_watchers_is_limited_in_bytes(limit, received):
+def test_compacted_history_kept_for_slow_watchers_has_a_byte_limit(limit, received):
     assert SlowWatchClient(undelivered_bytes_max=limit).take_the_rest() == [
         2,
         *received,
     ]
 
 
-def test_history_for_slow_watchers_is_limited_in_revisions(monkeypatch):
+def test_compacted_history_kept_for_slow_watchers_has_a_revision_limit(monkeypatch):
     monkeypatch.setattr(store, "UNDELIVERED_REVISIONS_MAX", 3)
     assert SlowWatchClient().take_the_rest() == [2, "compacted"]
 
 
-def test_previous_key_value_still_in_use_survives_compaction_until_it_is_released():
+def test_pinned_prev_kv_survives_compaction_until_it_is_unpinned():
     subject = Subject()
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)

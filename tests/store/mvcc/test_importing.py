@@ -49,7 +49,7 @@ def publish(subject):
         pass
 
 
-def test_writes_applied_in_the_same_batch_as_an_import_stay_visible_to_the_audit_log(
+def test_changes_of_a_revision_stay_readable_after_a_later_key_import(
     subject,
 ):
     first = subject.put(b"a").revision
@@ -157,7 +157,7 @@ def test_readers_that_started_before_an_import_do_not_see_it(subject):
     assert len(everything(subject)) == 1500
 
 
-def test_a_transaction_in_the_same_batch_reads_the_state_before_an_import(subject):
+def test_txn_applied_just_before_an_import_reads_the_state_from_before_it(subject):
     """The ranges of a transaction are evaluated after the whole batch is applied."""
     read = pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))
     subject.put(b"a", b"0")
@@ -170,7 +170,7 @@ def test_a_transaction_in_the_same_batch_reads_the_state_before_an_import(subjec
     assert values == [b"0", b"1"]
 
 
-def test_imported_keys_of_one_revision_get_distinct_backend_keys(subject):
+def test_imported_keys_that_share_a_revision_stay_distinct_in_an_etcd_export(subject):
     import_keys(subject, kv(b"a"), kv(b"c"))
     import_keys(subject, kv(b"b"), kv(b"d", modified=8))
     names = [name for items in subject.v3.export_key_bucket()() for name, _ in items]
@@ -179,7 +179,7 @@ def test_imported_keys_of_one_revision_get_distinct_backend_keys(subject):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_imports_give_equal_state_regardless_of_garbage_collection_and_restores(seed):
+def test_checksum_after_imports_does_not_depend_on_garbage_collection_or_restores(seed):
     random, eager, lazy = Random(seed), Subject(), Subject()
     eager.grant(1)
     for _ in range(40):
@@ -224,7 +224,9 @@ def test_revision_bump_keeps_all_keys_and_compacts_all_earlier_revisions(
 
 @pytest.mark.parametrize("writes", [0, 1])
 @pytest.mark.parametrize("from_snapshot", [False, True])
-def test_a_watch_can_start_at_the_bumped_revision(subject, from_snapshot, writes):
+def test_watch_can_start_at_exactly_the_revision_set_by_a_revision_bump(
+    subject, from_snapshot, writes
+):
     """Patroni watches from the revision of its listing, not from the next one."""
     subject.put(b"a")
     finished(subject.v3.bump_revision(900))

@@ -30,7 +30,7 @@ def test_tree_finds_exactly_the_intervals_that_contain_a_key(given_, asked):
             assert set(found) == {item for item in model if contains(item, key)}
 
 
-def test_many_intervals_are_removed_one_by_one():
+def test_lookups_stay_correct_while_many_intervals_are_removed():
     subject = IntervalTree()
     left = [(b"%03d" % number, b"%03d" % (number + 3)) for number in range(300)]
     for within in left[::2] + left[1::2]:

@@ -3,7 +3,7 @@
 from kvd.store.mvcc.rpc_errors import LEASE_EXIST, LEASE_NOT_FOUND
 
 
-def test_lease_changes_are_recorded_only_while_enabled(subject):
+def test_lease_grants_and_revocations_are_recorded_only_while_tracking_is_on(subject):
     subject.grant(7)
     assert subject.v3.lease_changes is None
     subject.v3.lease_changes = []

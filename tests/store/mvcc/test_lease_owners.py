@@ -59,7 +59,7 @@ def test_owner_may_use_its_lease_after_another_user_attaches_a_key_to_it(request
     assert subject.restored().v3.check_permission(subject.by, request_) is None
 
 
-def test_owner_can_put_with_and_revoke_a_lease_that_holds_another_users_key():
+def test_owner_can_still_use_and_revoke_its_lease_with_another_users_key_on_it():
     subject = hijacked()
     assert isinstance(subject.submit(put=ANNS_PUT), ApplyResult)
     assert isinstance(subject.revoke(LEASE), ApplyResult)
@@ -91,9 +91,7 @@ def test_non_owner_with_different_permissions_cannot_revoke_the_lease():
 @pytest.mark.parametrize(
     ("owner", "user"), [("ann", "colleague"), ("ann", "root"), ("root", "bob")]
 )
-def test_non_owner_may_revoke_a_lease_if_root_or_equally_privileged_or_root_owns_it(
-    owner, user
-):
+def test_non_owner_with_sufficient_permissions_may_revoke_a_lease(owner, user):
     subject = cluster(owner=owner)
     subject.become(user)
     assert isinstance(subject.revoke(LEASE), ApplyResult)
@@ -131,7 +129,7 @@ def test_lease_granted_in_a_mixed_version_cluster_never_has_an_owner(request_):
     )
 
 
-def test_mixed_version_cluster_keeps_the_snapshots_and_checksums_of_release_1_0():
+def test_lease_owner_does_not_affect_snapshot_or_checksum_in_mixed_version_cluster():
     by_ann, by_bob = (cluster(LEASE_OWNERS - 1, owner) for owner in ("ann", "bob"))
     assert snapshot_of(by_ann) == snapshot_of(by_bob)
     assert finished(by_ann.v3.compute_checksum()) == finished(

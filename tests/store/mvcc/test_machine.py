@@ -187,7 +187,7 @@ def test_store_replaced_by_a_snapshot_restore_is_freed_incrementally(subject):
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_watcher_gets_a_whole_revision_even_if_a_snapshot_replaces_the_store(late):
+def test_watcher_gets_all_of_a_revision_despite_a_snapshot_restore_mid_delivery(late):
     """If ``late`` is set, the watcher is registered after the deletion."""
     subject = Subject(matches_max=50)
     keys = 3000
@@ -256,7 +256,7 @@ def test_reads_stay_correct_after_garbage_collecting_a_long_history():
         assert newest == set(range(revision - 6, revision + 1))
 
 
-def test_v3_store_has_no_time_triggered_proposals_and_ignores_internal_v2_writes(
+def test_v3_store_proposes_nothing_on_a_timer_and_ignores_emulated_v2_writes(
     subject,
 ):
     assert subject.v3.due_requests(time_ns=1) == ()
@@ -264,7 +264,7 @@ def test_v3_store_has_no_time_triggered_proposals_and_ignores_internal_v2_writes
     assert subject.v3.revision == 1
 
 
-def test_cheap_read_only_transaction_runs_locally_without_going_through_raft(
+def test_read_only_transaction_is_validated_and_evaluated_without_raft(
     subject, monkeypatch
 ):
     subject.put(b"a")
@@ -283,7 +283,9 @@ def test_cheap_read_only_transaction_runs_locally_without_going_through_raft(
         )
 
 
-def test_store_can_be_restored_from_an_encoded_history(subject):
+def test_snapshot_built_from_records_and_changes_restores_keys_leases_and_users(
+    subject,
+):
     """The history includes leases, users, and changes after the compaction."""
     subject.submit(user_add=pb.AuthUserAddRequest(name="ann"))
     subject.submit(role_add=pb.AuthRoleAddRequest(name="web"))
@@ -317,7 +319,7 @@ def test_oldest_watchable_revision_advances_with_compaction(subject):
     assert subject.v3.oldest_watchable_revision == 3
 
 
-def test_counting_and_scanning_keys_skips_deleted_keys(subject):
+def test_count_and_scan_cover_the_keys_of_a_range_up_to_the_limit(subject):
     for key in (b"a", b"b", b"c"):
         subject.put(key)
     assert subject.v3.count((b"b", None)) == 2
@@ -326,7 +328,7 @@ def test_counting_and_scanning_keys_skips_deleted_keys(subject):
     assert pb.KeyValue.FromString(records[0]).key == b"a"
 
 
-def test_items_exported_in_etcds_backend_format_are_keyed_by_revision(subject):
+def test_export_in_etcds_boltdb_format_uses_revisions_as_keys(subject):
     subject.put(b"a")
     subject.delete(b"a")
     items = [item for step in subject.v3.export_key_bucket()() for item in step]
@@ -364,7 +366,7 @@ def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
 
 @pytest.mark.parametrize("singles", [253, 254, 255])
 @pytest.mark.parametrize("is_last", [False, True])
-def test_snapshot_round_trips_when_a_chunk_fills_up_before_a_transaction_or_the_end(
+def test_snapshot_round_trips_wherever_a_chunk_boundary_falls(
     subject, singles, is_last
 ):
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"a", b"b")]

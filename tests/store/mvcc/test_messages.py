@@ -69,13 +69,11 @@ def test_protobuf_schema_is_backward_compatible_with_the_released_schema():
         ("/etcdserverpb.Maintenance/Status", {"reads", "learner"}),
     ],
 )
-def test_rpc_method_properties_are_read_from_a_custom_protobuf_method_option(
-    path, traits
-):
+def test_rpc_method_traits_are_read_from_a_custom_protobuf_option(path, traits):
     assert pb.METHODS[path].traits == traits
 
 
-def test_every_declared_rpc_method_property_is_used_by_some_method():
+def test_every_trait_declared_in_the_proto_files_is_used_by_some_rpc_method():
     declared = {field.name.replace("_", "-") for field in pb.Traits.DESCRIPTOR.fields}
     assert declared == set().union(*(method.traits for method in pb.METHODS.values()))
 
@@ -95,7 +93,7 @@ def test_another_etcd_client_library_can_be_imported_in_the_same_process(imports
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_a_message_is_encoded_as_etcd_does():
+def test_put_request_is_serialized_to_the_same_bytes_as_in_etcd():
     put = pb.PutRequest(key=b"a", value=b"1")
     assert put.SerializeToString() == bytes.fromhex("0a0161 120131")
 

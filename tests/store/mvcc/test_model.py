@@ -232,7 +232,7 @@ def test_store_size_is_the_same_after_a_restore(taken):
     assert (subject.v3.size, subject.v3.live_size) == (again.size, again.live_size)
 
 
-def test_reader_continues_while_a_snapshot_replaces_the_store():
+def test_range_in_progress_is_unaffected_by_a_snapshot_restore():
     subject = Subject()
     for number in range(1100):
         subject.put(b"%d" % number)

@@ -126,7 +126,7 @@ def test_count_only_range_returns_no_records(many):
     assert result.count == many.range(**EVERYTHING)[1].count > 0
 
 
-def test_range_over_many_keys_is_evaluated_incrementally(subject, monkeypatch):
+def test_range_over_many_keys_is_evaluated_in_several_steps(subject, monkeypatch):
     monkeypatch.setattr(ranges, "SHORT_KEYS", 3)
     for key in (b"a", b"b", b"c", b"d"):
         subject.put(key)
@@ -213,7 +213,7 @@ def test_range_in_progress_protects_its_revision_from_garbage_collection(subject
     assert subject.v3.has_garbage
 
 
-def test_response_size_of_a_range_request_is_known_before_it_is_evaluated(subject):
+def test_number_of_records_in_a_range_is_estimated_without_evaluating_it(subject):
     for number in range(6):
         subject.put(b"%d" % number)
     subject.put(b"0")
@@ -240,7 +240,7 @@ def test_transaction_cost_grows_with_the_keys_examined(subject):
     assert subject.v3.txn_cost(few) < subject.v3.txn_cost(many)
 
 
-def test_revision_filters_can_drop_a_single_key_result_without_changing_the_count(
+def test_key_filtered_out_by_min_mod_revision_is_still_counted(
     subject,
 ):
     subject.put(b"a")

@@ -107,7 +107,7 @@ def begin_long_compare(subject, *operations):
     return steps
 
 
-def test_read_only_transaction_keeps_its_revision_after_a_compaction(subject):
+def test_read_only_transaction_in_progress_is_unaffected_by_a_compaction(subject):
     steps = begin_long_compare(subject, READ)
     revision = subject.v3.revision
     subject.put(KEYS[-1])

@@ -57,7 +57,7 @@ def steps_of(steps):
     return sum(1 for _ in steps)
 
 
-def test_snapshot_yields_to_the_reactor_while_skipping_keys_newer_than_its_revision(
+def test_snapshot_of_a_large_store_is_written_in_many_small_steps(
     full,
 ):
     assert steps_of(full.v3.snapshot().chunks) > KEYS
@@ -86,7 +86,7 @@ def test_hash_kv_yields_to_the_reactor_while_skipping_compacted_changes(full):
 
 
 @pytest.mark.parametrize("last", [b"0", b"z"])
-def test_range_after_a_large_deletion_in_a_transaction_runs_incrementally(full, last):
+def test_range_in_a_transaction_skips_many_deleted_keys_in_small_steps(full, last):
     """``last`` is deleted after the range, which must not see that change."""
     result = full.txn(
         success=[
@@ -138,7 +138,7 @@ def test_revoking_a_large_lease_keeps_the_keys_of_other_leases(subject, monkeypa
     assert subject.range(**EVERYTHING)[1].count == 0
 
 
-def test_copy_of_a_sorted_map_minus_some_keys_is_built_incrementally():
+def test_sorted_map_without_some_keys_is_copied_in_several_steps():
     numbers: SortedMap[int, int] = SortedMap()
     for number in range(5000):
         numbers.put(number, -number)
@@ -151,7 +151,7 @@ def test_copy_of_a_sorted_map_minus_some_keys_is_built_incrementally():
     assert 3 <= steps_of(numbers.copy_without(gone)) <= 5
 
 
-def test_transaction_that_scans_the_store_too_often_is_rejected(subject, monkeypatch):
+def test_transaction_that_examines_too_many_keys_is_rejected(subject, monkeypatch):
     monkeypatch.setattr(machine, "_TXN_COST_BASE", 0)
     fill(subject)
     compare = pb.Compare(**EVERYTHING, target=pb.Compare.VERSION, version=1)

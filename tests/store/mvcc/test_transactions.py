@@ -152,7 +152,7 @@ def test_nested_txn_comparisons_see_the_state_from_before_the_outer_transaction(
     assert [kv.key for kv in subject.range(**EVERYTHING)[0]] == [b"a", b"yes"]
 
 
-def test_put_can_keep_the_existing_value_or_lease(subject):
+def test_put_with_ignore_value_or_ignore_lease_keeps_the_existing_one(subject):
     subject.grant(7)
     subject.put(b"a", b"1", lease=7)
     subject.txn(success=[put(b"a", lease=0, ignore_value=True)])
@@ -191,7 +191,7 @@ def test_rejected_transaction_changes_nothing(
     assert subject.txn(success=[put(b"x")], failure=[operation]).revision == 5
 
 
-def test_readable_revisions_do_not_depend_on_garbage_collection():  # T08
+def test_reads_below_the_compacted_revision_fail_regardless_of_garbage_collection():  # T08
     """Members free history at their own pace, but must agree on what is readable."""
     members = [Subject(), Subject(), Subject()]
     for member in members:
@@ -281,7 +281,7 @@ def test_put_with_an_unknown_lease_is_rejected(subject):
     assert subject.v3.revision == 1
 
 
-def test_only_a_transaction_with_changes_is_reported_as_applied(subject):
+def test_error_for_an_unsendable_response_says_if_the_transaction_was_applied(subject):
     delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
     subject.put(b"a")
     assert subject.txn(success=[delete]).value.has_changes

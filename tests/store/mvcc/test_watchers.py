@@ -86,7 +86,7 @@ def test_key_prefix_and_range_watchers_receive_only_matching_changes(subject):
     assert [len(item.received) for item in recorders] == [1, 6, 3, 8, 5, 18, 7]
 
 
-def test_watcher_added_while_a_large_revision_is_delivered_gets_none_of_its_events():
+def test_watcher_added_while_a_revision_is_being_delivered_starts_at_the_next_one():
     subject = Subject(matches_max=2)
     first = RecordingWatcher(subject, b"a", b"\0")
     put(subject, b"a", b"b", b"c", b"d", b"e")
@@ -312,7 +312,9 @@ def test_each_batch_of_watch_deliveries_is_limited_in_changes_and_bytes(
     assert {len(item.received) for item in recorders} == {count}
 
 
-def test_each_delivery_batch_iterates_over_the_pending_watchers_only_once(subject):
+def test_delivery_does_not_restart_its_scan_of_queued_watchers_for_each_watcher(
+    subject,
+):
     """Finding a dict's first item is slow after many earlier items were removed."""
     searches = []
 
@@ -332,7 +334,7 @@ def test_each_delivery_batch_iterates_over_the_pending_watchers_only_once(subjec
     assert searches == [len(recorders), 1]
 
 
-def test_watchers_of_very_long_prefixes_still_receive_matching_changes(
+def test_prefix_watchers_still_match_beyond_the_limit_on_distinct_prefix_lengths(
     subject, monkeypatch
 ):
     monkeypatch.setattr(watchers, "PREFIX_LENGTHS_MAX", 2)
@@ -350,7 +352,9 @@ def test_watchers_of_very_long_prefixes_still_receive_matching_changes(
     assert [len(item.received) for item in recorders] == [2, 2, 1]
 
 
-def test_slightly_lagging_watcher_does_not_wait_for_far_lagging_ones(monkeypatch):
+def test_nearly_synced_watcher_catches_up_before_watchers_that_are_far_behind(
+    monkeypatch,
+):
     subject = Subject(matches_max=10)
     monkeypatch.setattr(machine, "NEAR_REVISIONS", 5)
     for _ in range(300):
@@ -372,7 +376,7 @@ def test_slightly_lagging_watcher_does_not_wait_for_far_lagging_ones(monkeypatch
     assert {item.received[-1] for item in (near, *far)} == {"+a302"}
 
 
-def test_compaction_waits_for_watchers_with_pending_changes(subject):
+def test_compaction_does_not_drop_changes_that_are_still_being_delivered(subject):
     """The watchers receive four revisions in the first step, and the rest later."""
     keys = [b"a%02d" % number for number in range(30)]
     recorders = [RecordingWatcher(subject, b"a", b"b") for _ in range(20)]
@@ -412,7 +416,9 @@ def test_watcher_gets_previous_key_values_despite_a_compaction(subject):
 
 
 @pytest.mark.parametrize("position", [3, 2])
-def test_exception_during_delivery_cancels_only_that_watcher_group(subject, position):
+def test_callback_exception_cancels_only_the_watchers_being_notified_with_it(
+    subject, position
+):
     """The failing watchers are synced at ``position`` 3, and behind at 2."""
 
     subject.put(b"a")
@@ -447,7 +453,7 @@ def test_exception_during_delivery_cancels_only_that_watcher_group(subject, posi
     assert subject.v3.size == subject.v3.live_size
 
 
-def test_many_watchers_behind_a_compaction_are_canceled_incrementally(subject):
+def test_many_watchers_of_compacted_revisions_are_canceled_in_small_batches(subject):
     count = 2 * watchers.CALLBACKS_MAX
     recorders = [RecordingWatcher(subject, b"a", takes=False) for _ in range(count)]
     subject.put(b"a")

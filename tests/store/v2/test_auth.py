@@ -85,7 +85,7 @@ def test_user_can_be_created_and_updated(subject):
     assert subject.auth.password_hash("bert") == ""
 
 
-def test_user_put_with_roles_creates_the_user_unless_it_exists_or_has_no_password(
+def test_creating_a_user_fails_if_it_exists_or_has_no_password(
     subject,
 ):
     roles = ("b", "a", "b")
@@ -98,7 +98,7 @@ def test_user_put_with_roles_creates_the_user_unless_it_exists_or_has_no_passwor
     subject.assert_rejected(subject.user("bob"), 400, empty)
 
 
-def test_role_grants_are_applied_before_revokes_and_each_is_validated(subject):
+def test_granting_a_duplicate_role_or_revoking_an_ungranted_one_is_rejected(subject):
     missing = "auth: User ann does not exist."
     subject.assert_rejected(subject.user("ann", "h", grant=("a",)), 404, missing)
     subject.user("ann", "h", roles=("a",))
@@ -159,7 +159,7 @@ def test_account_names_are_listed_in_byte_order_and_hidden_names_are_omitted(sub
 # -- roles --
 
 
-def test_a_role_is_stored_as_it_was_posted(subject):
+def test_new_role_is_stored_verbatim_without_sorting_or_deduplication(subject):
     empty = Permissions((), None)
     posted = subject.role("r", ("/b", "/a", "/b"), None, grant=empty, revoke=empty)
     role = Role("r", Permissions(("/b", "/a", "/b"), None), empty, empty)
@@ -191,7 +191,7 @@ def test_key_pattern_grants_and_revokes_are_validated_and_stored_sorted(subject)
     assert subject.auth.role("r") == left.account
 
 
-def test_revoking_an_absent_permission_succeeds_once_and_is_then_rejected(subject):
+def test_first_revoke_of_an_absent_permission_turns_null_lists_into_empty_ones(subject):
     subject.role("r")
     absent = Permissions(("/never",), None)
     assert subject.role("r", revoke=absent).account.permissions == Permissions((), ())
@@ -295,7 +295,7 @@ def test_permission_pattern_matches_an_exact_key_path_or_a_prefix(
     assert not permissions.allow(path, write=True, recursive=False)
 
 
-def test_any_of_a_users_roles_may_grant_access_and_lookups_count_in_the_statistics(
+def test_access_check_tries_each_role_of_the_user_and_counts_the_role_lookups(
     subject,
 ):
     subject.user("root", "h")
@@ -378,7 +378,7 @@ def test_malformed_request_is_rejected_and_changes_nothing(subject, body):
     assert state_of(subject.auth) == before
 
 
-def test_snapshot_restores_all_accounts_from_bounded_chunks(subject):
+def test_many_accounts_are_snapshotted_in_small_chunks_and_fully_restored(subject):
     subject.user("root", "h")
     subject.role("r", ("/*",), None, grant=Permissions((), None))
     for number in range(300):

@@ -88,7 +88,7 @@ def test_member_with_a_smaller_history_limit_keeps_a_snapshots_newest_events(
     assert values_from(again, 2001) == ["2000"]
 
 
-def test_watcher_dropped_after_a_restore_can_resume_from_the_history(
+def test_watcher_closed_by_a_backlog_during_a_restore_can_resume_from_history(
     written, make_subject, monkeypatch
 ):
     monkeypatch.setattr(watchers, "PENDING_MAX", 1000)
@@ -139,7 +139,9 @@ def test_large_events_evict_older_events_from_the_history(make_subject):
     assert subject.v2.oldest_watchable_index == 141
 
 
-def test_removed_values_count_toward_the_history_size(make_subject):
+def test_values_of_deleted_and_expired_keys_count_toward_the_history_size_limit(
+    make_subject,
+):
     subject = make_subject()
     for number in range(40):
         subject.set(f"/{number}", large(number), expiration_ns=subject.now + 1)
@@ -172,7 +174,7 @@ def files(v2):
     return {id(file) for file in found}, len(found)
 
 
-def test_event_history_and_key_tree_share_value_objects_even_after_a_restart(
+def test_values_are_not_duplicated_in_memory_between_history_and_key_tree(
     make_subject,
 ):
     subject = overwritten(make_subject, 10)

@@ -36,7 +36,7 @@ def test_every_key_import_raises_the_v2_index(subject):
     assert import_node(subject, "/a").etcd_index == subject.v2.index == 901
 
 
-def test_watchers_cannot_miss_an_import_silently(subject):
+def test_import_cancels_the_watchers_that_would_otherwise_miss_it(subject):
     subject.set("/a")
     noted = []
     subject.v2.observe_changes(noted.append)
@@ -53,9 +53,7 @@ def test_watchers_cannot_miss_an_import_silently(subject):
 
 
 @pytest.mark.parametrize("depth", [1, 3, 12])
-def test_imported_directory_keeps_its_children_and_checksums_in_progress_stay_valid(
-    subject, depth
-):
+def test_importing_over_an_existing_directory_keeps_its_children(subject, depth):
     key = "/d" * 12 + "/key"
     subject.set(key, "1")
     before, checking = (
@@ -119,5 +117,5 @@ def test_only_import_commands_need_a_higher_feature_level(subject, op, by):
 
 
 @pytest.mark.parametrize("body", [b"", b"\1", b"\2", b"\2" + b"\xff" * 13])
-def test_truncated_command_is_not_recognized_as_an_import_command(subject, body):
+def test_truncated_command_does_not_require_the_feature_level_of_imports(subject, body):
     assert subject.v2.required_feature_level(body) == 1

@@ -77,7 +77,7 @@ class ForgetsExpiriesAtRestart(V2):
         self._store.expiries = ExpiryIndex()
 
 
-def test_ttl_expires_exactly_once_and_on_time_across_a_restart(make_subject):
+def test_key_expires_exactly_once_and_on_time_across_a_restart(make_subject):
     ttl_once(make_subject, V2)
     with pytest.raises(AssertionError):
         ttl_once(make_subject, ForgetsExpiriesAtRestart)
@@ -106,7 +106,7 @@ def test_directory_expires_with_its_subtree_as_one_event(subject):
     assert subject.get("/d").node.expiration_ns is None
 
 
-def test_mass_key_expiration_is_split_into_sync_commands_of_bounded_size(subject):
+def test_expiry_of_many_keys_is_split_into_raft_entries_of_bounded_size(subject):
     """Rule K02 has limits on the nodes per entry and on the entries per call."""
     from kvd.store.v2.machine import EXPIRE_MAX, SYNCS_MAX
 
@@ -391,7 +391,7 @@ def test_ttl_refresh_notifies_no_watcher(subject):
     assert one.steps() == live.steps() == replay.steps() == [("set", "/k", 5)]
 
 
-def test_hidden_keys_are_neither_listed_nor_watched(subject):
+def test_underscore_prefixed_keys_are_hidden_from_parent_listings_and_watches(subject):
     root = subject.watch("/", recursive=True, stream=True)
     above = subject.watch("/a", recursive=True, stream=True)
     inside = subject.watch("/a/_h", recursive=True, stream=True)

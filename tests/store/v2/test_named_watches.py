@@ -56,7 +56,7 @@ class RegistersWithoutScanning(V2):
         return WatchResult(store.index, None, store.hub.add(watcher))
 
 
-def test_watch_registration_and_history_scan_are_atomic(make_subject):
+def test_watch_from_any_index_gets_the_first_event_at_or_after_it(make_subject):
     no_event_is_lost(make_subject, V2)
     with pytest.raises(AssertionError):
         no_event_is_lost(make_subject, RegistersWithoutScanning)
@@ -225,7 +225,9 @@ class SkipsWhatHistoryLacks(V2):
         super()._install_snapshot(replace_store)
 
 
-def test_events_are_neither_early_nor_skipped_across_a_snapshot_install(make_subject):
+def test_watcher_gets_only_applied_events_and_skips_none_across_a_snapshot_install(
+    make_subject,
+):
     check_no_early_or_skipped_events(make_subject, V2)
     for mutant in (CallsBackAtOnce, SkipsOnSnapshot, SkipsWhatHistoryLacks):
         with pytest.raises(AssertionError):
@@ -406,7 +408,9 @@ def test_10k_watchers_use_bounded_memory_and_are_released(subject):
     assert len(hub._paths) == 0
 
 
-def test_change_examines_only_the_matching_watchers_out_of_10k(subject, monkeypatch):
+def test_write_notifies_its_one_watcher_without_visiting_10k_unrelated_ones(
+    subject, monkeypatch
+):
     for number in range(10_000):
         subject.watch(f"/w/{number}", recursive=True)
     looked = []

@@ -42,7 +42,7 @@ def node(
 # -- get --
 
 
-def test_the_root_of_a_new_store_has_no_key_and_no_indexes(subject):
+def test_root_of_a_new_store_is_an_empty_directory_with_zero_indexes(subject):
     event = subject.get("/")
     assert event == Event("get", node("", None, 0, 0, dir=True), None, 0, False)
 
@@ -54,14 +54,14 @@ def test_key_not_found_error_names_the_first_missing_path_segment(subject):
     assert error_fields(rejection.value) == (100, "/a/no", 1)
 
 
-def test_internal_node_lookup_does_not_affect_the_statistics(subject):
+def test_looking_up_a_node_directly_is_not_counted_as_a_get_in_the_statistics(subject):
     subject.set("/a", "1")
     before = list(subject.v2.stats.values())
     assert has_value(subject.v2.find("/a"), b"1")
     assert list(subject.v2.stats.values()) == before
 
 
-def test_path_through_a_file_fails_with_not_a_directory(subject):
+def test_get_of_a_path_below_a_file_fails_with_not_a_directory(subject):
     subject.set("/a/b", "1")
     with pytest.raises(RequestError) as rejection:
         subject.get("/a/b/c/d")
@@ -136,7 +136,7 @@ def test_directory_listing_in_progress_is_unaffected_by_later_writes(subject):
 # -- set --
 
 
-def test_set_creates_parent_directories_with_the_keys_index_and_no_extra_events(
+def test_set_creates_missing_parent_directories_at_the_same_index_as_the_key(
     subject,
 ):
     event = subject.set("/a/b/c", "1")
@@ -147,7 +147,7 @@ def test_set_creates_parent_directories_with_the_keys_index_and_no_extra_events(
     assert subject.get("/a").node.created_index == 1
 
 
-def test_set_over_a_file_makes_a_new_node_and_forgets_its_ttl(subject):
+def test_set_on_an_existing_key_resets_its_created_index_and_clears_its_ttl(subject):
     subject.set("/k", "1", expiration_ns=FAR)
     event = subject.set("/k", "2")
     assert event.node == node("/k", "2", 2, 2)
@@ -161,7 +161,7 @@ def test_set_on_a_directory_is_rejected(subject):
     assert error_fields(subject.set("/d", dir=True)) == (102, "/d", 1)
 
 
-def test_set_dir_over_a_file_replaces_it_and_discards_the_value(subject):
+def test_set_with_the_dir_flag_replaces_a_file_with_a_directory(subject):
     subject.set("/k", "1")
     event = subject.set("/k", "ignored", dir=True)
     assert event.node == node("/k", None, 2, 2, dir=True)
@@ -231,7 +231,7 @@ def test_update_of_a_directory_changes_only_its_ttl(subject):
     assert subject.get("/d").node.expiration_ns is None
 
 
-def test_update_of_a_directory_after_a_snapshot_leaves_the_snapshot_alone(subject):
+def test_updating_a_directory_does_not_change_a_snapshot_in_progress(subject):
     subject.set("/d", dir=True)
     before = state_of(subject.v2)
     section = subject.v2.snapshot()
@@ -292,7 +292,7 @@ def test_compare_and_delete_removes_a_matching_key(subject):
 # -- delete --
 
 
-def test_delete_removes_a_file_whatever_the_flags(subject):
+def test_file_can_be_deleted_with_or_without_the_dir_and_recursive_flags(subject):
     for flags in ({}, {"dir": True}, {"recursive": True}):
         subject.set("/k", "1")
         event = subject.delete("/k", **flags)
@@ -359,7 +359,7 @@ def test_ttl_of_a_directory_can_be_refreshed_by_an_update(subject):
     assert event.node.expiration_ns == FAR
 
 
-def test_create_and_post_ignore_the_refresh_flag(subject):
+def test_create_and_in_order_create_ignore_the_refresh_flag(subject):
     created = subject.create("/k", refresh=True, expiration_ns=FAR)
     assert not created.refresh
     assert created.node.value == ""
@@ -373,7 +373,7 @@ def test_malformed_command_returns_an_error(subject):
     assert error_fields(subject.apply(b"\xff"))[0] == 300
 
 
-def test_statistics_reproduce_etcd_quirks(subject):
+def test_statistics_count_some_failed_operations_as_successes_like_etcd(subject):
     """As in etcd, some operations that fail late are counted as successes."""
     subject.set("/f", "1")
     subject.set("/d", dir=True)
@@ -419,7 +419,7 @@ def test_statistics_reproduce_etcd_quirks(subject):
     assert subject.v2.index == 2
 
 
-def test_counters_used_only_by_prometheus_metrics_track_creates_gets_and_watches(
+def test_recursive_gets_watch_requests_and_creates_under_a_file_are_counted(
     subject,
 ):
     stats = subject.v2.stats
@@ -460,7 +460,9 @@ def test_oldest_index_in_the_event_history_advances_as_events_are_evicted(make_s
         subject.watch("/f", since=1)
 
 
-def test_internal_writes_advance_the_v2_index_but_are_invisible_to_clients(subject):
+def test_emulated_member_and_auth_writes_advance_the_v2_index_but_stay_invisible(
+    subject,
+):
     from kvd.store.state_machine import EmulatedV2Write
 
     actions = ("create", "set", "update", "delete")
@@ -476,7 +478,9 @@ def test_internal_writes_advance_the_v2_index_but_are_invisible_to_clients(subje
     assert subject.watch("/", recursive=True, since=1).steps() == [("set", "/k", 5)]
 
 
-def test_internal_reads_update_the_statistics_without_advancing_the_index(subject):
+def test_emulated_member_and_auth_reads_are_counted_without_advancing_the_index(
+    subject,
+):
     from kvd.store.state_machine import EmulatedV2Write
 
     before = subject.v2.stats.values()[:2]
@@ -488,6 +492,6 @@ def test_internal_reads_update_the_statistics_without_advancing_the_index(subjec
     assert after == (before[0] + 1, before[1] + 2)
 
 
-def test_sync_command_without_a_timestamp_expires_nothing(subject):
+def test_expiry_command_without_a_cutoff_time_expires_nothing(subject):
     subject.set("/k", expiration_ns=FAR)
     assert subject.do(Op.SYNC) == ()

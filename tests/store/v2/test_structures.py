@@ -95,7 +95,7 @@ def test_names_with_colliding_hashes_cannot_grow_a_directorys_table_without_limi
         tree.BUCKET_MAX = bounds
 
 
-def test_preallocated_directory_stores_all_children():
+def test_directory_holds_all_its_children_regardless_of_its_reserved_capacity():
     for children in (10, 1_025, 100_000):
         d = directory()
         d.reserve(children)
@@ -110,7 +110,7 @@ def test_empty_directory_is_truthy():
     assert len(directory()) == 0
 
 
-def test_directory_node_without_a_container_for_its_children_violates_an_invariant():
+def test_lookup_in_a_directory_whose_child_table_is_missing_raises_an_error():
     d = directory()
     d.items = None
     with pytest.raises(InvariantViolated):
@@ -153,7 +153,7 @@ def test_restored_store_behaves_like_the_original():
     assert again.keys() == subject.keys()
 
 
-def test_indexes_used_by_internal_writes_stay_in_the_history_after_a_snapshot():
+def test_watch_can_start_at_an_index_used_by_an_emulated_write_after_a_restore():
     from kvd.store.state_machine import EmulatedV2Write
 
     subject = Subject()
@@ -268,7 +268,7 @@ def test_snapshot_chunk_boundaries_do_not_affect_the_restore(size, offset):
     assert state_of(again) == state_of(subject.v2)
 
 
-def test_final_restore_step_defers_freeing_the_old_state():
+def test_old_key_tree_is_freed_in_later_steps_after_a_snapshot_restore():
     source, other = filled(), Subject()
     for number in range(1_000):
         other.set(f"/{number}/a", "1", expiration_ns=NOW + number)
@@ -308,7 +308,7 @@ def test_truncated_snapshot_is_rejected_at_every_length():
 
 @given(st.data())
 @settings(max_examples=300, deadline=None)
-def test_corrupt_snapshot_either_loads_or_raises_storage_error(data):
+def test_snapshot_with_a_changed_byte_raises_nothing_but_storage_error(data):
     subject = Subject()
     subject.set("/a/b", "1", expiration_ns=NOW)
     subject.delete("/a", recursive=True)
@@ -357,7 +357,7 @@ def test_snapshot_with_an_unknown_event_action_is_rejected():
         restore(V2(), subject.v2, [bytes(data)])
 
 
-def test_snapshot_event_without_indexes_is_rejected():
+def test_snapshot_with_a_truncated_history_event_is_rejected():
     subject = Subject()
     subject.set("/k", "1")
     data = b"".join(chunks_of(subject.v2))
@@ -405,7 +405,7 @@ def test_deeply_nested_key_takes_memory_in_proportion_to_its_path_length():
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-def test_listing_a_deeply_nested_key_takes_memory_in_proportion_to_its_path_names(
+def test_listing_a_deeply_nested_key_uses_memory_linear_in_its_depth(
     ordered,
 ):
     subject = Subject()
@@ -459,7 +459,9 @@ def test_adding_keys_at_the_end_of_a_compressed_path_keeps_it_compressed():
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
 
 
-def test_lookup_inside_a_compressed_path_compares_the_path_only_once(monkeypatch):
+def test_lookup_in_a_chain_of_single_child_directories_scans_the_chain_only_once(
+    monkeypatch,
+):
     """Comparing the whole chain once per directory would take seconds."""
     subject = Subject()
     subject.set("/a" * 100 + "/x", "1")
@@ -474,14 +476,14 @@ def test_lookup_inside_a_compressed_path_compares_the_path_only_once(monkeypatch
     assert len(compared) == 1
 
 
-def test_splitting_a_directory_without_path_compression_violates_an_invariant():
+def test_splitting_an_ordinary_directory_as_if_it_were_a_chain_raises_an_error():
     d = directory()
     d.put("a", directory())
     with pytest.raises(InvariantViolated):
         d.split_directory_chain(["a", "b"])
 
 
-def test_a_deep_path_needs_no_recursion():
+def test_key_nested_3000_levels_deep_does_not_hit_the_recursion_limit():
     subject = Subject()
     path = "/d" * 3_000
     subject.set(path, "1")
@@ -602,7 +604,7 @@ def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
     assert subject.keys("/d") == ["/d/1"]
 
 
-def test_notifying_watchers_also_frees_removed_directories_incrementally():
+def test_deleted_directory_is_freed_in_the_steps_that_publish_watch_events():
     subject = Subject()
     for number in range(3_000):
         subject.set(f"/d/{number}", "1")

@@ -60,7 +60,7 @@ def test_command_value_may_be_given_as_str():
         assert encode_command(as_text) == encode_command(command)
 
 
-def test_sync_command_allows_an_empty_path_and_time_zero():
+def test_expiry_command_round_trips_with_an_empty_path_and_a_zero_cutoff_time():
     sync = Command(Op.SYNC, "", expiration_ns=0, limit=7)
     assert decode_command(encode_command(sync)) == sync
 
@@ -123,7 +123,7 @@ def test_huge_ttl_overflows_the_same_way_as_in_etcds_go_code(ttl, expected):
     assert -(2**63) <= expected < 2**63
 
 
-def test_ttl_that_ends_at_time_zero_means_no_expiration():
+def test_ttl_that_would_end_exactly_at_the_unix_epoch_means_no_expiration():
     assert expiration_from_ttl(-SECOND, 1) is None
 
 
@@ -168,11 +168,11 @@ def test_expiration_before_the_year_2000_makes_a_set_or_created_key_permanent(su
         b"\2\0" + bytes(12) + encode_command(Command(Op.SET, "/k", by=Principal())),
     ],
 )
-def test_malformed_authenticated_command_is_rejected(body):
+def test_command_with_a_malformed_user_field_is_rejected(body):
     with pytest.raises(RequestError):
         decode_command(body)
 
 
-def test_command_with_an_auth_index_too_large_to_encode_is_rejected():
+def test_encoding_rejects_an_auth_store_index_above_64_bits():
     with pytest.raises(RequestError):
         encode_command(Command(Op.SET, "/k", by=Principal("", 2**64)))

@@ -38,7 +38,7 @@ def test_one_shot_watcher_fires_once_and_is_unregistered(subject):
     assert subject.v2.stats.watchers == 0
 
 
-def test_failed_writes_and_implicit_parents_produce_no_events(subject):
+def test_failed_writes_and_auto_created_parent_directories_notify_no_watcher(subject):
     seen = subject.watch("/a", recursive=False, stream=True)
     subject.create("/a/b/c", "1")
     subject.create("/a/b/c", "1")
@@ -75,7 +75,7 @@ def test_directory_removal_is_cheap_with_many_deep_watchers(subject, shared):
     assert all(actions_and_keys(item) == [("delete", "/d")] for item in seen)
 
 
-def test_streaming_watcher_on_a_removed_key_receives_the_removal_twice(subject):
+def test_streaming_watcher_gets_the_deletion_of_its_own_key_twice(subject):
     for remove in (
         lambda: subject.delete("/k"),
         lambda: subject.cad("/k", prev_value="1"),
@@ -91,7 +91,7 @@ def test_streaming_watcher_on_a_removed_key_receives_the_removal_twice(subject):
         above.watched.cancel()
 
 
-def test_removal_under_a_hidden_directory_is_hidden_from_outer_watchers(subject):
+def test_deletion_in_a_hidden_directory_is_not_sent_to_watchers_of_its_parent(subject):
     subject.set("/_h/d/x", "1")
     above = subject.watch("/", recursive=True)
     beside = subject.watch("/_h", recursive=True)
@@ -100,7 +100,7 @@ def test_removal_under_a_hidden_directory_is_hidden_from_outer_watchers(subject)
     assert actions_and_keys(beside) == [("delete", "/_h/d")]
 
 
-def test_history_replay_matches_by_prefix_and_includes_hidden_keys(subject):
+def test_watch_from_a_past_index_matches_by_string_prefix_and_sees_hidden_keys(subject):
     subject.set("/d/_h", "1")
     subject.set("/d/k", "2")
     subject.delete("/d", recursive=True)
@@ -114,13 +114,13 @@ def test_history_replay_matches_by_prefix_and_includes_hidden_keys(subject):
     assert actions_and_keys(replay("/", since=1)) == []
 
 
-def test_history_replay_does_not_match_a_file_deletion_by_path_prefix(subject):
+def test_replayed_file_deletion_is_not_sent_to_watchers_of_a_longer_path(subject):
     subject.set("/d", "1")
     subject.delete("/d")
     assert actions_and_keys(subject.watch("/dxyz", since=1)) == []
 
 
-def test_canceled_watcher_gets_no_events_from_the_current_batch(subject):
+def test_watcher_canceled_between_apply_and_publish_gets_no_event(subject):
     seen = subject.watch("/k", stream=True)
     one = subject.watch("/k")
     from kvd.store.v2.commands import Command, Op, encode_command
@@ -152,7 +152,7 @@ def test_watcher_callback_may_add_and_cancel_watchers(subject):
     assert actions_and_keys(later) == [("set", "/k")]
 
 
-def test_two_watchers_of_one_path_are_released_independently(subject):
+def test_canceling_one_of_two_watchers_of_a_path_leaves_the_other_active(subject):
     first, second = subject.watch("/k"), subject.watch("/k")
     beside = subject.watch("/j")  # a path of the same length
     first.watched.cancel()

@@ -79,7 +79,7 @@ def test_isolated_member_catches_up_after_the_partition_heals(cluster):
     assert not leader.is_leader
 
 
-def test_reconnecting_one_isolated_member_leaves_another_isolated(cluster):
+def test_healing_one_isolated_member_leaves_the_other_isolated(cluster):
     first, second, _ = cluster.members
     first.isolate()
     second.isolate()
@@ -246,7 +246,7 @@ def test_watch_relists_after_the_event_history_is_cleared(cluster):
     assert event.node.value == "3"
 
 
-def test_clearing_the_event_history_skips_stopped_members(cluster):
+def test_clear_history_works_while_a_member_is_down(cluster):
     cluster.drop_leader()
     cluster.clear_history()
 

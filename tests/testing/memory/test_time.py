@@ -40,7 +40,7 @@ def test_key_expires_after_advancing_by_its_ttl(member):
         member.result_of(client.get("/session"))
 
 
-def test_watchers_see_a_key_expire_before_advancing_the_clock_returns(cluster):
+def test_advance_delivers_a_key_expiry_to_watchers_before_it_returns(cluster):
     client = cluster.client()
     cluster.result_of(client.set("/session", "ann", ttl=30))
     watch = client.watch("/session")
@@ -97,7 +97,7 @@ def test_timers_fire_at_their_scheduled_virtual_time(member):
     assert ran == [1, 2, 3]
 
 
-def test_timers_scheduled_by_other_timers_fire_within_the_same_clock_advance(member):
+def test_advance_also_runs_the_timers_that_other_timers_schedule(member):
     ran = []
 
     def again():
@@ -226,7 +226,7 @@ def test_infinite_loop_raises_an_error_that_names_the_function(seconds):
             timer.cancel()
 
 
-def test_reactor_iteration_limit_applies_per_virtual_second():
+def test_iteration_limit_does_not_trip_during_a_long_idle_advance():
     with InMemoryMember(iterations_max=100) as member:
         member.advance(60)
 
