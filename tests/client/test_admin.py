@@ -141,17 +141,17 @@ CASES = [
 ]
 
 
-@pytest.mark.parametrize(("call", "requested", "responded"), CASES)
+@pytest.mark.parametrize(("call", "expected_request", "reply"), CASES)
 def test_each_admin_method_sends_one_request_and_parses_its_response(
-    cluster, call, requested, responded
+    cluster, call, expected_request, reply
 ):
     outcome = call(cluster.client())
-    method, target, document = requested
+    method, target, document = expected_request
     assert (cluster.last.method, cluster.last.target) == (method, target)
     assert cluster.last.body == (json.dumps(document).encode() if document else b"")
     if document:
         assert cluster.last.headers["Content-Type"] == "application/json"
-    response, value = responded
+    response, value = reply
     cluster.last.reply_with(200, b"" if response is None else response)
     assert result(outcome) == value
 
@@ -209,31 +209,31 @@ def test_rejection_includes_the_servers_message(cluster):
     cluster.last.reply_with(409, b'{"message":"membership: peerURL exists"}')
     with pytest.raises(RequestRejected, match="409: membership: peerURL exists"):
         result(added)
-    requested = cluster.client().stats("leader")
+    pending = cluster.client().stats("leader")
     cluster.last.reply_with(403, b'{"message":"not current leader"}')
     with pytest.raises(RequestRejected, match="403: not current leader"):
-        result(requested)
+        result(pending)
 
 
 def test_health_check_of_a_given_member_does_not_fail_over(cluster):
     client = cluster.client()
-    requested = client.health(C)
+    pending = client.health(C)
     assert cluster.last.endpoint == C
     cluster.last.reply_with(503, b'{"health":"false"}\n')
-    assert result(requested) is False
-    requested = client.health(B)
+    assert result(pending) is False
+    pending = client.health(B)
     cluster.last.refuse()
     with pytest.raises(NoResponse):
-        result(requested)
+        result(pending)
     assert cluster.endpoints == [C, B]
 
 
 def test_leader_lookup_tries_all_endpoints_during_an_election(cluster):
-    requested = cluster.client().members.leader()
+    pending = cluster.client().members.leader()
     for _ in range(3):
         cluster.last.reply_with(503, b'{"message":"During election"}')
     with pytest.raises(NoResponse, match="During election"):
-        result(requested)
+        result(pending)
     assert cluster.endpoints == [A, B, C]
 
 

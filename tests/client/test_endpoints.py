@@ -117,8 +117,8 @@ def test_endpoints_are_synced_again_after_the_configured_interval(cluster):
 @pytest.mark.parametrize("host", ["10.0.0.7", "[fd::7]"])
 def test_endpoint_may_be_an_ipv4_or_ipv6_address(host):
     reactor = MemoryReactorClock()
-    requested = Client(reactor, [f"http://{host}:2379"]).get("/a")
+    pending = Client(reactor, [f"http://{host}:2379"]).get("/a")
     ((_, port, *_),) = reactor.tcpClients
     assert port == 2379
-    requested.addErrback(lambda _: None)
-    requested.cancel()
+    pending.addErrback(lambda _: None)
+    pending.cancel()

@@ -134,15 +134,15 @@ def test_request_timeout_covers_headers_and_body_together(cluster):
 def test_oversized_response_is_dropped_without_failover(cluster):
     client = cluster.client(A, B, limits=Limits(body_bytes_max=10))
     for send_request in (lambda: client.set("/k", "v"), lambda: client.get("/k")):
-        requested = send_request()
+        pending = send_request()
         response = cluster.last.send_headers(200)
         response.send_chunk(b"x" * 10)
-        assert is_pending(requested)
+        assert is_pending(pending)
         response.send_chunk(b"x")
         assert response.dropped
         # Any other member would send the same oversized response.
         with pytest.raises(BadResponse, match="larger than 10 bytes"):
-            result(requested)
+            result(pending)
 
 
 def test_malformed_response_raises_bad_response(cluster):

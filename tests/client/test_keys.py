@@ -81,10 +81,10 @@ def test_each_key_method_sends_the_expected_request(
     cluster, call, method, target, body
 ):
     call(cluster.client())
-    requested = cluster.last
-    assert (requested.method, requested.target) == (method, target)
-    assert requested.body.decode() == body
-    form = requested.headers.get("Content-Type")
+    request = cluster.last
+    assert (request.method, request.target) == (method, target)
+    assert request.body.decode() == body
+    form = request.headers.get("Content-Type")
     assert form == ("application/x-www-form-urlencoded" if body else None)
 
 

@@ -29,8 +29,8 @@ def test_unreachable_cluster_is_logged_immediately_and_then_every_ten_minutes(
     client = cluster.client(A)
     waits = [Lock(client, f"/lock/{number}").acquire() for number in range(5)]
     while cluster.clock.seconds() < 1201:
-        for requested in cluster.requests:
-            requested.refuse()
+        for request in cluster.requests:
+            request.refuse()
         cluster.requests.clear()
         cluster.clock.advance(0.2)
     assert all(map(is_pending, waits))

@@ -14,9 +14,9 @@ from tests.net.tls.helpers import ADDRESS, Certificates, Echo, Wire
 
 @pytest.fixture(scope="module")
 def cert_dir(tmp_path_factory):
-    made = tmp_path_factory.mktemp("certificates")
-    make_certificates([str(made), "--client", "ann"])
-    return made
+    directory = tmp_path_factory.mktemp("certificates")
+    make_certificates([str(directory), "--client", "ann"])
+    return directory
 
 
 def client(tls):
@@ -55,7 +55,7 @@ def test_incomplete_key_pair_or_invalid_pem_is_rejected(cert_dir):
 
 
 @pytest.mark.parametrize(
-    ("hosts", "is_taken"),
+    ("hosts", "is_accepted"),
     [
         (["localhost"], True),
         (["localhost", "*.local"], True),
@@ -63,9 +63,9 @@ def test_incomplete_key_pair_or_invalid_pem_is_rejected(cert_dir):
         (["other.example", "*.local"], False),
     ],
 )
-def test_server_certificate_must_match_the_host_name(hosts, is_taken):
-    made = Certificates()
-    made.add("server", made.issue("server", hosts=hosts))
+def test_server_certificate_must_match_the_host_name(hosts, is_accepted):
+    certificates = Certificates()
+    certificates.add("server", certificates.issue("server", hosts=hosts))
     clock, outcome = Clock(), []
 
     class Speaker(Protocol):
@@ -78,8 +78,8 @@ def test_server_certificate_must_match_the_host_name(hosts, is_taken):
         def connectionLost(self, reason):
             outcome.append(reason.getErrorMessage())
 
-    port = made.port(made.settings("server"), clock)
-    options = ClientTlsPolicy(TLS(made.read("ca.pem"))).creatorForNetloc(
+    port = certificates.port(certificates.settings("server"), clock)
+    options = ClientTlsPolicy(TLS(certificates.read("ca.pem"))).creatorForNetloc(
         b"localhost", 1
     )
     speaker = Factory.forProtocol(Speaker)
@@ -91,4 +91,4 @@ def test_server_certificate_must_match_the_host_name(hosts, is_taken):
     wire.carry()
     wire.end()
     rejection = "the certificate of server is not valid for host localhost"
-    assert outcome[0] == (b"echo hello" if is_taken else rejection)
+    assert outcome[0] == (b"echo hello" if is_accepted else rejection)

@@ -78,11 +78,11 @@ def test_watch_retries_forever_with_increasing_backoff(cluster):
     change = watch.next()
     for seconds in (0.05, 0.2, 0.5, 1.0, 2.0, 5.0, 5.0):
         cluster.last.refuse()
-        requested = len(cluster.requests)
+        request_count = len(cluster.requests)
         cluster.clock.advance(seconds - 0.01)
-        assert len(cluster.requests) == requested
+        assert len(cluster.requests) == request_count
         cluster.clock.advance(0.01)
-        assert len(cluster.requests) == requested + 1
+        assert len(cluster.requests) == request_count + 1
     cluster.last.reply_with(200, event(index=5))
     assert result(change).index == 5
     watch.next()
@@ -136,7 +136,7 @@ def test_fresh_listing_has_no_node_when_the_watched_key_is_gone(cluster):
 
 
 @pytest.mark.parametrize(
-    ("key", "notified"),
+    ("key", "is_delivered"),
     [
         ("/d", True),
         ("/d/a", True),
@@ -150,13 +150,13 @@ def test_fresh_listing_has_no_node_when_the_watched_key_is_gone(cluster):
     ],
 )
 def test_recursive_watch_drops_replayed_events_for_hidden_and_unrelated_keys(
-    cluster, key, notified
+    cluster, key, is_delivered
 ):
     watch = cluster.client().watch("/d/", recursive=True, after_index=4)
     change = watch.next()
     cluster.last.reply_with(200, event("delete", key, index=5))
-    assert change.called == notified
-    if not notified:
+    assert change.called == is_delivered
+    if not is_delivered:
         assert "waitIndex=6" in cluster.last.target
 
 
@@ -286,18 +286,18 @@ def test_watch_that_keeps_receiving_events_still_checks_its_members_health(clust
     clock = cluster.clock
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
     watch = client.watch("/k", after_index=0)
-    looks = 0
+    health_checks = 0
     for index in range(1, 100):
         change = watch.next()
         if cluster.last.target == "/health?exclude=NOSPACE":
-            looks += 1
+            health_checks += 1
             cluster.last.reply_with(200, {"health": "true"})
         clock.advance(4)
         cluster.last.reply_with(200, event(index=index), Etcd_Index=index - 1)
         assert result(change).index == index
         if index > 6:
             assert clock.seconds() - watch.current_seconds <= 30
-    assert looks in range(20, 30)
+    assert health_checks in range(20, 30)
 
 
 def test_busy_watch_fails_over_from_a_member_without_quorum(cluster):

@@ -240,13 +240,13 @@ def test_closing_the_client_closes_its_watch(embedded):
     client = embedded.client()
     seen = []
 
-    async def look():
+    async def collect():
         async for item in client.watch("/a"):
             seen.append(item)
 
-    looking = Deferred.fromCoroutine(look())
+    watching = Deferred.fromCoroutine(collect())
     embedded.settle()
-    embedded.settle(client.close(), looking)
+    embedded.settle(client.close(), watching)
     assert seen == []
     assert embedded.site.watches.watcher_count == 0
 

@@ -58,18 +58,18 @@ class MountedMember(EmbeddedMember):
         self.port.settle()
         return transport.value()
 
-    def request_port(self, *requested, **options):
+    def request_port(self, *request, **options):
         """Send a request to the member's own port, and return the response."""
-        output, _ = self.port.fetch(_request("", *requested, **options))
+        output, _ = self.port.fetch(_request("", *request, **options))
         return _without_date(output)
 
-    def request_site(self, *requested, **options):
+    def request_site(self, *request, **options):
         """Send a request to the site under the mount point, and return the response."""
-        return _without_date(self.fetch(_request(self.place, *requested, **options)))
+        return _without_date(self.fetch(_request(self.place, *request, **options)))
 
-    def request_both(self, *requested, **options):
-        return self.request_port(*requested, **options), self.request_site(
-            *requested, **options
+    def request_both(self, *request, **options):
+        return self.request_port(*request, **options), self.request_site(
+            *request, **options
         )
 
     def put(self, key, value):

@@ -37,7 +37,7 @@ class Store:
     """
     The state of the v2 state machine.
 
-    :ivar index: the etcd index, which counts both client writes and internal writes.
+    :ivar index: the etcd index, which counts both client and emulated writes.
     :ivar epoch: the copy-on-write generation. Nodes of older epochs may be shared with
         a snapshot or reader, and are copied before they are changed.
     :ivar expiries: the index of nodes that have a TTL.

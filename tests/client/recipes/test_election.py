@@ -113,15 +113,15 @@ def test_loop_over_observer_exits_when_it_is_closed(cluster, election):
     observer = election.observe()
     seen = []
 
-    async def look():
+    async def observe():
         async for leader in observer:
             seen.append(leader)
         return "ended"
 
-    looking = Deferred.fromCoroutine(look())
+    observing = Deferred.fromCoroutine(observe())
     respond_with_listing(cluster, key(7, "ann"))
     observer.close()
-    assert result(looking) == "ended"
+    assert result(observing) == "ended"
     assert seen == [Leader("ann", 7)]
     with pytest.raises(Closed):
         result(observer.next())

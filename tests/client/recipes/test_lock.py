@@ -69,8 +69,8 @@ def accept_refresh(cluster, index=20):
     cluster.last.reply_with(200, event("compareAndSwap", index=index))
 
 
-def prev_index(requested):
-    return int(parse_qs(requested.body.decode())["prevIndex"][0])
+def prev_index(request):
+    return int(parse_qs(request.body.decode())["prevIndex"][0])
 
 
 def respond_to_owner_check(cluster, node):
@@ -194,14 +194,14 @@ def test_holder_is_told_that_the_lock_is_lost_before_its_key_can_expire(cluster,
     assert not [timer for timer in cluster.clock.getDelayedCalls() if timer.active()]
 
 
-@pytest.mark.parametrize("look", [lambda held: held.is_held, lambda held: None])
+@pytest.mark.parametrize("check", [lambda held: held.is_held, lambda held: None])
 def test_lock_reads_as_lost_right_after_a_long_process_pause_before_timers_run(
-    cluster, lock, look
+    cluster, lock, check
 ):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.rightNow += 27
-    assert not look(held)
+    assert not check(held)
     held.release()
     assert result(lost) == "the TTL could not be renewed in time"
     assert result(held.when_lost()) == "the TTL could not be renewed in time"
@@ -422,14 +422,14 @@ def test_canceled_waits_for_lock_loss_are_garbage_collected(cluster, lock):
     first, second = held.when_lost(), held.when_lost()
     first.addCallback(lambda _: second.cancel())
     second.addErrback(lambda _: None)
-    requested = []
+    references = []
     for _ in range(3):
         received = held.when_lost()
         received.addErrback(lambda _: None).cancel()
-        requested.append(weakref.ref(received))
+        references.append(weakref.ref(received))
     del received
     gc.collect()
-    assert [item() for item in requested] == [None] * 3
+    assert [item() for item in references] == [None] * 3
     held.release()
     assert second.called
 

@@ -95,11 +95,11 @@ def accept_attempt(cluster, name, value, prev_index, index):
 
 
 def take_item(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     accept_claim(cluster, "07", 51)
     accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
-    return result(queue)
+    return result(taking)
 
 
 def accept_withdrawal(cluster, name="07", mark="u1"):
@@ -219,7 +219,7 @@ def test_invalid_queue_limits_are_rejected(make, options):
 
 
 def test_take_claims_the_oldest_item_and_increments_its_attempt_count(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     items = [
         file("items/09", "0 0 p mop", 9),
         file("items/07", "2 40 p sweep it", 7, 41),
@@ -227,36 +227,36 @@ def test_take_claims_the_oldest_item_and_increments_its_attempt_count(cluster, q
     respond_with_listing(cluster, items=items)
     accept_claim(cluster, "07", 51)
     accept_attempt(cluster, "07", "3 51 p sweep it", 41, 52)
-    claim = result(queue)
+    claim = result(taking)
     assert claim.item == Item("07", "sweep it", 3)
     assert claim.token == 51
     assert claim.is_held
 
 
 def test_items_claimed_by_others_are_skipped(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items, claims=[file("claims/07", "other", 20)])
     accept_claim(cluster, "08", 51)
     accept_attempt(cluster, "08", "1 51 p sweep", 8, 52)
-    assert result(queue).item.name == "08"
+    assert result(taking).item.name == "08"
 
 
 def test_worker_rereads_the_queue_after_losing_a_claim_race(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
     claims(cluster, "07")
     cluster.last.reply_with(412, error_body(105))
     respond_with_listing(cluster, items=items, claims=[file("claims/07", "other", 51)])
     claims(cluster, "08", "u2")
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_item_that_another_worker_completes_while_it_is_being_claimed_is_skipped(
     cluster, queue
 ):
-    queue = queue.take()
+    taking = queue.take()
     items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
     accept_claim(cluster, "07", 51)
@@ -266,21 +266,21 @@ def test_item_that_another_worker_completes_while_it_is_being_claimed_is_skipped
     accept_withdrawal(cluster)
     respond_with_listing(cluster, items=items[1:])
     claims(cluster, "08", "u2")
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_take_waits_for_an_item(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     cluster.last.reply_with(404, error_body(100, index=50))
     send_event(cluster, "create", "items/51", "0 0 p sweep", 51)
     accept_claim(cluster, "51", 52)
     accept_attempt(cluster, "51", "1 52 p sweep", 51, 53)
-    assert result(queue).item.text == "sweep"
+    assert result(taking).item.text == "sweep"
 
 
 @pytest.mark.parametrize("action", ["expire", "compareAndDelete"])
 def test_item_is_redelivered_when_its_claim_is_gone(cluster, queue, action):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(
         cluster,
         items=[file("items/07", "1 8 p sweep", 7, 9)],
@@ -289,34 +289,34 @@ def test_item_is_redelivered_when_its_claim_is_gone(cluster, queue, action):
     send_event(cluster, action, "claims/07", None, 51)
     accept_claim(cluster, "07", 52)
     accept_attempt(cluster, "07", "2 52 p sweep", 9, 53)
-    assert result(queue).item.attempts == 2
+    assert result(taking).item.attempts == 2
 
 
 def test_taking_an_item_relists_the_queue_after_the_event_history_is_lost(
     cluster, queue
 ):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster)
     cluster.last.reply_with(400, error_body(401, index=2000))
     node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", "1 9 p a", 7)]}
     root = {"key": "/q", "dir": True, "nodes": [node]}
     cluster.last.reply_with(200, {"action": "get", "node": root}, Etcd_Index=2000)
     claims(cluster, "07")
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_plain_text_key_in_the_queue_directory_is_treated_as_an_item(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "sweep the floor", 7)])
     accept_claim(cluster, "07", 51)
     accept_attempt(cluster, "07", "1 51 - sweep the floor", 7, 52)
-    assert result(queue).item == Item("07", "sweep the floor", 1)
+    assert result(taking).item == Item("07", "sweep the floor", 1)
 
 
 def test_claiming_an_item_is_recognized_as_successful_after_a_lost_response(
     cluster, queue
 ):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claims(cluster, "07")
     cluster.last.drop_connection()
@@ -324,13 +324,13 @@ def test_claiming_an_item_is_recognized_as_successful_after_a_lost_response(
     node = file("claims/07", "u1", 51)
     cluster.last.reply_with(200, {"action": "get", "node": node})
     accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
-    assert result(queue).token == 51
+    assert result(taking).token == 51
 
 
 def test_worker_skips_an_item_if_a_reread_shows_that_another_worker_claimed_it(
     cluster, queue
 ):
-    queue = queue.take()
+    taking = queue.take()
     items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
     claims(cluster, "07")
@@ -339,38 +339,38 @@ def test_worker_skips_an_item_if_a_reread_shows_that_another_worker_claimed_it(
     cluster.last.reply_with(200, {"action": "get", "node": node})
     respond_with_listing(cluster, items=items, claims=[node])
     claims(cluster, "08", "u2")
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_take_retries_the_same_item_after_a_lost_claim_request_to_keep_the_order(
     cluster, queue
 ):
-    queue = queue.take()
+    taking = queue.take()
     items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
     cluster.last.drop_connection()
     cluster.last.reply_with(404, error_body(100))
     cluster.clock.advance(0.2)
     claims(cluster, "07")
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_take_succeeds_despite_a_late_update_of_the_item_by_its_previous_worker(
     cluster, queue
 ):
     """A suspended worker records its attempt late, and this one is counted after it."""
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     accept_claim(cluster, "07", 51)
     cluster.last.reply_with(412, error_body(101))
     node = file("items/07", "1 40 p sweep", 7, 52)
     cluster.last.reply_with(200, {"action": "get", "node": node})
     accept_attempt(cluster, "07", "2 51 p sweep", 52, 53)
-    assert result(queue).item.attempts == 2
+    assert result(taking).item.attempts == 2
 
 
 def test_worker_gives_up_an_item_that_another_worker_claimed_later(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     accept_claim(cluster, "07", 51)
     cluster.last.drop_connection()
@@ -380,13 +380,13 @@ def test_worker_gives_up_an_item_that_another_worker_claimed_later(cluster, queu
     accept_withdrawal(cluster)
     cluster.clock.advance(0.2)
     respond_with_listing(cluster, claims=[file("claims/07", "other", 60)])
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_take_skips_an_item_if_the_claim_key_expires_before_the_take_completes(
     cluster, queue
 ):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     accept_claim(cluster, "07", 51)
     counting = cluster.last
@@ -398,56 +398,56 @@ def test_take_skips_an_item_if_the_claim_key_expires_before_the_take_completes(
     accept_withdrawal(cluster)
     cluster.clock.advance(0.2)
     assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_worker_suspended_during_its_claim_does_not_get_the_item(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     accept_claim(cluster, "07", 51)
     cluster.clock.rightNow += 27
     accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
     accept_withdrawal(cluster)
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_canceling_a_wait_for_an_item_cancels_its_watch(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster)
-    queue.cancel()
+    taking.cancel()
     with pytest.raises(CancelledError):
-        result(queue)
+        result(taking)
     assert cluster.last.cancelled
     assert not cluster.clock.getDelayedCalls()
 
 
 def test_canceling_while_an_item_is_being_claimed_releases_the_claim(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claims(cluster, "07")
-    queue.cancel()
+    taking.cancel()
     with pytest.raises(CancelledError):
-        result(queue)
+        result(taking)
     accept_withdrawal(cluster)
     assert not cluster.clock.getDelayedCalls()
 
 
 def test_permission_denied_error_is_raised_to_the_caller(cluster, queue):
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     cluster.last.reply_with(401, error_body(110))
     cluster.last.reply_with(401, error_body(110))
     with pytest.raises(Unauthorized):
-        result(queue)
+        result(taking)
 
 
 def test_closing_the_client_fails_a_pending_wait_for_an_item(cluster, make):
     client = cluster.client(A)
-    queue = Queue(client, "/q").take()
+    taking = Queue(client, "/q").take()
     respond_with_listing(cluster)
     client.close()
     with pytest.raises(Closed):
-        result(queue)
+        result(taking)
 
 
 # -- Claimed items ---------------------------------------------------------------------
@@ -557,7 +557,7 @@ def test_releasing_an_item_deletes_its_claim_key(cluster, queue):
 
 
 def test_item_that_reached_max_attempts_is_moved_to_the_failed_directory(cluster, make):
-    queue = make(attempts_max=2).take()
+    taking = make(attempts_max=2).take()
     respond_with_listing(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
     accept_claim(cluster, "07", 51)
     accept_attempt(cluster, "07", "2 51 p poison", 41, 52)
@@ -570,7 +570,7 @@ def test_item_that_reached_max_attempts_is_moved_to_the_failed_directory(cluster
     cluster.last.reply_with(200, event("compareAndDelete"))
     accept_withdrawal(cluster)
     assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_take_finishes_dead_lettering_an_item_that_a_crashed_worker_left_behind(
@@ -588,7 +588,7 @@ def test_take_finishes_dead_lettering_an_item_that_a_crashed_worker_left_behind(
 def test_worker_that_cannot_dead_letter_an_item_leaves_it_to_the_next_worker(
     cluster, make, how
 ):
-    queue = make(attempts_max=1).take()
+    taking = make(attempts_max=1).take()
     respond_with_listing(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
     accept_claim(cluster, "07", 51)
     accept_attempt(cluster, "07", "1 51 p poison", 41, 52)
@@ -610,37 +610,37 @@ def test_worker_that_cannot_dead_letter_an_item_leaves_it_to_the_next_worker(
     accept_withdrawal(cluster)
     cluster.clock.advance(0.2)
     respond_with_listing(cluster)
-    assert is_pending(queue)
+    assert is_pending(taking)
 
 
 def test_taking_an_item_fails_on_a_malformed_response(cluster, make):
-    queue = make(attempts_max=1).take()
+    taking = make(attempts_max=1).take()
     respond_with_listing(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
     accept_claim(cluster, "07", 51)
     accept_attempt(cluster, "07", "1 51 p poison", 41, 52)
     cluster.last.reply_with(200, b"hello")
     accept_withdrawal(cluster)
     with pytest.raises(BadResponse):
-        result(queue)
+        result(taking)
 
 
 def test_imported_item_with_a_claim_index_from_another_cluster_can_be_claimed(
     cluster, queue
 ):
     """Imported items may name claims that do not exist here yet."""
-    queue = queue.take()
+    taking = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "2 9000 p sweep", 7)])
     accept_claim(cluster, "07", 51)
     accept_attempt(cluster, "07", "3 51 p sweep", 7, 52)
-    assert result(queue).item == Item("07", "sweep", 3)
+    assert result(taking).item == Item("07", "sweep", 3)
 
 
 def test_item_with_a_huge_attempt_count_is_treated_as_plain_text(cluster, queue):
-    looking = queue.items()
+    listing = queue.items()
     text = f"{'1' * 5000} 2 p sweep"
     node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", text, 7)]}
     cluster.last.reply_with(200, {"action": "get", "node": node})
-    assert result(looking) == (Item("07", text, 0),)
+    assert result(listing) == (Item("07", text, 0),)
 
 
 def test_put_raises_outcome_unknown_if_its_response_is_lost_and_rereading_is_denied(
@@ -656,30 +656,30 @@ def test_put_raises_outcome_unknown_if_its_response_is_lost_and_rereading_is_den
 def test_take_backs_off_if_an_unclaimed_item_repeatedly_cannot_be_claimed(
     cluster, queue
 ):
-    queue = queue.take()
+    taking = queue.take()
     for name in ("u1", "u2"):
         respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
         claims(cluster, "07", name)
         cluster.last.reply_with(412, error_body(105))
-    requested = len(cluster.requests)
+    request_count = len(cluster.requests)
     assert cluster.last.method == "PUT"
     cluster.clock.advance(0.2)
-    assert len(cluster.requests) == requested + 1
-    assert is_pending(queue)
+    assert len(cluster.requests) == request_count + 1
+    assert is_pending(taking)
 
 
 def test_items_can_be_listed_and_failed_items_discarded(cluster, queue):
-    looking = queue.items()
+    listing = queue.items()
     assert cluster.last.target == "/v2/keys/q/items?quorum=true"
     nodes = [file("items/09", "mop", 9), file("items/07", "2 40 p sweep", 7, 41)]
     nodes.append({"key": "/q/items/sub", "dir": True, "createdIndex": 3})
     node = {"key": "/q/items", "dir": True, "nodes": nodes}
     cluster.last.reply_with(200, {"action": "get", "node": node})
-    assert result(looking) == (Item("07", "sweep", 2), Item("09", "mop", 0))
-    looking = queue.failed()
+    assert result(listing) == (Item("07", "sweep", 2), Item("09", "mop", 0))
+    listing = queue.failed()
     assert cluster.last.target == "/v2/keys/q/failed?quorum=true"
     cluster.last.reply_with(404, error_body(100))
-    assert result(looking) == ()
+    assert result(listing) == ()
     for status, body in ((200, event("delete")), (404, error_body(100))):
         discarding = queue.discard(Item("07", "sweep", 2))
         assert (cluster.last.method, cluster.last.target) == (

@@ -149,18 +149,18 @@ def test_canceled_waits_for_registration_changes_are_garbage_collected(
     cluster, registry
 ):
     registration = registered(cluster, registry)
-    requested = []
+    references = []
 
     def listen(received):
         received.addErrback(lambda _: None).cancel()
-        requested.append(weakref.ref(received))
+        references.append(weakref.ref(received))
 
     listen(registration.when_lost())
     cluster.clock.advance(10)
     cluster.last.reply_with(404, error_body(100))
     listen(registration.when_registered())
     gc.collect()
-    assert [item() for item in requested] == [None, None]
+    assert [item() for item in references] == [None, None]
 
 
 def test_registration_retries_through_failures(cluster, registry):

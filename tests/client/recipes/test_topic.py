@@ -50,10 +50,10 @@ def messages(*offsets):
 
 
 def accept_creation(cluster, index, text):
-    requested = cluster.last
-    assert (requested.method, requested.target) == ("POST", PATH)
-    assert json.loads(parse_qs(requested.body.decode())["value"][0])["text"] == text
-    requested.reply_with(201, {"action": "create", "node": node(index, text)})
+    request = cluster.last
+    assert (request.method, request.target) == ("POST", PATH)
+    assert json.loads(parse_qs(request.body.decode())["value"][0])["text"] == text
+    request.reply_with(201, {"action": "create", "node": node(index, text)})
 
 
 def respond_with_listing(cluster, *offsets, index=50, target=f"{PATH}?quorum=true"):
@@ -570,9 +570,9 @@ def test_marking_a_message_done_saves_the_position_despite_failures(cluster, top
     position(cluster, "43")
     respond_to_save(cluster, value="50", prevValue="43")
     assert result(later) is None
-    requested = len(cluster.requests)
+    request_count = len(cluster.requests)
     assert result(subscription.done(Message(47, ""))) is None
-    assert len(cluster.requests) == requested
+    assert len(cluster.requests) == request_count
 
 
 @pytest.mark.parametrize("found", ["60", None, "x"])

@@ -37,9 +37,9 @@ def reject_until(gateway, is_done):
 @pytest.mark.parametrize("text", [TOO_MANY, SHED])
 def test_write_rejected_by_overload_is_retried_with_growing_delays(gateway, text):
     written = gateway.client().put("k", "v")
-    for least in (0.05, 0.1, 0.2, 0.4):
+    for minimum in (0.05, 0.1, 0.2, 0.4):
         reject(gateway, text)
-        assert 0.999 * least <= wait_for_retry(gateway) <= 1.5 * least
+        assert 0.999 * minimum <= wait_for_retry(gateway) <= 1.5 * minimum
     gateway.respond_to_txn(PUT)
     assert (result(written), set(gateway.endpoints)) == (9, {A})
 

@@ -83,9 +83,9 @@ def test_watch_without_a_revision_starts_at_the_current_one(gateway):
 def test_watch_options_select_filters_and_previous_values(gateway):
     client = gateway.client(namespace="/shop")
     change = client.watch("/k", after=4, previous=True, deletes=False).next()
-    requested = created(gateway)
-    assert (requested["key"], requested["filters"]) == (b64("/shop/k"), ["NODELETE"])
-    assert requested["prev_kv"]
+    request = created(gateway)
+    assert (request["key"], request["filters"]) == (b64("/shop/k"), ["NODELETE"])
+    assert request["prev_kv"]
     event = put("/shop/k", 5, prev_kv=kv("/shop/k", "old", 3))
     open_stream(gateway).send_chunk(line(5, event))
     (event,) = result(change).events

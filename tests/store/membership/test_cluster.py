@@ -1,4 +1,4 @@
-"""The membership state machine: records, rejections, IDs and internal writes."""
+"""The membership state machine: records, rejections, IDs and emulated v2 writes."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ def record(n: int, **fields: object) -> MemberRecord:
     return attrs.evolve(MemberRecord(n, "", (f"http://h{n}:2380",), ()), **fields)
 
 
-def add(cluster, made, kind=ConfigChangeKind.ADD_VOTER):
-    return cluster.change(ConfigChange(kind, made.member_id, encode_record(made)))
+def add(cluster, member, kind=ConfigChangeKind.ADD_VOTER):
+    return cluster.change(ConfigChange(kind, member.member_id, encode_record(member)))
 
 
 @pytest.fixture
@@ -53,21 +53,21 @@ def test_membership_changes_count_as_v2_store_reads_in_the_statistics_as_in_etcd
 ):
     """etcd does these reads too, which shows in its store statistics."""
 
-    def looks():
+    def reads():
         writes = cluster.take_v2_writes()
         return [(write.key, write.ok) for write in writes if write.action == "get"]
 
     here, gone = "/0/members", "/0/removed_members"
     add(cluster, record(1))  # rejected
-    assert looks() == [(here, True), (gone, False)]
+    assert reads() == [(here, True), (gone, False)]
     cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 2))
-    assert looks() == [(here, True), (gone, False)]
+    assert reads() == [(here, True), (gone, False)]
     cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 2))
-    assert looks() == [(here, True), (gone, True)]
+    assert reads() == [(here, True), (gone, True)]
 
 
 def only_writes(cluster):
-    """Return the pending internal writes, excluding gets."""
+    """Return the pending emulated v2 writes, excluding gets."""
     return [write for write in cluster.take_v2_writes() if write.action != "get"]
 
 
@@ -138,8 +138,8 @@ def test_removed_member_id_cannot_be_reused(cluster):
     for kind in ConfigChangeKind:
         change = ConfigChange(kind, 3, encode_record(record(3)))
         assert rejection_reason(cluster.change(change)) is RejectionReason.REMOVED
-    notified = apply_request(cluster, encode_publish_request(3, "again", ()))
-    assert rejection_reason(notified) is RejectionReason.REMOVED
+    result = apply_request(cluster, encode_publish_request(3, "again", ()))
+    assert rejection_reason(result) is RejectionReason.REMOVED
     assert writes(cluster) == []
 
 
@@ -252,8 +252,8 @@ def test_malformed_membership_request_returns_an_error(cluster, body):
 
 
 def test_unknown_member_cannot_publish_its_name_and_client_urls(cluster):
-    notified = apply_request(cluster, encode_publish_request(9, "nine", ()))
-    assert rejection_reason(notified) is RejectionReason.NOT_FOUND
+    result = apply_request(cluster, encode_publish_request(9, "nine", ()))
+    assert rejection_reason(result) is RejectionReason.NOT_FOUND
 
 
 def test_cluster_version_only_increases_and_each_increase_advances_the_v2_index(
@@ -288,8 +288,8 @@ urls = st.lists(st.text(max_size=10), max_size=3).map(tuple)
     )
 )
 @settings(max_examples=60, deadline=None)
-def test_member_record_round_trips(made):
-    assert decode_record(encode_record(made)) == made
+def test_member_record_round_trips(member):
+    assert decode_record(encode_record(member)) == member
 
 
 def test_snapshot_preserves_members_removed_member_ids_and_the_cluster_version(cluster):

@@ -103,9 +103,9 @@ def test_data_directory_ids_are_in_snapshots_but_not_in_the_cluster_info_for_pee
         other.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     assert other.member(2).directory_id == 0xF2
-    notified = encode_cluster_info(ClusterInfo(1, "3.4.0", cluster.members()))
-    assert b"folder" not in notified
-    assert decode_cluster_info(notified).members[1] == attrs.evolve(
+    encoded = encode_cluster_info(ClusterInfo(1, "3.4.0", cluster.members()))
+    assert b"folder" not in encoded
+    assert decode_cluster_info(encoded).members[1] == attrs.evolve(
         cluster.member(2), directory_id=0
     )
 

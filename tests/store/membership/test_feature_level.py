@@ -131,15 +131,15 @@ def test_records_encoded_at_feature_level_1_omit_the_level_field():
     assert restored(content(cluster)).feature_level == 1
 
 
-@pytest.mark.parametrize("shown", [None, True, "2", 0, -1, 2.0, [2]])
-def test_invalid_feature_level_in_json_is_read_as_level_1(shown):
-    assert feature_level_from_json(shown) == 1
+@pytest.mark.parametrize("value", [None, True, "2", 0, -1, 2.0, [2]])
+def test_invalid_feature_level_in_json_is_read_as_level_1(value):
+    assert feature_level_from_json(value) == 1
 
 
 def test_cluster_info_includes_the_feature_level():
     for level in (1, 4):
-        facts = ClusterInfo(1, "3.4.0", (), 7, level)
-        assert decode_cluster_info(encode_cluster_info(facts)) == facts
+        info = ClusterInfo(1, "3.4.0", (), 7, level)
+        assert decode_cluster_info(encode_cluster_info(info)) == info
 
 
 @pytest.mark.parametrize(("level", "stored"), [(4, (0, False)), (5, (3, True))])

@@ -157,10 +157,10 @@ class Model:
             self.states[revision] = now
             self.events[revision] = events
 
-    def select(self, revision, least, end):
+    def select(self, revision, first, end):
         state = self.states[revision]
         return {
             key: state[key]
             for key in sorted(state)
-            if least <= key and (end is None or key < end)
+            if first <= key and (end is None or key < end)
         }

@@ -86,10 +86,10 @@ keys = st.text("abc", max_size=3).map(str.encode)
 ends = st.one_of(st.none(), keys)
 
 
-def coverage_end(given_, key):
+def coverage_end(granted, key):
     """Return where the intervals' contiguous coverage from ``key`` ends, or None."""
-    for _ in given_:
-        stops = [stop for start, stop in given_ if contains((start, stop), key)]
+    for _ in granted:
+        stops = [stop for start, stop in granted if contains((start, stop), key)]
         if None in stops:
             return None
         key = max([key, *stops])
@@ -98,12 +98,12 @@ def coverage_end(given_, key):
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends)
 def test_key_range_is_permitted_if_the_union_of_the_granted_ranges_covers_it(
-    given_, least, end
+    granted, first, end
 ):
-    end_of_all = coverage_end(given_, least)
-    assert KeyRanges(given_).contains_range((least, end)) == (
+    end_of_all = coverage_end(granted, first)
+    assert KeyRanges(granted).contains_range((first, end)) == (
         end_of_all is None
-        or (end is not None and least < end_of_all and end <= end_of_all)
+        or (end is not None and first < end_of_all and end <= end_of_all)
     )
 
 
@@ -115,21 +115,23 @@ def key_set(members):
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys, max_size=20))
-def test_bulk_key_permission_check_matches_checking_each_key(given_, asked):
-    found = KeyRanges(given_).contains_all_keys(key_set(asked))
-    assert found == all(any(contains(item, key) for item in given_) for key in asked)
+def test_bulk_key_permission_check_matches_checking_each_key(granted, requested):
+    found = KeyRanges(granted).contains_all_keys(key_set(requested))
+    assert found == all(
+        any(contains(item, key) for item in granted) for key in requested
+    )
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends, st.lists(keys))
 def test_intersecting_a_key_range_with_granted_ranges_gives_its_permitted_parts(
-    given_, least, end, asked
+    granted, first, end, requested
 ):
-    parts = list(KeyRanges(given_).intersect_range((least, end)))
+    parts = list(KeyRanges(granted).intersect_range((first, end)))
     assert parts == sorted(parts, key=lambda part: part[0])
     assert all(stop is None or start < stop for start, stop in parts)
-    for key in asked:
-        is_in = contains((least, end), key) and any(
-            contains(item, key) for item in given_
+    for key in requested:
+        is_in = contains((first, end), key) and any(
+            contains(item, key) for item in granted
         )
         assert sum(contains(part, key) for part in parts) == is_in
 
@@ -137,17 +139,17 @@ def test_intersecting_a_key_range_with_granted_ranges_gives_its_permitted_parts(
 def test_lease_permission_check_cost_is_independent_of_the_key_count(monkeypatch):
     """Every put that attaches a key checks all the keys of the lease."""
     attached = key_set(b"%06d" % number for number in range(50_000))
-    looks = []
+    lookups = []
     bisect = permissions.bisect_right
 
     def count(*arguments):
-        looks.append(1)
+        lookups.append(1)
         return bisect(*arguments)
 
     monkeypatch.setattr(permissions, "bisect_right", count)
     assert KeyRanges([(b"0", b"025"), (b"025", b"1")]).contains_all_keys(attached)
     assert not KeyRanges([(b"0", b"025"), (b"026", b"1")]).contains_all_keys(attached)
-    assert len(looks) < 10
+    assert len(lookups) < 10
 
 
 # -- Managing users and roles ----------------------------------------------------------
@@ -415,18 +417,18 @@ def test_permissions_for_a_lease_used_by_many_puts_in_a_txn_are_checked_once(
     for number in range(50):
         guarded.grant_permission("web", b"/s/%d" % number, b"", WRITE)
         guarded.put(b"/s/%d" % number, lease=7)
-    looks = []
+    lookups = []
     contain_all = permissions.KeyRanges.contains_all_keys
 
     def count(*arguments):
-        looks.append(1)
+        lookups.append(1)
         return contain_all(*arguments)
 
     monkeypatch.setattr(permissions.KeyRanges, "contains_all_keys", count)
     guarded.become("ann")
     puts = [operation(put(key=b"/w/%d" % number, lease=7)) for number in range(99)]
     assert guarded.txn(success=puts).revision
-    assert len(looks) == 1
+    assert len(lookups) == 1
 
 
 def test_txn_is_rejected_if_checking_its_lease_permissions_takes_too_much_work(
@@ -509,7 +511,7 @@ def test_issued_auth_tokens_are_passed_to_the_registered_callback(guarded):
     guarded.become("ann")
     token = guarded.submit(**issue).value
     assert token == f"abc.{len(guarded.bodies)}"
-    guarded.v3.token_issued = lambda *notified: kept.append(notified)
+    guarded.v3.token_issued = lambda *arguments: kept.append(arguments)
     token = guarded.submit(**issue).value
     assert kept == [(token, guarded.by, 0)]
     guarded.become("root")
@@ -550,9 +552,9 @@ def test_corrupt_accounts_in_a_snapshot_are_rejected(subject, kind):
     head = subject.v3.snapshot()
     data = b"".join(head.chunks)
     end = data[-5:]
-    damaged = data[:-5] + bytes([kind]) + (3).to_bytes(4, "big") + b"\xff\xff\xff" + end
+    corrupt = data[:-5] + bytes([kind]) + (3).to_bytes(4, "big") + b"\xff\xff\xff" + end
     with pytest.raises(StorageError):
-        run_to_completion(subject.v3.prepare_restore(version=1, chunks=[damaged]))()
+        run_to_completion(subject.v3.prepare_restore(version=1, chunks=[corrupt]))()
 
 
 def test_only_auth_and_import_requests_need_a_higher_feature_level(subject):

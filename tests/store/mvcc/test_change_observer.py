@@ -17,7 +17,7 @@ def restore(into, subject):
     )()
 
 
-def summarize(past):
+def summarize(summary):
     """Summarize a revision as (revision, count, [(key, old value, new value)])."""
     changes = [
         (
@@ -25,21 +25,21 @@ def summarize(past):
             None if before is None else value_of(before),
             None if is_deletion(change) else value_of(change),
         )
-        for key, change, before in past.changes
+        for key, change, before in summary.changes
     ]
-    return past.revision, past.count, changes
+    return summary.revision, summary.count, changes
 
 
 def test_observer_receives_each_revision_with_the_previous_values_of_its_keys(subject):
-    noted = []
+    observed = []
     subject.put(b"a", b"1")
-    subject.v3.observe_changes(noted.append)
+    subject.v3.observe_changes(observed.append)
     subject.put(b"a", b"2")
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"b", value=b"3"))
     deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
     subject.txn(success=[put, deletion])
     subject.delete(b"nothing")
-    assert [summarize(past) for past in noted] == [
+    assert [summarize(summary) for summary in observed] == [
         (3, 1, [(b"a", b"1", b"2")]),
         (4, 2, [(b"b", None, b"3"), (b"a", b"2", None)]),
     ]
@@ -63,61 +63,61 @@ def test_only_leases_expired_by_the_leader_trigger_the_expiry_callback(subject):
         request = pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease))
         subject.apply(encode_internal_request(request))
 
-    noted = []
+    observed = []
     for lease in range(1, 5):
         subject.grant(lease)
     subject.put(b"a", lease=3)
     expire(1)
-    subject.v3.lease_expired = lambda *lease: noted.append(lease)
+    subject.v3.lease_expired = lambda *lease: observed.append(lease)
     subject.revoke(2)
     expire(3)
     expire(4)
-    assert [(lease, revision) for lease, _, revision in noted] == [(3, 3), (4, 0)]
+    assert [(lease, revision) for lease, _, revision in observed] == [(3, 3), (4, 0)]
 
 
 def test_observer_receives_each_revision_with_the_timestamp_of_its_request():
-    v3, noted = V3(), []
-    v3.observe_changes(noted.append)
+    v3, observed = V3(), []
+    v3.observe_changes(observed.append)
     request = pb.Request(put=pb.PutRequest(key=b"a"))
     v3.apply(index=1, time_ns=123, body=request.SerializeToString())
-    assert [past.time_ns for past in noted] == [123]
+    assert [summary.time_ns for summary in observed] == [123]
 
 
 def test_number_of_changes_reported_to_the_observer_per_revision_is_capped(
     subject, monkeypatch
 ):
-    noted = []
+    observed = []
     for key in (b"a", b"b", b"c"):
         subject.put(key)
-    subject.v3.observe_changes(noted.append)
+    subject.v3.observe_changes(observed.append)
     monkeypatch.setattr("kvd.store.mvcc.transaction.OBSERVED_CHANGES_MAX", 2)
     subject.delete(b"\0", range_end=b"\0")
-    assert [summarize(past)[:2] for past in noted] == [(5, 3)]
-    assert [key for key, _, _ in summarize(noted[0])[2]] == [b"a", b"b"]
+    assert [summarize(summary)[:2] for summary in observed] == [(5, 3)]
+    assert [key for key, _, _ in summarize(observed[0])[2]] == [b"a", b"b"]
 
 
 def test_observer_is_told_of_the_latest_revisions_in_a_restored_snapshot(
     subject, monkeypatch
 ):
     monkeypatch.setattr(machine, "OBSERVED_CHANGES_MAX", 3)
-    behind, noted = V3(), []
-    behind.observe_changes(noted.append)
+    behind, observed = V3(), []
+    behind.observe_changes(observed.append)
     for value in (b"1", b"2"):
         subject.put(b"a", value)
     restore(behind, subject)
-    assert [summarize(past) for past in noted] == [
+    assert [summarize(summary) for summary in observed] == [
         (2, 1, [(b"a", None, b"1")]),
         (3, 1, [(b"a", b"1", b"2")]),
     ]
-    assert {past.time_ns for past in noted} == {0}
-    noted.clear()
+    assert {summary.time_ns for summary in observed} == {0}
+    observed.clear()
     subject.put(b"b")
     subject.put(b"c")
     subject.delete(b"\0", range_end=b"\0")
     restore(behind, subject)
-    missed, past = noted
+    missed, summary = observed
     assert missed == MissedChanges("v3", 4, 5)
-    assert summarize(past)[:2] == (6, 3)
+    assert summarize(summary)[:2] == (6, 3)
     assert change_log.OBSERVED_CHANGES_MAX > 3
 
 

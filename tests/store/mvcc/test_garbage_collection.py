@@ -44,9 +44,9 @@ def _small_steps(monkeypatch):
 def write(subject, model, change):
     """Apply a list as a multi-key put, or a tuple as a range deletion."""
     if isinstance(change, tuple):
-        least, last = change
-        subject.delete(least, last + b"\0")
-        found = model.select(model.revision, least, last + b"\0")
+        first, last = change
+        subject.delete(first, last + b"\0")
+        found = model.select(model.revision, first, last + b"\0")
         model.change([(key, None) for key in found])
         return
     puts = dict(change)
@@ -182,7 +182,7 @@ def test_prev_kv_lookup_never_returns_a_wrong_value_during_garbage_collection(
     subject.v3.watch(
         (b"a", b"b"),
         position=3,
-        callback=lambda *notified: received.append(notified) or True,
+        callback=lambda *arguments: received.append(arguments) or True,
     )
     while subject.v3.notify_unsynced():
         pass
@@ -249,26 +249,26 @@ class SlowWatchClient:
         self.subject.v3 = self.v3 = V3(**limits)
         self.heard = []
         self.before = []
-        self.takes = True
+        self.accepts = True
         self.watcher = self.v3.watch((b"a", b"b"), position=2, callback=self.on_changes)
         for _ in range(5):
             self.subject.put(b"a", b"v" * 100)
             publish(self.subject)
-            self.takes = False
+            self.accepts = False
         self.subject.compact(compacted)
 
     def on_changes(self, changes, _revision):
-        if self.takes:
+        if self.accepts:
             self.heard += [mod_revision_of(change) for change in changes] or [
                 "compacted"
             ]
             self.before += map(self.v3.previous_record, changes)
-        return self.takes
+        return self.accepts
 
     def take_the_rest(self):
         while self.v3.has_garbage:
             self.v3.collect_garbage(1)
-        self.takes = True
+        self.accepts = True
         self.v3.resume(self.watcher)
         while self.v3.notify_unsynced():
             pass

@@ -15,7 +15,7 @@ intervals = st.tuples(keys, st.one_of(st.none(), keys))
 
 @settings(max_examples=300)
 @given(st.lists(intervals, max_size=60), st.lists(keys, max_size=9))
-def test_tree_finds_exactly_the_intervals_that_contain_a_key(given_, asked):
+def test_tree_finds_exactly_the_intervals_that_contain_a_key(given_, queries):
     subject, model = IntervalTree(), set()
     for within in given_:
         if within in model:
@@ -24,7 +24,7 @@ def test_tree_finds_exactly_the_intervals_that_contain_a_key(given_, asked):
         else:
             subject.add(within)
             model.add(within)
-        for key in asked:
+        for key in queries:
             found = subject.intervals_containing(key)
             assert len(found) == len(set(found))
             assert set(found) == {item for item in model if contains(item, key)}
@@ -46,11 +46,11 @@ def test_lookup_skips_subtrees_that_cannot_match(monkeypatch):
     subject = IntervalTree()
     for number in range(5000):
         subject.add((b"a%05d" % number, b"b%05d" % number))
-    looks = []
+    lookups = []
     find = interval_tree._collect_intervals_containing
 
     def count(*arguments):
-        looks.append(1)
+        lookups.append(1)
         find(*arguments)
 
     monkeypatch.setattr(interval_tree, "_collect_intervals_containing", count)
@@ -58,7 +58,7 @@ def test_lookup_skips_subtrees_that_cannot_match(monkeypatch):
         subject.intervals_containing(b"0") == subject.intervals_containing(b"c") == []
     )
     assert len(subject.intervals_containing(b"a00003")) == 4
-    assert len(looks) < 200
+    assert len(lookups) < 200
 
 
 def test_removing_an_absent_interval_does_nothing():

@@ -7,10 +7,10 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import value_of
 
 
-def key_history(subject, key=b"a", most=9):
+def key_history(subject, key=b"a", limit=9):
     return [
         (revision, None if record is None else value_of(record))
-        for revision, record in subject.v3.history(key, most)
+        for revision, record in subject.v3.history(key, limit)
     ]
 
 
@@ -23,7 +23,7 @@ def test_key_history_lists_values_and_deletions_newest_first(subject):
     assert key_history(subject) == [(5, None), (3, b"2"), (2, b"1")]
     subject.put(b"a", b"3")
     assert key_history(subject) == [(6, b"3"), (5, None), (3, b"2"), (2, b"1")]
-    assert key_history(subject, most=2) == [(6, b"3"), (5, None)]
+    assert key_history(subject, limit=2) == [(6, b"3"), (5, None)]
 
 
 def test_key_history_starts_at_the_compacted_revision_regardless_of_gc_progress(

@@ -204,7 +204,7 @@ def test_watcher_gets_all_of_a_revision_despite_a_snapshot_restore_mid_delivery(
             callback=lambda changes, _: received.append(len(changes)) or True,
         )
 
-    tell = subject.v3.notify_unsynced if late else subject.v3.publish
+    deliver = subject.v3.notify_unsynced if late else subject.v3.publish
     if not late:
         watch()
     subject.delete(b"0", b"a")
@@ -212,10 +212,10 @@ def test_watcher_gets_all_of_a_revision_despite_a_snapshot_restore_mid_delivery(
         subject.v3.publish()
         watch()
     for _ in range(10):
-        tell()
+        deliver()
     chunks = list(subject.v3.snapshot().chunks)
     run_to_completion(subject.v3.prepare_restore(version=1, chunks=chunks))()
-    while tell():
+    while deliver():
         subject.v3.collect_garbage(1)
     assert received == [keys]
 
@@ -358,10 +358,10 @@ def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
     subject.compact(3)
     subject.v3.publish()
     subject.collect_all_garbage()
-    right = names(subject.v3)
-    assert names(subject.restored().v3) == right
+    expected = names(subject.v3)
+    assert names(subject.restored().v3) == expected
     monkeypatch.setattr(snapshot, "_sub_revision_of", lambda store, record: 0)
-    assert names(subject.restored().v3) != right
+    assert names(subject.restored().v3) != expected
 
 
 @pytest.mark.parametrize("singles", [253, 254, 255])

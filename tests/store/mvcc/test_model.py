@@ -89,13 +89,13 @@ class CheckedWatcher:
         return True
 
     def check(self, model, *, complete):
-        least, end = self.key_range
+        first, end = self.key_range
         expected = [
             (revision, key, state is None)
             for revision in sorted(model.events)
             if revision >= self.position
             for key, state in model.events[revision]
-            if least <= key and (end is None or key < end)
+            if first <= key and (end is None or key < end)
         ]
         received = [
             (mod_revision_of(c), key_of(c), is_deletion(c)) for c in self.changes

@@ -244,6 +244,6 @@ def test_key_filtered_out_by_min_mod_revision_is_still_counted(
     subject,
 ):
     subject.put(b"a")
-    for least, kept in ((2, 1), (3, 0)):
-        records, found = subject.range(b"a", min_mod_revision=least)
+    for minimum, kept in ((2, 1), (3, 0)):
+        records, found = subject.range(b"a", min_mod_revision=minimum)
         assert (len(records), found.count) == (kept, 1)

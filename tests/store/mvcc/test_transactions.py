@@ -129,7 +129,7 @@ def test_transaction_creates_one_revision_with_its_changes_in_order(subject):
     subject.v3.watch(
         (b"\0", None),
         position=3,
-        callback=lambda *notified: bool(received.append(notified)) or True,
+        callback=lambda *arguments: bool(received.append(arguments)) or True,
     )
     while subject.v3.notify_unsynced():
         pass
@@ -191,7 +191,7 @@ def test_rejected_transaction_changes_nothing(
     assert subject.txn(success=[put(b"x")], failure=[operation]).revision == 5
 
 
-def test_reads_below_the_compacted_revision_fail_regardless_of_garbage_collection():  # T08
+def test_compacted_revision_is_unreadable_even_before_garbage_collection():  # T08
     """Members free history at their own pace, but must agree on what is readable."""
     members = [Subject(), Subject(), Subject()]
     for member in members:

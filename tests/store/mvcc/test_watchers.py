@@ -18,8 +18,8 @@ from .conftest import Subject
 class RecordingWatcher:
     """A watcher that records the changes that it receives."""
 
-    def __init__(self, subject, key, end=b"", *, position=None, takes=True):
-        self.takes = takes
+    def __init__(self, subject, key, end=b"", *, position=None, accepts=True):
+        self.accepts = accepts
         self.received = []
         self.then = lambda: None
         self.watcher = subject.v3.watch(
@@ -29,14 +29,14 @@ class RecordingWatcher:
         )
 
     def on_changes(self, changes, _revision):
-        if self.takes:
+        if self.accepts:
             self.received += [
                 f"{'-' if is_deletion(item) else '+'}{key_of(item).decode()}"
                 f"{mod_revision_of(item)}"
                 for item in changes
             ] or ["compacted"]
             self.then()
-        return self.takes
+        return self.accepts
 
 
 def put(subject, *keys):
@@ -119,7 +119,7 @@ def test_events_that_a_blocked_watcher_could_not_accept_are_delivered_on_resume(
     subject,
 ):
     slow, other = (
-        RecordingWatcher(subject, b"a", takes=False),
+        RecordingWatcher(subject, b"a", accepts=False),
         RecordingWatcher(subject, b"a"),
     )
     put(subject, b"a")
@@ -128,7 +128,7 @@ def test_events_that_a_blocked_watcher_could_not_accept_are_delivered_on_resume(
     put(subject, b"a")
     deliver_all(subject)
     assert not subject.v3.is_synced(slow.watcher)
-    slow.takes = True
+    slow.accepts = True
     subject.v3.resume(slow.watcher)
     deliver_all(subject)
     assert subject.v3.is_synced(slow.watcher)
@@ -455,14 +455,14 @@ def test_callback_exception_cancels_only_the_watchers_being_notified_with_it(
 
 def test_many_watchers_of_compacted_revisions_are_canceled_in_small_batches(subject):
     count = 2 * watchers.CALLBACKS_MAX
-    recorders = [RecordingWatcher(subject, b"a", takes=False) for _ in range(count)]
+    recorders = [RecordingWatcher(subject, b"a", accepts=False) for _ in range(count)]
     subject.put(b"a")
     subject.put(b"a")
     deliver_all(subject)
     subject.compact(3)
     subject.collect_all_garbage()
     for item in recorders:
-        item.takes = True
+        item.accepts = True
         subject.v3.resume(item.watcher)
     iterations = 0
     while subject.v3.notify_unsynced():

@@ -38,12 +38,12 @@ def test_every_key_import_raises_the_v2_index(subject):
 
 def test_import_cancels_the_watchers_that_would_otherwise_miss_it(subject):
     subject.set("/a")
-    noted = []
-    subject.v2.observe_changes(noted.append)
+    observed = []
+    subject.v2.observe_changes(observed.append)
     waiting = [subject.watch("/a", since=since) for since in (2, 7, 8)]
     import_node(subject, "/a")
     assert waiting == [[None], [None], []]
-    assert noted == [MissedChanges("v2", 2, 7)]
+    assert observed == [MissedChanges("v2", 2, 7)]
     for since in (1, 7):
         with pytest.raises(RequestError) as raised:
             subject.watch("/a", since=since)

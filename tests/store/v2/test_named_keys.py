@@ -31,7 +31,7 @@ def ttl_needs_the_log(make_subject, make) -> None:
     subject.v2.publish()
     assert subject.keys() == ["/k", "/other"]
     bodies = subject.v2.due_requests(time_ns=subject.now)
-    assert subject.keys() == ["/k", "/other"]  # Calling due() expires nothing.
+    assert subject.keys() == ["/k", "/other"]  # due_requests() expires nothing.
     (body,) = bodies
     (event,) = subject.apply(body)
     assert (event.action, event.node.key) == ("expire", "/k")
@@ -329,11 +329,11 @@ def compare_is_atomic(make_subject, make) -> None:
 
 def test_compare_and_swap_and_compare_and_delete_are_atomic(make_subject, monkeypatch):
     compare_is_atomic(make_subject, V2)
-    right = mutations._compare_failure_cause
+    original = mutations._compare_failure_cause
     monkeypatch.setattr(
         mutations,
         "_compare_failure_cause",
-        lambda command, old: right(command._replace(prev_index=0), old),
+        lambda command, old: original(command._replace(prev_index=0), old),
     )
     with pytest.raises(AssertionError):
         compare_is_atomic(make_subject, V2)

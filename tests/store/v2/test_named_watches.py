@@ -413,17 +413,17 @@ def test_write_notifies_its_one_watcher_without_visiting_10k_unrelated_ones(
 ):
     for number in range(10_000):
         subject.watch(f"/w/{number}", recursive=True)
-    looked = []
-    right = watchers.WatcherHub._queue_event
+    visited = []
+    original = watchers.WatcherHub._queue_event
     monkeypatch.setattr(
         watchers.WatcherHub,
         "_queue_event",
         lambda hub, watcher, event: (
-            looked.append(watcher),
-            right(hub, watcher, event),
+            visited.append(watcher),
+            original(hub, watcher, event),
         ),
     )
     subject.set("/w/77/x")
     subject.set("/other")
     subject.delete("/w", recursive=True)
-    assert [watcher.path for watcher in looked] == ["/w/77"]
+    assert [watcher.path for watcher in visited] == ["/w/77"]

@@ -388,7 +388,7 @@ def test_statistics_count_some_failed_operations_as_successes_like_etcd(subject)
             name: n - before[name] for name, n in after.items() if n != before[name]
         }
 
-    def refused_get():
+    def get_missing_key():
         with pytest.raises(RequestError):
             subject.get("/no")
 
@@ -409,7 +409,7 @@ def test_statistics_count_some_failed_operations_as_successes_like_etcd(subject)
         (lambda: subject.cas("/no", prev_index=1), {"compare_and_swaps_fail": 1}),
         (lambda: subject.cas("/f", prev_index=9), {"compare_and_swaps_fail": 1}),
         (lambda: subject.get("/"), {"gets_success": 1}),
-        (refused_get, {"gets_fail": 1}),
+        (get_missing_key, {"gets_fail": 1}),
         (lambda: stats.count_get(ok=True), {"gets_success": 1}),
         (lambda: stats.count_get(ok=False), {"gets_fail": 1}),
         (lambda: subject.watch("/f"), {"watchers": 1}),

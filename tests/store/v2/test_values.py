@@ -75,8 +75,8 @@ def test_expiration_time_zero_decodes_as_permanent():
 @settings(max_examples=200, deadline=None)
 def test_malformed_command_never_crashes_the_state_machine(noise, at, octet):
     good = bytearray(encode_command(Command(Op.SET, "/a/b", "value", prev_value="x")))
-    damaged = bytes(good[: at % len(good)]) + bytes([octet]) + bytes(good[at + 1 :])
-    for body in (noise, damaged, damaged[:at], bytes(good) + noise[:1] + b"x"):
+    corrupt = bytes(good[: at % len(good)]) + bytes([octet]) + bytes(good[at + 1 :])
+    for body in (noise, corrupt, corrupt[:at], bytes(good) + noise[:1] + b"x"):
         try:
             decode_command(body)
         except KvdError:
@@ -128,7 +128,7 @@ def test_ttl_that_would_end_exactly_at_the_unix_epoch_means_no_expiration():
 
 
 @pytest.mark.parametrize(
-    ("left", "shown"),
+    ("left", "expected"),
     [
         (SECOND, 1),
         (1, 1),
@@ -142,8 +142,8 @@ def test_ttl_that_would_end_exactly_at_the_unix_epoch_means_no_expiration():
         (2**63 * 2, 9_223_372_037),
     ],
 )
-def test_reported_ttl_is_rounded_up_and_capped_at_its_maximum(left, shown):
-    assert ttl_seconds(NOW + left, now_ns=NOW) == shown
+def test_reported_ttl_is_rounded_up_and_capped_at_its_maximum(left, expected):
+    assert ttl_seconds(NOW + left, now_ns=NOW) == expected
 
 
 def test_expiration_before_the_year_2000_makes_a_set_or_created_key_permanent(subject):

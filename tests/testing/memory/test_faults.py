@@ -48,13 +48,13 @@ def test_no_leader_is_elected_without_a_quorum(cluster):
 
 def test_isolated_member_serves_only_stale_reads(cluster):
     cut, *others = cluster.members
-    everybody, alone = cluster.client(*others), cluster.client(cut)
-    before = cluster.result_of(everybody.set("/a", "old"))
+    majority, alone = cluster.client(*others), cluster.client(cut)
+    before = cluster.result_of(majority.set("/a", "old"))
     cluster.settle()
 
     cut.isolate()
     cluster.wait_for_leader(other_than=cut)
-    now = cluster.result_of(everybody.set("/a", "new"))
+    now = cluster.result_of(majority.set("/a", "new"))
 
     stale = cluster.result_of(alone.get("/a"))
     assert stale.node.value == "old"

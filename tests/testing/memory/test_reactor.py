@@ -395,8 +395,8 @@ def test_connection_is_closed_if_the_factory_builds_no_protocol(member):
             return None
 
     port = member.reactor.listenTCP(0, Closed())
-    talker = RecordingProtocol()
-    factory = RecordingFactory(talker)
+    client = RecordingProtocol()
+    factory = RecordingFactory(client)
     member.reactor.connectTCP("localhost", port.getHost().port, factory)
     member.settle()
 
