@@ -90,16 +90,18 @@ def may_start_read_index_round(state: State) -> bool:
     return bool(reads.waiting) and not reads.rounds and state.has_committed_in_term
 
 
-def start_heartbeat_round(state: State) -> None:
+def start_heartbeat_round(state: State, *, voters_only: bool = False) -> None:
     """
-    Send heartbeats to all followers. Their responses also confirm the waiting reads.
+    Send heartbeats to the followers. Their responses also confirm the waiting reads.
+
+    :param voters_only: skip the learners, whose responses confirm nothing.
     """
     state.round += 1
     me, term, commit, number = state.me, state.term, state.commit, state.round
     safe_commit = state.announceable_commit_index
     reads, learners = state.reads, state.configuration.learners
     for member_id, progress in state.progress.items():
-        if member_id != me:
+        if member_id != me and not (voters_only and member_id in learners):
             # Send no commit index in a heartbeat to a learner. It may have restarted
             # with an empty disk, so its match index cannot be trusted. It gets the
             # commit index from AppendEntries, which first checks that its log matches.

@@ -37,7 +37,7 @@ def ready(state: State) -> Ready:
         if state.send_wanted:
             replication.send_to_followers(state)
         if reads.may_start_read_index_round(state):
-            reads.start_heartbeat_round(state)
+            reads.start_heartbeat_round(state, voters_only=True)
     state.send_wanted = False
     invariants.check_index_order(state)
     persist = _next_disk_write(state)

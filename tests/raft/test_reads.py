@@ -330,3 +330,11 @@ def test_response_for_a_future_heartbeat_round_confirms_no_reads():
     assert member.reads == {}
     ack_heartbeat(member, 2)
     assert member.reads == {7: 1}
+
+
+def test_learners_get_regular_heartbeats_but_none_for_reads():
+    member = make_ready_leader(learners=(4,))
+    member.read(7)
+    assert {beat.to for beat in take_sent(member, Heartbeat)} == {2, 3}
+    member.tick()
+    assert {beat.to for beat in take_sent(member, Heartbeat)} == {2, 3, 4}
