@@ -470,6 +470,10 @@ reported-etcd-version: 3.5.33
 # default they join as learners and are promoted once they have caught up
 join-as-voter: false
 
+# join the cluster as a read replica, which serves all client requests but
+# never votes
+read-replica: false
+
 # let the cluster manage its own membership: members bootstrap, join, and
 # replace lost or corrupt data without operator action
 autopilot: false

@@ -280,6 +280,7 @@ class Config:
     # the member list and the status.
     reported_etcd_version: str = "3.5.33"
     join_as_voter: bool = False  # If False, new members start as learners.
+    read_replica: bool = False
     autopilot: bool = False
     # The number of voters that autopilot maintains. 0 means the number of members in
     # initial_cluster.

@@ -216,6 +216,10 @@ class FakeCluster:
         record = self.member(member_id)
         return record is not None and record.stays_learner
 
+    def is_read_replica(self, member_id: int) -> bool:
+        record = self.member(member_id)
+        return record is not None and record.is_read_replica
+
 
 class FakeDiagnostics:
     """Fake diagnostics that return preset values and record log level changes."""

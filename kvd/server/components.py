@@ -147,6 +147,7 @@ def node_settings(
         disk_reserve_bytes=config.disk_reserve_bytes,
         disk_check_seconds=config.disk_check_interval / 1000,
         cluster_size=config.intended_voters,
+        is_read_replica=config.read_replica,
         state_check_seconds=config.state_check_interval / 1000,
     )
 

@@ -8,7 +8,7 @@ from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.conftest import SUBJECT
 from tests.integration.dynamic_cluster import DynamicCluster, call_v3, is_voter
 from tests.polling import until
-from tests.servers import start_all
+from tests.servers import Implementation, cluster, kill_all, start_all
 
 KEY = "a2V5"  # "key"
 NOT_SUPPORTED = "etcdserver: rpc not supported for learner"
@@ -77,3 +77,29 @@ def test_kvctl_check_does_not_count_an_unstarted_learner_toward_the_quorum(growi
     checked = run_kvctl("--endpoints", growing.leader().url, "check")
     assert "2 of 2 voting members are healthy" in checked.out
     assert "has never been started (" in checked.out
+
+
+def test_read_replica_from_kvctl_serves_v3_clients_and_cannot_be_promoted(tmp_path):
+    voter, replica = servers = cluster(Implementation.KVD, tmp_path, 2)
+    voter.options["initial-cluster"] = voter.options["initial-cluster"].split(",")[0]
+    try:
+        start_all([voter])
+        url = replica.options["initial-advertise-peer-urls"]
+        command = ("member", "add", "--read-replica", "m2", url)
+        added = run_kvctl("--endpoints", voter.url, *command)
+        assert added.out.endswith('STATE="existing"\nKVD_READ_REPLICA="true"\n')
+        replica.options |= {"read-replica": True, "initial-cluster-state": "existing"}
+        replica.start()
+        replica.wait_ready()
+        assert replica.fetch("/readyz")[0] == 200
+        lease = call_v3(replica, "lease/grant", TTL=600)["ID"]
+        assert call_v3(replica, "lease/keepalive", ID=lease)["result"]["TTL"] == "600"
+        assert "error" not in call_v3(replica, "kv/put", key=KEY, lease=lease)
+        found = call_v3(replica, "kv/range", key=KEY)
+        assert found["kvs"][0]["lease"] == lease
+        member_id = found["header"]["member_id"]
+        rejected = call_v3(voter, "cluster/member/promote", ID=member_id)
+        assert "cannot promote a read replica" in rejected["error"]
+        assert not is_voter(replica)
+    finally:
+        kill_all(servers)

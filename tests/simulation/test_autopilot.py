@@ -150,6 +150,17 @@ def a_host_without_the_secret_applies(waiting):
     assert not cluster.newest.removed
 
 
+def a_voter_dies_next_to_a_read_replica(waiting):
+    cluster = running_cluster(dead_member_timeout=5000)
+    cluster.replica.start()
+    cluster.run(4)
+    switch_off(cluster.machines[0])
+    cluster.run(14)
+    assert cluster.voters() == ["m1", "m2", "m3"]
+    assert cluster.replica.is_serving
+    assert not cluster.newest.removed
+
+
 SCENARIOS = {
     "bootstrap-without-all": (two_empty_members_are_cut_off_from_the_data, "rules 1"),
     "agree-twice": (dns_offers_a_second_group_during_bootstrap, "rules 1 and 2"),
@@ -159,6 +170,7 @@ SCENARIOS = {
     "set-aside-without-leader": (two_of_three_wals_are_corrupt, "rule 6"),
     "delete-data": (one_wal_is_corrupt, "rule 6"),
     "ignore-secret": (a_host_without_the_secret_applies, "rule 7"),
+    "promote-replica": (a_voter_dies_next_to_a_read_replica, "rule 8"),
 }
 
 
@@ -266,6 +278,41 @@ def test_autopilot_promotes_a_standby_to_replace_a_dead_voter():
     switch_off(cluster.machines[0])
     assert cluster.settle()
     assert cluster.voters() == ["m2", "m3", "m4"]
+
+
+def test_read_replica_does_not_count_as_an_initial_member(waiting):
+    cluster = AutopilotCluster(uses_dns=True)
+    cluster.replica.options = {"read_replica": True}
+    cluster.replica.start()
+    cluster.start(2)
+    cluster.run(4)
+    assert "needs exactly 3 members with distinct names and peer URLs" in waiting()
+    assert not cluster.cluster_id
+    cluster.start(3)
+    assert cluster.settle()
+    assert cluster.voters() == ["m1", "m2", "m3"]
+
+
+def test_read_replica_never_replaces_a_voter_of_the_same_name(waiting):
+    cluster = running_cluster()
+    switch_off(cluster.machines[2])
+    cluster.replica.options["name"] = "m3"
+    cluster.replica.start()
+    cluster.run(8)
+    assert "cannot replace the voter m3" in waiting()
+    assert not cluster.newest.removed
+
+
+def test_autopilot_replaces_a_wiped_read_replica_and_removes_a_dead_one():
+    cluster = running_cluster(dead_member_timeout=8000)
+    cluster.replica.start()
+    assert cluster.settle()
+    lose_disk(cluster.replica)
+    assert cluster.settle()
+    assert len(cluster.newest.removed) == 1
+    switch_off(cluster.replica)
+    cluster.run(12)
+    assert len(cluster.newest.members()) == 3
 
 
 def test_members_rejoin_through_autopilot_after_force_new_cluster():

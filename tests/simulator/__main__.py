@@ -46,6 +46,7 @@ COUNTED = (
     "transfer_done",
     "add_learner",
     "add_voter",
+    "read_replica",
     "promote",
     "remove",
     "wipe",

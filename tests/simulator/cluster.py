@@ -340,8 +340,17 @@ class CheckedCluster(SimulatedCluster):
             _, change = split_request_id_from_change(decode_config_change(entry.data))
             if change.kind is ConfigChangeKind.ADD_VOTER and not change.context:
                 self.counts["promote"] += 1
+        if isinstance(value, MemberRecord):
+            self._check_read_replica(value)
         if entry.kind is EntryKind.NORMAL and type(value) is tuple:
             self._check_expiry(entry, value)
+
+    def _check_read_replica(self, record: MemberRecord) -> None:
+        machine = self.machines.get(record.member_id)
+        if machine is not None and machine.is_read_replica:
+            self.counts["read_replica"] += record.is_read_replica
+            if not record.learner:
+                raise Violated(f"read replica {record.member_id} was promoted")
 
     def _check_expiry(self, entry: Entry, events: tuple[object, ...]) -> None:
         """

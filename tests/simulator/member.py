@@ -83,6 +83,7 @@ class OperatedMachine(Machine):
     :ivar has_lost_its_data: it lost its disk after joining, and must not participate
         again.
     :ivar forced: its next start uses ``force-new-cluster``.
+    :ivar is_read_replica: it starts with the ``read-replica`` option.
     :ivar image: the disk that replacement disks are cloned from, or None for empty
         disks.
     :ivar options: the configuration of its last start, kept until it is rejected.
@@ -105,6 +106,7 @@ class OperatedMachine(Machine):
         self.rejections = 0
         self.runs = 0
         self.forced = False
+        self.is_read_replica = False
         self.removed = False
         self.storage_may_fail = False
 
@@ -164,6 +166,7 @@ class OperatedMachine(Machine):
             initial_cluster_state="new" if self.initial_members else "existing",
             initial_advertise_peer_urls=known[name],
             force_new_cluster=self.forced,
+            read_replica=self.is_read_replica,
         )
         return self.options
 

@@ -15,6 +15,7 @@ from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_record
+from kvd.store.membership.feature_level import READ_REPLICAS
 from kvd.store.membership.members import MemberRecord, RejectedChange
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.member import WRONG_SUBNET, CheckedRun, OperatedMachine
@@ -94,6 +95,23 @@ class Operator:
             return False
         self._add(self._random.choice(runs))
         return True
+
+    def add_read_replica(self) -> None:
+        """Add an ordinary learner, which only its option keeps from being promoted."""
+        leader = self._cluster.leader()
+        if leader is None or leader.cluster.feature_level < READ_REPLICAS:
+            if not self.stopped:
+                self._cluster.timeline.after(RETRY_SECONDS, self.add_read_replica)
+            return
+        member_id = self._cluster.free_id()
+        machine = self._cluster.add_machine(member_id)
+        machine.is_read_replica = True
+        record = encode_record(record_of(member_id, learner=True))
+        self._retry_until_applied(
+            f"add_learner {member_id}",
+            ConfigChange(ConfigChangeKind.ADD_LEARNER, member_id, record),
+            lambda _: self._cluster.start_after(0.0, machine),
+        )
 
     def remove_leader(self) -> bool:
         """Remove the leader through a random member, which may be the leader itself."""

@@ -313,6 +313,7 @@ class Run:
                 disk_reserve_bytes=tuning.disk_reserve_bytes,
                 state_check_seconds=tuning.state_check_seconds,
                 promote_learners=tuning.promote_learners,
+                is_read_replica=self.config.read_replica,
             ),
             raft=self.raft,
             applier=self.applier([self.auth, self.v2, self.v3]),

@@ -53,6 +53,8 @@ class SeedPlan:
     :ivar v3_grants: whether v3 users and roles are changed.
     :ivar lasting: whether the run ends by checking availability during faults.
     :ivar delays: whether the run ends by checking slow disks and a paused member.
+    :ivar has_replica: whether a read replica joins at the start. Clients choose it as
+        often as any other member.
     """
 
     seed: int
@@ -72,6 +74,7 @@ class SeedPlan:
     lasting: bool = False
     delays: bool = False
     cloned: bool = False
+    has_replica: bool = False
     forced: str = ""
 
 
@@ -122,6 +125,7 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         v3_grants=seed % 4 == 2,
         lasting=seed % 16 == 6 and not forced,
         cloned=seed % 5 == 4 and count > 1,
+        has_replica=seed % 8 == 4,
     )
     outlasts_pause = plan.tuning.request_timeout_seconds > PAUSE_SECONDS
     return attrs.evolve(plan, delays=seed % 4 == 2 and outlasts_pause and not forced)
@@ -212,6 +216,8 @@ class Simulation:
             start_all = self.cluster.start_all_from_one_image
         start_all(self.plan.late_seconds)
         self.trials[0].start()
+        if self.plan.has_replica:
+            self.trials[0].nemesis.operator.add_read_replica()
         self.cluster.run(self.plan.seconds)
         for trial in self.trials:
             trial.heal()

@@ -93,14 +93,17 @@ def _add_member(context: Context) -> None:
         2, "Provide a name and a single member peerURL"
     )
     membership = _connect(context)
-    normalize_peer_urls = _parse_peer_urls(url)
+    peer_urls = _parse_peer_urls(url)
+    is_replica = context.is_set("read-replica")
     with _as_command_error(changes=True):
-        added = membership.add(normalize_peer_urls)
+        added = (membership.add_learner if is_replica else membership.add)(peer_urls)
         context.print_lines(
             f"Added member named {name} with ID {added.member_id} to cluster"
         )
         listed = membership.members()
     context.print_lines("", *new_member_environment(name, added, listed))
+    if is_replica:
+        context.print_lines('KVD_READ_REPLICA="true"')
 
 
 def _remove_member(context: Context) -> None:
@@ -120,10 +123,10 @@ def _update_member(context: Context) -> None:
         "(0xabcd http://example.com,http://example1.com)",
     )
     membership = _connect(context)
-    normalize_peer_urls = _parse_peer_urls(*urls.split(","))
+    peer_urls = _parse_peer_urls(*urls.split(","))
     member = _find_member(membership, given)
     with _as_command_error(changes=True):
-        membership.update(member, normalize_peer_urls)
+        membership.update(member, peer_urls)
     context.print_lines(f"Updated member with ID {member.member_id} in cluster")
 
 

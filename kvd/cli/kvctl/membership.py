@@ -79,6 +79,11 @@ class Membership:
         )
         return parse_member(added)
 
+    def add_learner(self, peer_urls: Sequence[str]) -> Member:
+        """Add a learner that is not promoted automatically. This needs the v3 API."""
+        added = self._change_v3("add", {"peerURLs": peer_urls, "isLearner": True})
+        return parse_member(documents.typed_field(added, "member", dict))
+
     def update(self, member: Member, peer_urls: Sequence[str]) -> None:
         """Replace a member's peer URLs."""
         message = {"peerURLs": peer_urls}

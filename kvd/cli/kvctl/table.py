@@ -103,6 +103,7 @@ exec-watch <key> <command> [args...]  run a command whenever a key changes
 member                        list, add, remove and update members
 member list                   list all members and the leader
 member add <name> <peerURL>   add a member; run this before starting it
+    --read-replica            add a member that serves clients but never votes
 member remove <member>        remove a member, given by ID or name; it then shuts down
 member update <member> <peerURLs>  change the peer URLs of a member, given by ID or name
 user                          manage v2 users; use --api 3 for v3 users

@@ -112,9 +112,10 @@ def handle_readyz(
     status = member.node.status()
     differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
     # Autopilot keeps members beyond the wanted number of voters as learners. They serve
-    # all requests, so they count as ready.
-    learners = status.raft.configuration.learners
-    is_learner = member.node.member_id in learners and not member.config.autopilot
+    # all requests, as read replicas do, so both count as ready.
+    own_id = member.node.member_id
+    serves_all = member.config.autopilot or member.cluster.is_read_replica(own_id)
+    is_learner = own_id in status.raft.configuration.learners and not serves_all
     checks = {
         "leader": (not status.leader, _NO_LEADER),
         "published": (

@@ -28,6 +28,7 @@ _REJECTION_ERRORS: Final = {
     RejectionReason.LAST_VOTER: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
     RejectionReason.UNDECODABLE: rpc_errors.MEMBER_BAD_URLS,
     RejectionReason.TOO_MANY_LEARNERS: rpc_errors.TOO_MANY_LEARNERS,
+    RejectionReason.READ_REPLICA: rpc_errors.READ_REPLICA,
 }
 
 

@@ -161,10 +161,23 @@ class Housekeeping:
                 self._settings.directory_id,
                 self._cluster.feature_level_max,
                 cluster_size=self._settings.cluster_size,
+                is_read_replica=self._settings.is_read_replica,
             )
             self._propose("cluster", body).addCallbacks(
-                lambda _: self._published(), self._on_member_publish_failed
+                self._on_member_published, self._on_member_publish_failed
             )
+
+    def _on_member_published(self, _: AppliedResult) -> None:
+        settings = self._settings
+        is_replica = self._cluster.is_read_replica(settings.member_id)
+        if is_replica != settings.is_read_replica:
+            _log.warn(
+                "this member {verb} a read replica, despite its read-replica option; "
+                "to change its role, remove it and add it again with an empty data "
+                "directory (docs/read-replicas.rst)",
+                verb="is" if is_replica else "is not",
+            )
+        self._published()
 
     def _on_member_publish_failed(self, failure: Failure) -> None:
         failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # untyped in Twisted

@@ -63,7 +63,7 @@ class LearnerPromoter:
             record.member_id: before.get(record.member_id, commit)
             for record in self._cluster.members()
             if record.learner
-            and not record.stays_learner
+            and not record.is_permanent_learner
             and self._cluster.is_promotable(record)
             and self.is_wanted(record)
         }

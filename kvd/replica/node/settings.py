@@ -48,6 +48,7 @@ class NodeSettings:
     :ivar promote_learners: whether the leader promotes learners that have caught up.
     :ivar cluster_size: the intended number of voters that the member publishes, or 0
         without autopilot.
+    :ivar is_read_replica: the ``read-replica`` option, which the member publishes.
     :ivar state_check_seconds: the interval between corruption checks; 0 disables them.
     :ivar disk_reserve_bytes: the free disk space below which new data is rejected.
     """
@@ -71,6 +72,7 @@ class NodeSettings:
     request_bytes_max: int = 12 << 20
     promote_learners: bool = True
     cluster_size: int = 0
+    is_read_replica: bool = False
     disk_reserve_bytes: int = 64 << 20
     disk_check_seconds: float = 1.0
     expiry_seconds: float = 0.5

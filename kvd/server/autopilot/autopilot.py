@@ -88,6 +88,7 @@ class Autopilot:
             (),
             feature_level=NEWEST,
             cluster_size=config.intended_voters,
+            is_read_replica=config.read_replica,
         )
         self._surveyor = PeerSurveyor(
             clock=environment.reactor,

@@ -88,7 +88,9 @@ class NewMemberStartup:
         # never bootstrap a new one (autopilot safety rule 1).
         if any(report.has_data for report in survey.reports):
             self.report = attrs.evolve(self.report, has_data=True)
-        if self.report.has_data or self._config.initial_cluster_state == "existing":
+        config = self._config
+        only_joins = config.read_replica or config.initial_cluster_state == "existing"
+        if self.report.has_data or only_joins:
             return await self._request_to_join(survey)
         return await self._propose_bootstrap_list(survey)
 
@@ -154,9 +156,9 @@ class NewMemberStartup:
                 f"a new cluster needs all initial members: {'; '.join(survey.problems)}"
             )
         # Without ``initial-cluster``, every process that responded counts as an initial
-        # member.
+        # member, except for read replicas.
         found = survey.configured if config.initial_cluster else survey.reports
-        records = [item.record for item in found if not item.record.stays_learner]
+        records = [item.record for item in found if not item.record.is_read_replica]
         for record in records:
             # Do not bootstrap a cluster with a process that initial-cluster does not
             # list (autopilot safety rule 1).

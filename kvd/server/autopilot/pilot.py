@@ -250,11 +250,14 @@ class MembershipManager:
             await deferLater(clock, settings.tick_seconds)
 
     def _can_be_demoted(self) -> bool:
-        members = self._components.cluster.members()
+        members = [
+            record
+            for record in self._components.cluster.members()
+            if not record.is_permanent_learner
+        ]
         voters = {record.member_id for record in members if not record.learner}
         has_standby = any(
-            record.learner and not record.stays_learner and not record.is_stopping
-            for record in members
+            record.learner and not record.is_stopping for record in members
         )
         size = max((record.cluster_size for record in members), default=0)
         return (

@@ -76,7 +76,7 @@ class MembershipPolicy:
         return max(
             record.cluster_size
             for record in self.members
-            if not record.stays_learner
+            if not record.is_permanent_learner
             and not self._is_unresponsive(record, ABSENT_ELECTIONS)
         )
 
@@ -129,12 +129,18 @@ class MembershipPolicy:
         Decide how to admit a process that is asking to join the cluster.
 
         It is added as a learner, but a member with the same name or peer URL must be
-        removed first.
+        removed first. A read replica never displaces a voter.
         """
         for record in self.members:
             if record.name == applicant.name or {*record.peer_urls} & {
                 *applicant.peer_urls
             }:
+                if applicant.is_read_replica and not record.learner:
+                    return Decision(
+                        f"the read replica {describe_member(applicant)} cannot replace "
+                        f"the voter {describe_member(record)}; give it its own name "
+                        "and peer URL"
+                    )
                 if not self._may_replace(record):
                     return Decision(
                         f"{describe_member(applicant)} cannot join until "
@@ -143,8 +149,9 @@ class MembershipPolicy:
                     )
                 why = f"{describe_member(applicant)} replaces it"
                 return self._remove_or_demote(ConfigChangeKind.REMOVE, record, why)
+        role = "read replica" if applicant.is_read_replica else "learner"
         return Decision(
-            f"adding {describe_member(applicant)} as a learner",
+            f"adding {describe_member(applicant)} as a {role}",
             ConfigChange(
                 ConfigChangeKind.ADD_LEARNER,
                 applicant.member_id,

@@ -21,7 +21,7 @@ from kvd.server.bootstrap.identity import CLUSTER_VERSION
 from kvd.server.bootstrap.peer_url_check import Lookup, resolve_url
 from kvd.server.options.checks import bootstrap_problems
 from kvd.store.membership.cluster_info import ClusterInfo
-from kvd.store.membership.feature_level import NEWEST
+from kvd.store.membership.feature_level import NEWEST, READ_REPLICAS
 from kvd.store.membership.machine import parse_version
 from kvd.store.membership.members import MemberRecord
 
@@ -151,6 +151,8 @@ class JoinRequest:
                 f"data-dir: member {own.member_id:x} has already been "
                 f"bootstrapped{MISSING_DATA_ADVICE}"
             )
+        if self._config.read_replica:
+            _check_read_replica(own, info)
         return JoinResult(Identity(own.member_id, info.cluster_id), info.members)
 
     def _resume_join(self, stored: Identity, info: ClusterInfo) -> JoinResult:
@@ -235,6 +237,20 @@ class JoinRequest:
         )
         line = f"error validating peerURLs of cluster {info.cluster_id:x} ({known})"
         return ConfigError([f"initial-cluster: {line}: {problem}; {advice}"])
+
+
+def _check_read_replica(own: MemberRecord, info: ClusterInfo) -> None:
+    """Raise :class:`ConfigError` if a joining read replica would get a vote."""
+    if info.feature_level < READ_REPLICAS:
+        raise ConfigError(
+            f"read-replica: the cluster needs feature level {READ_REPLICAS}; remove "
+            "this member, upgrade all others, and then add it again"
+        )
+    if not own.learner:
+        raise ConfigError(
+            f"read-replica: member {own.member_id:x} was added as a voter; remove it, "
+            "and add it again with kvctl member add --read-replica"
+        )
 
 
 def _member_count_advice(

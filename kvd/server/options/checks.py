@@ -202,6 +202,13 @@ def bootstrap_problems(
         return
     if config.autopilot or "autopilot" in unreliable:
         return  # With autopilot, a member can join even if initial-cluster omits it.
+    if config.read_replica and config.initial_cluster_state == "new":
+        yield format_problem(
+            given,
+            "read-replica",
+            "a read replica cannot bootstrap a cluster; add it with kvctl member add "
+            "--read-replica, and set the variables that the command prints",
+        )
     if config.discovery_service and config.initial_cluster_state == "existing":
         yield format_problem(
             given,

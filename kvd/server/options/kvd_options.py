@@ -284,6 +284,12 @@ KVD_OPTIONS: Final = (
         "default they join as learners and are promoted once they have caught up",
     ),
     kvd_option(
+        "read-replica",
+        Boolean(),
+        "join the cluster as a read replica, which serves all client requests but "
+        "never votes",
+    ),
+    kvd_option(
         "autopilot",
         Boolean(),
         "let the cluster manage its own membership: members bootstrap, join, and "

@@ -8,8 +8,9 @@ These are rare, and JSON is easy to read when debugging. A member record::
 
 ``folder`` (the data directory ID) is present once it is known, and ``level`` (the
 feature level) if it is at least 2. ``"staysLearner": true`` marks a learner that is not
-promoted automatically. A member that runs autopilot has ``clusterSize``, and
-``"stopping": true`` once it has announced a shutdown.
+promoted automatically, and ``"readReplica": true`` a read replica. A member that runs
+autopilot has ``clusterSize``, and ``"stopping": true`` once it has announced a
+shutdown.
 
 A request is ``{"publish": record}`` (peer URLs are ignored), ``{"version": "3.4.0"}``
 or ``{"level": 2}``.
@@ -37,6 +38,8 @@ def record_as_json(record: MemberRecord) -> dict[str, object]:
         document["folder"] = f"{record.directory_id:x}"
     if record.stays_learner:
         document["staysLearner"] = True
+    if record.is_read_replica:
+        document["readReplica"] = True
     if record.cluster_size:
         document["clusterSize"] = record.cluster_size
     if record.is_stopping:
@@ -54,7 +57,7 @@ def record_as_etcd_json(record: MemberRecord) -> dict[str, object]:
         "name": record.name,
         "clientURLs": list(record.client_urls),
     }
-    if record.stays_learner:
+    if record.is_permanent_learner:
         document["isLearner"] = True
     return document
 
@@ -91,6 +94,7 @@ def record_from_json(document: object) -> MemberRecord:
                 others.get("staysLearner") is True,
                 cluster_size=cluster_size if type(cluster_size) is int else 0,
                 is_stopping=others.get("stopping") is True,
+                is_read_replica=others.get("readReplica") is True,
             )
     raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a member record")
 
@@ -175,13 +179,14 @@ def encode_publish_request(
     *,
     cluster_size: int = 0,
     is_stopping: bool = False,
+    is_read_replica: bool = False,
 ) -> bytes:
     """
     Encode the Raft request with which a member announces its own attributes.
 
     These are its name, its client URLs, the random ID of its data directory, the
-    highest feature level that it supports, and the settings for automatic membership
-    management (autopilot).
+    highest feature level that it supports, the settings for automatic membership
+    management (autopilot), and its ``read-replica`` option.
     """
     record = MemberRecord(
         member_id,
@@ -192,6 +197,7 @@ def encode_publish_request(
         feature_level=feature_level,
         cluster_size=cluster_size,
         is_stopping=is_stopping,
+        is_read_replica=is_read_replica,
     )
     return dump_json({"publish": record_as_json(record)})
 

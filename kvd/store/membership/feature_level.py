@@ -9,7 +9,7 @@ level  features added
 3      learners that are not promoted automatically
 4      v3 users and roles
 5      key imports with revisions; lease owners; revision bumps after restore;
-       ``max-learners``; autopilot's member attributes and demotions
+       ``max-learners``; autopilot's member attributes and demotions; read replicas
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -36,6 +36,8 @@ REVISION_BUMP: Final = 5
 LEARNER_LIMIT: Final = 5
 
 AUTOPILOT: Final = 5
+
+READ_REPLICAS: Final = 5
 
 NEWEST: Final = IMPORTS
 """The highest feature level that this release supports."""

@@ -10,7 +10,7 @@ import attrs
 from kvd.errors import RequestError, StorageError, UpgradeRequired
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership import codec
-from kvd.store.membership.feature_level import AUTOPILOT, FIRST, NEWEST
+from kvd.store.membership.feature_level import AUTOPILOT, FIRST, NEWEST, READ_REPLICAS
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.state_machine import (
     EmulatedV2Write,
@@ -68,10 +68,15 @@ class ClusterMachine(V2WriteSourceBase):
 
     def stays_learner(self, member_id: int) -> bool:
         """
-        True if a member is a learner that is never promoted to voter automatically.
+        True if a member is a learner that only a client can promote to voter.
         """
         record = self._members.get(member_id)
         return record is not None and record.stays_learner
+
+    def is_read_replica(self, member_id: int) -> bool:
+        """True if the member exists and is a read replica."""
+        record = self._members.get(member_id)
+        return record is not None and record.is_read_replica
 
     @property
     def supported_feature_level(self) -> int:
@@ -102,7 +107,8 @@ class ClusterMachine(V2WriteSourceBase):
         """
         Apply a membership change.
 
-        ``ADD_LEARNER`` without a member record demotes a voter.
+        ``ADD_LEARNER`` without a member record demotes a voter. ``ADD_VOTER`` promotes
+        a read replica only with a member record, which ``force-new-cluster`` includes.
 
         :returns: the updated record, the last record of a removed member, or the reason
             for rejecting the change.
@@ -125,12 +131,7 @@ class ClusterMachine(V2WriteSourceBase):
             and old.learner
             and change.kind is ConfigChangeKind.ADD_VOTER
         ):
-            # Other membership changes are mirrored as writes to the v2 store, as in
-            # etcd. A promotion needs no such write, because v2 clients already see
-            # learners as members.
-            promoted = attrs.evolve(old, learner=False, stays_learner=False)
-            self._members[id_] = promoted
-            return promoted
+            return self._promote_learner(old, is_forced=bool(change.context))
         is_demotion = change.kind is ConfigChangeKind.ADD_LEARNER and not change.context
         if old is not None and is_demotion and self.feature_level >= AUTOPILOT:
             return self._demote_voter(old)
@@ -172,6 +173,20 @@ class ClusterMachine(V2WriteSourceBase):
     def _is_last_voter(self, member_id: int) -> bool:
         voters = {id_ for id_, other in self._members.items() if not other.learner}
         return voters == {member_id}
+
+    def _promote_learner(
+        self, old: MemberRecord, *, is_forced: bool
+    ) -> MemberRecord | RejectedChange:
+        if old.is_read_replica and not is_forced:
+            return RejectedChange(RejectionReason.READ_REPLICA, old.member_id)
+        # Other membership changes are mirrored as writes to the v2 store, as in
+        # etcd. A promotion needs no such write, because v2 clients already see
+        # learners as members.
+        promoted = attrs.evolve(
+            old, learner=False, stays_learner=False, is_read_replica=False
+        )
+        self._members[old.member_id] = promoted
+        return promoted
 
     def _demote_voter(self, old: MemberRecord) -> MemberRecord | RejectedChange:
         if self._is_last_voter(old.member_id):
@@ -246,6 +261,11 @@ class ClusterMachine(V2WriteSourceBase):
                 cluster_size=published.cluster_size,
                 is_stopping=published.is_stopping,
             )
+        # A learner is not promotable before its first publish request, so a new read
+        # replica never votes. It keeps the role even if its option changes.
+        can_be_replica = old.learner and self.feature_level >= READ_REPLICAS
+        if published.is_read_replica and can_be_replica:
+            record = attrs.evolve(record, is_read_replica=True, stays_learner=False)
         self._members[id_] = record
         attributes = {"name": record.name, "clientURLs": list(record.client_urls)}
         key = f"{_member_v2_path(id_)}/attributes"

@@ -26,6 +26,8 @@ class MemberRecord:
     :ivar feature_level: the highest feature level that it supported at its last start.
     :ivar cluster_size: its ``cluster-size`` option, or 0 if it does not run autopilot.
     :ivar is_stopping: True if it has announced a shutdown, and has not started since.
+    :ivar is_read_replica: True for a learner that serves all client requests and is
+        never promoted. It excludes ``stays_learner``.
     """
 
     member_id: int
@@ -38,6 +40,12 @@ class MemberRecord:
     stays_learner: bool = False
     cluster_size: int = 0
     is_stopping: bool = False
+    is_read_replica: bool = False
+
+    @property
+    def is_permanent_learner(self) -> bool:
+        """True for a learner that is never promoted automatically."""
+        return self.stays_learner or self.is_read_replica
 
 
 class RejectionReason(Enum):
@@ -60,6 +68,8 @@ class RejectionReason(Enum):
     UNDECODABLE = "the request cannot be decoded"
     # Only the v3 API can exceed the learner limit, so that has no v2 HTTP status.
     TOO_MANY_LEARNERS = "the cluster already has max-learners learners"
+    # Only the v3 API can request a promotion.
+    READ_REPLICA = "a read replica cannot be promoted"
 
 
 @attrs.frozen

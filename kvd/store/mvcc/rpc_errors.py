@@ -91,6 +91,9 @@ LEARNER_NOT_READY: Final = _precondition(
     "can only promote a learner member which is in sync with leader"
 )
 TOO_MANY_LEARNERS: Final = _precondition("too many learner members in cluster")
+READ_REPLICA: Final = _precondition(
+    "cannot promote a read replica; remove it and add it as an ordinary member"
+)
 REQUEST_TOO_LARGE: Final = _invalid("request is too large")
 TOO_MANY_REQUESTS: Final = _exhausted("too many requests")
 ROOT_USER_NOT_EXIST: Final = _precondition("root user does not exist")

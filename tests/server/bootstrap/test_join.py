@@ -9,7 +9,8 @@ from kvd.errors import ConfigError
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS
 from kvd.server.bootstrap.join import JoinRequest, JoinResult
-from kvd.store.membership.feature_level import NEWEST
+from kvd.server.options.checks import bootstrap_problems
+from kvd.store.membership.feature_level import NEWEST, READ_REPLICAS
 from kvd.store.membership.members import MemberRecord
 from tests.replica.transport.network import World
 
@@ -255,3 +256,24 @@ def test_member_cannot_join_a_cluster_with_a_higher_feature_level(monkeypatch):
         f"initial-cluster: the cluster is at feature level {NEWEST + 1}, "
     )
     assert line.endswith("install a newer kvd")
+
+
+@pytest.mark.parametrize(
+    ("feature_level", "is_learner", "message"),
+    [
+        (READ_REPLICAS - 1, True, "read-replica: the cluster needs feature level"),
+        (READ_REPLICAS, False, "read-replica: member 7 was added as a voter"),
+    ],
+)
+def test_read_replica_does_not_join_if_it_would_get_a_vote(
+    monkeypatch, feature_level, is_learner, message
+):
+    monkeypatch.setattr("tests.replica.transport.network.FEATURE_LEVEL", feature_level)
+    world = running_cluster(ONE, TWO, attrs.evolve(NEW, learner=is_learner))
+    config = attrs.evolve(CONFIG, read_replica=True)
+    assert join_error(world, config).startswith(message)
+
+
+def test_read_replica_cannot_bootstrap_a_cluster():
+    (problem,) = bootstrap_problems(Config(read_replica=True), {})
+    assert "a read replica cannot bootstrap a cluster" in problem

@@ -11,10 +11,12 @@ from kvd.replica.storage import set_aside
 from kvd.server.autopilot import autopilot, policy
 from kvd.server.autopilot.newcomer import NewMemberStartup
 from kvd.server.autopilot.survey import PeerSurveyor
+from kvd.store.membership import codec
 
 _propose_list = NewMemberStartup._propose_bootstrap_list
 _survey_all = PeerSurveyor.query_all_peers
 _apply = NewMemberStartup._request_to_join
+_record_as_json = codec.record_as_json
 _move = set_aside._move_member_data
 
 
@@ -47,6 +49,10 @@ def _delete_the_identity(disk, *arguments):
     return path
 
 
+def _omit_the_replica_role(record):
+    return _record_as_json(attrs.evolve(record, is_read_replica=False))
+
+
 _replace = partial(partial, patch.object)
 
 BUGS = {
@@ -66,4 +72,5 @@ BUGS = {
     ),
     "delete-data": _replace(set_aside, "_move_member_data", _delete_the_identity),
     "ignore-secret": _replace(autopilot, "derive_shared_key", lambda *_: bytes(32)),
+    "promote-replica": _replace(codec, "record_as_json", _omit_the_replica_role),
 }

@@ -181,7 +181,7 @@ class Machine(Host):
 
 class AutopilotCluster(World):
     """
-    Five machines, an outsider that is in no peer list, and a writing client.
+    Five machines, an outsider that is in no peer list, a read replica and a writer.
 
     :param uses_dns: whether peers come from DNS rather than ``initial-cluster``.
     :ivar size: the ``cluster-size`` with which members start from now on.
@@ -194,8 +194,10 @@ class AutopilotCluster(World):
         self.seed, self.size, self.uses_dns = seed, size, uses_dns
         self.wal_dir, self._more = wal_dir, more
         self.counts: Counter[str] = Counter()
-        self.hosts = [Machine(self, number) for number in range(1, 7)]
-        *self.machines, self.outsider = self.hosts
+        self.hosts = [Machine(self, number) for number in range(1, 8)]
+        *self.machines, self.outsider, self.replica = self.hosts
+        # A read replica's cluster-size must not raise the number of voters.
+        self.replica.options = {"read_replica": True, "cluster_size": 9}
         self.cluster_id = 0
         self.initial_directories: set[int] = set()
         self.newest, self._newest_index = None, -1
@@ -218,7 +220,7 @@ class AutopilotCluster(World):
         } | self._more
 
     def enabled(self) -> list[Machine]:
-        return [machine for machine in self.machines if machine.is_enabled]
+        return [m for m in (*self.machines, self.replica) if m.is_enabled]
 
     def start(self, count: int) -> list[Machine]:
         for machine in self.machines[:count]:
@@ -355,6 +357,9 @@ class AutopilotCluster(World):
         running = self._record_reachability()
         for machine in running.values():
             machine.disk.used_at = now
+            voters = machine.parts.raft.configuration.voters
+            if not voters.isdisjoint(self.replica.disk.member_ids):
+                raise Violated("rule 8: the read replica votes")
             if machine.parts.node.is_leader:
                 self._leader_seen_at = now
             if machine.parts.node.applied_index > self._newest_index:

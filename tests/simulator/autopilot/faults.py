@@ -55,6 +55,9 @@ class Scenario:
         """
         cluster, random = self.cluster, self.random
         cluster.start(random.choice((cluster.size, cluster.size, 5)))
+        if cluster.seed % 3 == 2:
+            cluster.counts["read_replica"] += 1
+            cluster.replica.start()
         if cluster.uses_dns and random.random() < 0.7:
             self.wrong_dns()
         if random.random() < 0.4:
@@ -80,9 +83,11 @@ class Scenario:
     # -- Faults. One that returns False did not occur. ---------------------------------
 
     def partition(self) -> None:
-        self.cluster.partition(
-            self.random.sample(self.cluster.machines, 2)[: self.random.randint(1, 2)]
-        )
+        cluster = self.cluster
+        side = self.random.sample(cluster.machines, 2)[: self.random.randint(1, 2)]
+        if cluster.replica.is_enabled and self.random.random() < 0.5:
+            side.append(cluster.replica)
+        cluster.partition(side)
 
     def heal(self) -> None:
         self.cluster.partition(())
@@ -159,7 +164,7 @@ class Scenario:
     def old_volume(self) -> bool:
         detached = [
             (machine, volume)
-            for machine in self.cluster.machines
+            for machine in (*self.cluster.machines, self.cluster.replica)
             for volume in machine.volumes
             if volume is not machine.disk and len(volume.copies()) < _COPIES_MAX
         ]
@@ -194,7 +199,7 @@ class Scenario:
         self.heal()
         cluster.outsider.is_enabled = False
         cluster.outsider.kill()
-        for machine in cluster.machines:
+        for machine in cluster.hosts:
             machine.disk.heal()
         cluster.run(5)
         cluster.start(cluster.size)
