@@ -233,6 +233,10 @@ lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and e
 bench-neighbors: $(TESTS) tools ## measure an ordinary client under each attack, beside etcd 3.5
 	@$(BIN)/python bench/neighbors.py --build '$(CURRENT)'
 
+.PHONY: bench-replicas
+bench-replicas: $(TESTS) tools ## measure the leader's CPU time per read and event with read replicas
+	@$(BIN)/python bench/replicas.py --build '$(CURRENT)'
+
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python bench/soak.py --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
