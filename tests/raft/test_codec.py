@@ -168,7 +168,9 @@ def check_round_trip_or_peer_error(data):
 
 @modest
 @given(st.binary(max_size=60))
-def test_value_decoders_raise_only_peer_error_on_random_bytes(noise):
+def test_config_and_snapshot_metadata_decoders_raise_only_peer_error_on_random_bytes(
+    noise,
+):
     for decode, encode in (
         (codec.decode_config_change, codec.encode_config_change),
         (codec.decode_snapshot_meta, codec.encode_snapshot_meta),
@@ -193,7 +195,7 @@ def test_config_changes_configurations_and_snapshot_metadata_survive_encoding(
     assert codec.decode_snapshot_meta(codec.encode_snapshot_meta(meta)) == meta
 
 
-def test_decoded_entry_kinds_are_enum_members():
+def test_decoded_entry_kinds_are_enum_members_and_not_plain_integers():
     # The log compares entry kinds by identity.
     for kind in EntryKind:
         entry = Entry(1, 1, kind, b"")

@@ -102,7 +102,7 @@ def test_candidate_requests_votes_only_after_its_own_vote_is_durable():
     assert {m.to for m in take_sent(member, RequestVote)} == {2, 3}
 
 
-def test_a_candidate_waits_for_a_slow_disk_instead_of_campaigning_again():
+def test_candidate_does_not_start_a_new_election_while_its_vote_is_being_fsynced():
     member = start_lone_member(pre_vote=False)
     member.saves_at_once = False
     time_out(member)
@@ -320,7 +320,7 @@ def test_five_members_connected_in_a_ring_keep_one_leader():  # R16, Cloudflare 
     assert leader.raft.commit == leader.log.last
 
 
-def test_election_timer_is_reset_only_by_granted_votes_and_the_leader():  # R17
+def test_election_timer_is_reset_only_by_granting_a_vote_or_hearing_from_the_leader():  # R17
     def elapsed_after(message, **how):
         member = start_lone_member((1, 1), term=2, **how)
         member.tick(7)
@@ -375,7 +375,7 @@ def test_new_leaders_noop_entry_commits_entries_of_previous_terms():
 # -- terms -----------------------------------------------------------------------------
 
 
-def test_stale_term_requests_get_the_current_term_and_change_nothing():  # R31
+def test_message_with_a_stale_term_changes_nothing_and_is_told_the_current_term():  # R31
     member = start_lone_member((1, 2), term=5)
     for message in (
         AppendEntries(1, 2, 4, 2, 2, (Entry(3, 4, EntryKind.NORMAL, b""),), 3),
@@ -492,7 +492,7 @@ def test_member_does_not_campaign_while_a_config_change_is_unapplied():  # M04
     assert member.raft.role is Role.PRE_CANDIDATE
 
 
-def test_inconsistent_recovered_state_violates_an_invariant():
+def test_starting_from_an_inconsistent_log_or_hard_state_raises_an_error():
     for disk in (
         Disk(HardState(1, 0, 5), None, log_of([1, 1])),  # commit beyond the log
         Disk(HardState(1, 0, 0), None, log_of([1, 2])),  # an entry of a later term
@@ -503,7 +503,7 @@ def test_inconsistent_recovered_state_violates_an_invariant():
             Network(disks={1: disk})
 
 
-def test_candidate_does_not_treat_an_earlier_disk_write_as_persisting_its_vote():
+def test_candidate_wins_only_after_the_disk_write_containing_its_vote_completes():
     member = start_lone_member(pre_vote=False)
     member.saves_at_once = False
     entry = Entry(1, 1, EntryKind.NORMAL, b"")
@@ -559,7 +559,7 @@ def test_member_at_term_zero_adopts_a_peers_term_only_up_to_a_sanity_limit():
 @pytest.mark.parametrize(
     ("term", "sender", "taken"), [(2, 3, True), (3, 3, False), (2, 9, False)]
 )
-def test_leadership_transfer_overrides_a_live_leader_only_from_a_voter_in_next_term(
+def test_transfer_vote_request_is_honored_only_from_a_voter_campaigning_in_next_term(
     term, sender, taken
 ):
     member = start_lone_member(term=1)

@@ -39,7 +39,7 @@ def test_match_index_cannot_decrease_or_exceed_the_log():
     invariants.check_match_advance(progress, 3, 5)
 
 
-def test_raft_ready_batch_with_out_of_order_indexes_violates_an_invariant():
+def test_ready_raises_if_the_applied_or_persisted_index_is_ahead_of_the_log():
     member = start_lone_member((1, 1, 2), commit=2)
     member.state.applied_index = 3
     with pytest.raises(InvariantViolated, match="out of order"):

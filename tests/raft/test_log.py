@@ -17,7 +17,7 @@ def filled(terms, offset=0):
     return log
 
 
-def test_entry_builder_helper_assigns_consecutive_indexes():
+def test_make_entries_assigns_consecutive_indexes():
     made = make_entries(5, 2, EntryKind.NORMAL, [b"a", b"b"])
     assert made == [
         Entry(5, 2, EntryKind.NORMAL, b"a"),
@@ -80,7 +80,9 @@ def test_log_tracks_the_indexes_of_membership_changes():
     st.integers(0, 14),
     st.integers(0, 5),
 )
-def test_index_search_by_term_matches_a_linear_search(terms, compacted, index, term):
+def test_find_conflict_by_term_agrees_with_a_linear_search(
+    terms, compacted, index, term
+):
     log = filled(terms)
     log.stable = log.last
     log.compact(min(compacted, log.last))
@@ -101,7 +103,9 @@ def test_index_search_by_term_matches_a_linear_search(terms, compacted, index, t
     st.integers(0, 300),
     st.data(),
 )
-def test_log_slice_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
+def test_log_finds_the_longest_run_of_entries_from_an_index_within_a_byte_limit(
+    payloads, limit, data
+):
     log = Log(0, 0)
     log.append(make_entries(1, 1, EntryKind.NORMAL, payloads))
     sizes = [len(d) + ENTRY_OVERHEAD_BYTES for d in payloads]
@@ -125,7 +129,9 @@ def test_log_slice_is_the_longest_that_fits_the_byte_limit(payloads, limit, data
     st.integers(0, 300),
     st.data(),
 )
-def test_log_tail_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
+def test_log_finds_the_longest_suffix_of_entries_within_a_byte_limit(
+    payloads, limit, data
+):
     log = Log(0, 0)
     log.append(make_entries(1, 1, EntryKind.NORMAL, payloads))
     log.stable = log.last

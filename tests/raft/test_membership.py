@@ -52,7 +52,7 @@ def make_ready_leader(**how):
     return member
 
 
-def test_no_config_change_until_the_leader_commits_in_its_term():  # M01, Ongaro 2015
+def test_config_change_is_rejected_until_the_leader_commits_an_entry_in_its_term():  # M01, Ongaro 2015
     member = start_lone_member((1, 1), commit=2)
     make_leader(member)
     assert (
@@ -226,7 +226,7 @@ def test_commit_index_is_persisted_immediately_when_a_config_change_commits():
     assert network[1].raft.role is Role.LEADER
 
 
-def test_removed_member_stays_until_a_quorum_has_persisted_the_commit_of_its_removal():
+def test_removed_member_may_stop_only_once_a_quorum_durably_knows_of_its_removal():
     check_removal_from_two_member_cluster()
 
 
@@ -316,7 +316,7 @@ def test_removed_leader_hands_leadership_to_an_up_to_date_voter_with_disk_space(
     assert [m.to for m in take_sent(member, TimeoutNow)] == [roomy]
 
 
-def test_heartbeat_response_is_immediate_and_reports_the_durable_commit_index():
+def test_heartbeat_response_does_not_wait_for_a_slow_disk():
     check_heartbeat_response_with_slow_disk()
 
 
@@ -338,7 +338,7 @@ def check_heartbeat_response_with_slow_disk():
     assert member.state.configuration == configuration(1, 2)
 
 
-def test_snapshot_index_is_reported_as_durable_only_once_the_snapshot_is_saved():
+def test_follower_reports_a_snapshots_commit_index_only_once_the_snapshot_is_durable():
     member = start_lone_member((1,), term=1)
     take_sent(member)
     member.saves_at_once = False
@@ -498,7 +498,7 @@ def test_cluster_keeps_working_after_its_leader_is_removed(size):  # M05, M07
     network.check()
 
 
-def test_last_voter_can_win_the_vote_of_a_removed_leader():  # M05
+def test_sole_remaining_voter_can_be_elected_with_the_vote_of_the_removed_leader():  # M05
     # The removed leader restarts before the other member learns of the commit. It has
     # no entries after its removal, so the other member can still win its vote.
     network = Network([1, 2])
@@ -534,7 +534,7 @@ def test_new_leader_detects_its_own_pending_removal():
     assert member.raft.role is Role.LEADER
 
 
-def test_removed_member_cannot_disrupt_or_rejoin():  # M06, etcd #1488
+def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():  # M06, etcd #1488
     network = Network([1, 2, 3, 4])
     leader = network.elect(1)
     network.tick(count=2)
@@ -673,7 +673,7 @@ def test_snapshot_includes_the_cluster_membership():  # M10, etcd #18055
     network.check()
 
 
-def test_truncated_config_change_rolls_back():  # M11
+def test_uncommitted_config_change_has_no_effect_after_a_new_leader_overwrites_it():  # M11
     member = start_lone_member((1,), commit=1)
     pending = change_entry(2, 1, ConfigChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (pending,), 1))
@@ -704,7 +704,7 @@ def test_config_changes_are_replayed_at_restart():  # M12, PySyncObj #133
         assert network[restarted].state.configuration == expected
 
 
-def test_config_change_in_the_log_proves_that_the_previous_one_is_committed():
+def test_later_config_change_in_the_recovered_log_implies_the_previous_is_committed():
     # A torn write keeps an entry and loses the commit index that came with it.
     hard_state, entries = bootstrap([1, 2, 3])
     entries += [
@@ -852,7 +852,7 @@ def test_leader_resends_the_log_to_a_learner_that_lost_it(compacted):
 
 @pytest.mark.parametrize("compacted", [False, True])
 @pytest.mark.parametrize("is_reported", [False, True])
-def test_stale_ack_does_not_send_a_commit_index_to_a_wiped_learner(
+def test_learner_that_lost_its_disk_catches_up_although_an_old_ack_arrives_late(
     compacted, is_reported
 ):
     """The learner's last ack arrives after the unreachable report, or without one."""
@@ -885,7 +885,7 @@ def test_learner_is_not_promoted_on_acks_from_before_it_lost_its_disk():
     assert member.raft.promotable_learner(published) == 3
 
 
-def test_lost_commit_index_is_resent_to_a_learner():
+def test_leader_resends_the_commit_index_to_a_learner_that_missed_it():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.add(4)
@@ -933,7 +933,7 @@ def test_config_change_is_rejected_when_too_many_entries_are_uncommitted():
     )
 
 
-def test_change_skipped_at_apply_leaves_the_configuration_unchanged():
+def test_config_change_rejected_by_the_state_machine_leaves_the_voters_unchanged():
     member = make_ready_leader()
     member.apply = lambda entry: member.raft.skip_config_change()
     member.change(ConfigChangeKind.REMOVE, 3)
@@ -964,7 +964,7 @@ def test_removing_an_unknown_member_changes_nothing():
     assert member.state.configuration == configuration(1, 2, 3)
 
 
-def test_log_of_an_empty_follower_is_filled_from_the_first_entry():
+def test_follower_with_an_empty_log_receives_all_entries_from_the_first_index():
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
     disks = {
         1: Disk(HardState(3), everyone, log_of([1, 2, 3])),
@@ -987,7 +987,7 @@ def test_learner_can_skip_a_config_change_that_was_rejected_at_apply_time():
     assert member.state.configuration == configuration(2, 3, learners=[1])
 
 
-def test_follower_that_compacted_its_log_learns_that_a_removal_is_durable_on_quorum():
+def test_follower_with_a_compacted_log_learns_when_a_quorum_knows_of_a_removal():
     """
     After compaction, the follower waits for an index beyond all compacted entries.
     """
@@ -1030,7 +1030,7 @@ def test_raft_core_exposes_its_id_configuration_and_leadership_transfer_state():
     assert core.is_transferring_leadership
 
 
-def test_applied_byte_count_agrees_with_the_byte_size_of_the_applied_log_entries():
+def test_size_of_applied_entries_is_consistent_with_the_logs_byte_accounting():
     core = make_ready_leader().raft
     last = core.applied_index
     assert core.applied_bytes_after(last) == 0

@@ -492,7 +492,7 @@ PLANTED = [
     (
         "R05",
         durable_is_whatever_was_saved_last,
-        A.test_leader_does_not_count_replaced_entries_as_durable,
+        A.test_entries_overwritten_during_their_disk_write_are_not_counted_as_durable,
     ),
     (
         "R06",
@@ -541,7 +541,7 @@ PLANTED = [
     (
         "R17",
         every_term_change_resets_the_timer,
-        E.test_election_timer_is_reset_only_by_granted_votes_and_the_leader,
+        E.test_election_timer_is_reset_only_by_granting_a_vote_or_hearing_from_the_leader,
     ),
     (
         "R19",
@@ -578,12 +578,12 @@ PLANTED = [
     (
         "R27",
         losing_leadership_says_that_proposals_failed,
-        A.test_accepted_proposal_is_never_reported_as_failed,
+        A.test_accepted_proposal_can_still_commit_after_its_leader_steps_down,
     ),
     (
         "M01",
         change_before_a_commit_in_the_term,
-        M.test_no_config_change_until_the_leader_commits_in_its_term,
+        M.test_config_change_is_rejected_until_the_leader_commits_an_entry_in_its_term,
     ),
     ("M02", changes_overlap, M.test_only_one_config_change_can_be_in_flight),
     (
@@ -641,7 +641,11 @@ PLANTED = [
         changes_are_announced_before_durable,
         M.check_removal_from_two_member_cluster,
     ),
-    ("M06", non_member_terms_count, M.test_removed_member_cannot_disrupt_or_rejoin),
+    (
+        "M06",
+        non_member_terms_count,
+        M.test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster,
+    ),
     (
         "M10",
         snapshot_forgets_the_configuration,
@@ -650,7 +654,7 @@ PLANTED = [
     (
         "M11",
         change_takes_effect_when_appended,
-        M.test_truncated_config_change_rolls_back,
+        M.test_uncommitted_config_change_has_no_effect_after_a_new_leader_overwrites_it,
     ),
     ("M12", changes_are_not_replayed, M.test_config_changes_are_replayed_at_restart),
 ]

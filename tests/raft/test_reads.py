@@ -91,7 +91,7 @@ def test_next_heartbeat_confirms_reads_whose_heartbeat_round_was_lost():
     assert member.reads == {7: 1}
 
 
-def test_stale_heartbeat_response_does_not_lower_the_acknowledged_round():
+def test_delayed_heartbeat_response_does_not_lower_the_acknowledged_heartbeat_round():
     member = make_ready_leader()
     member.tick(3)
     ack_heartbeat(member, 2, number=3)
@@ -222,7 +222,7 @@ def test_forwarded_read_is_dropped_after_a_timeout():
     assert member.reads == {}
 
 
-def test_read_response_within_the_timeout_is_accepted():
+def test_follower_accepts_a_read_index_response_that_arrives_within_the_timeout():
     member = start_lone_member()
     make_follower(member, 2, term=1)
     member.read(1)

@@ -105,7 +105,7 @@ def test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable():
     assert member.applied[-1][0] == at + 2
 
 
-def test_leader_does_not_count_replaced_entries_as_durable():  # R05
+def test_entries_overwritten_during_their_disk_write_are_not_counted_as_durable():  # R05
     # etcd/raft: TestLeaderMsgAppSelfAckAfterTermChange
     member = start_lone_member(pre_vote=False)
     make_leader(member)
@@ -349,7 +349,7 @@ def test_appends_to_followers_at_the_same_log_index_share_one_tuple_of_entries()
     assert ready.persist.entries is one
 
 
-def test_inflight_window_limits_appends_and_probing_recovers():  # R29
+def test_inflight_appends_are_limited_and_replication_recovers_if_all_are_lost():  # R29
     member = make_replicating_leader(inflight_messages_max=3)
     for _ in range(10):
         member.propose(b"x")
@@ -398,7 +398,7 @@ def test_append_respects_the_entry_count_limit():
     assert [len(m.entries) for m in appends_to(member, 2)] == [ENTRIES_MAX, 1]
 
 
-def test_lost_probe_is_resent_after_a_heartbeat_response():  # R29
+def test_lost_append_in_the_probe_state_is_resent_after_a_heartbeat_response():  # R29
     # etcd/raft testdata: heartbeat_resp_recovers_from_probing.txt
     member = start_lone_member((1, 1))
     make_leader(member)
@@ -409,7 +409,7 @@ def test_lost_probe_is_resent_after_a_heartbeat_response():  # R29
     assert len(appends_to(member, 2)) == 1
 
 
-def test_unreachable_follower_is_probed_when_it_responds():  # R29
+def test_replication_to_an_unreachable_follower_resumes_on_its_heartbeat_response():  # R29
     member = make_replicating_leader()
     member.raft.report_unreachable(2)
     member.raft.report_unreachable(99)
@@ -546,7 +546,7 @@ def test_forwarded_write_is_never_proposed_twice():  # R26
     assert take_sent(member) == []
 
 
-def test_accepted_proposal_is_never_reported_as_failed():  # R27
+def test_accepted_proposal_can_still_commit_after_its_leader_steps_down():  # R27
     # An accepted proposal may commit even after its leader steps down, so nothing may
     # report it as failed. Here the next leader commits it.
     network = Network([1, 2, 3])
@@ -662,7 +662,7 @@ def test_no_appends_are_sent_during_a_snapshot_transfer():
 
 
 @pytest.mark.parametrize("ok", [True, False])
-def test_follower_is_probed_after_a_snapshot_transfer(ok):
+def test_follower_returns_to_the_probe_state_after_a_snapshot_transfer(ok):
     member = make_leader_sending_snapshot()
     member.raft.report_snapshot(2, ok)
     member.raft.report_snapshot(99, ok)
@@ -740,7 +740,7 @@ def test_a_snapshot_is_accepted_while_older_entries_are_being_saved():
     assert [a.index for a in take_sent(member, AppendResponse)][-1] == 10
 
 
-def test_a_second_snapshot_waits_until_the_first_is_installed():
+def test_second_snapshot_is_ignored_while_the_first_is_being_installed():
     member = start_lone_member((1,))
     member.saves_at_once = False
     member.step(InstallSnapshot(1, 2, 1, meta(9, 1)))
@@ -776,7 +776,7 @@ def test_member_neither_applies_entries_nor_campaigns_while_restoring_a_snapshot
         raft.report_snapshot_restored(meta(9, 1))
 
 
-def test_compaction_is_limited_to_the_snapshot_index():
+def test_log_is_not_compacted_beyond_the_index_of_the_newest_snapshot():
     member = start_lone_member((1, 1, 1, 1), commit=3)
     member.raft.compact(2)
     assert member.log.offset == 0
@@ -905,7 +905,7 @@ def test_leader_assumes_a_followers_disk_is_unwritable_until_told_otherwise():
     assert [p.writable for p in member.raft.status().progress] == [False, False]
 
 
-def test_vote_response_waits_for_unpersisted_entries():
+def test_vote_response_is_held_back_until_a_pending_disk_write_completes():
     member = start_lone_member((1,))
     member.saves_at_once = False
     member.step(append((1, 1), 1))
@@ -920,7 +920,7 @@ def test_nothing_is_compacted_without_a_snapshot():
     assert member.log.offset == 0
 
 
-def test_heartbeat_interval_can_span_several_ticks():
+def test_heartbeats_are_sent_at_the_configured_interval_in_ticks():
     member = start_lone_member(heartbeat_ticks=3)
     make_leader(member)
     sent = []

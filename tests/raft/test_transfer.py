@@ -129,7 +129,7 @@ def test_leader_transfer_is_canceled_when_the_leader_steps_down():  # M16
     assert member.propose(b"x")
 
 
-def test_lost_timeout_now_message_is_resent():
+def test_lost_timeoutnow_message_is_resent_during_a_leadership_transfer():
     member = make_ready_leader()
     member.transfer(2)
     take_sent(member)
@@ -150,7 +150,7 @@ def test_follower_forwards_a_transfer_request_to_the_leader():
     assert take_sent(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 
-def test_timeout_now_message_is_obeyed_only_from_the_leader():
+def test_timeoutnow_starts_an_election_only_if_it_comes_from_the_leader():
     member = start_lone_member(term=1)
     make_follower(member, 2, term=1)
     member.step(TimeoutNow(1, 3, 1))

@@ -56,7 +56,7 @@ def test_undecodable_entry_returns_an_error_without_a_request_id(machines):
         assert isinstance(outcome.value, RequestError)
 
 
-def test_applier_rejects_normal_and_config_change_entries_passed_to_the_wrong_method(
+def test_applier_raises_if_an_entry_is_passed_to_the_apply_method_for_another_kind(
     machines,
 ):
     change = ConfigChange(ConfigChangeKind.REMOVE, 1)
@@ -72,12 +72,12 @@ def test_duplicate_state_machine_names_are_rejected():
         Applier([V2(), V2()], ClusterMachine())
 
 
-def test_membership_state_machine_may_be_passed_to_the_applier_like_any_other():
+def test_applier_accepts_the_membership_state_machine_in_its_list_of_state_machines():
     cluster = ClusterMachine()
     Applier([cluster, V2()], cluster)
 
 
-def test_due_expirations_are_returned_with_their_state_machine_name(machines):
+def test_applier_returns_requests_to_expire_keys_once_their_ttl_has_elapsed(machines):
     machines.set("/k", "1", expiration_ns=NOW)
     assert machines.applier.due_requests(NOW - 1) == []
     ((name, body),) = machines.applier.due_requests(NOW)
@@ -109,7 +109,9 @@ def test_new_cluster_starts_at_the_same_v2_index_as_etcd(machines, members, inde
     assert (stats.creates_success, stats.sets_success) == (members, members + 2)
 
 
-def test_membership_changes_advance_the_v2_index_like_etcd_without_events(machines):
+def test_membership_changes_advance_the_v2_index_like_etcd_but_notify_no_watchers(
+    machines,
+):
     machines.bootstrap(3)
     seen = []
     machines.v2.watch("/", recursive=True, stream=True, since=0, callback=seen.append)
@@ -292,7 +294,7 @@ class NondeterministicApplier(Applier):
 
 
 @pytest.mark.slow
-def test_replay_is_deterministic(make_machines):
+def test_replaying_the_same_raft_entries_produces_the_same_state(make_machines):
     replay_is_deterministic(make_machines, Applier)
     with pytest.raises(AssertionError):
         replay_is_deterministic(make_machines, NondeterministicApplier)
@@ -331,7 +333,7 @@ def test_snapshot_restores_all_state_machines(machines):
     assert isinstance(rejected.value, RejectedChange)
 
 
-def test_applier_checksum_covers_the_state_at_the_time_of_the_call(machines):
+def test_state_checksum_ignores_writes_applied_while_it_is_being_computed(machines):
     machines.set("/k", "1")
     copy, captured = machines.restarted(), machines.applier.checksum()
     machines.set("/k", "2")
@@ -380,7 +382,7 @@ def test_auth_writes_advance_the_v2_index_like_etcd(machines):
     assert (stats.updates_success, stats.sets_success) == (3, 0)
 
 
-def test_failed_role_removal_still_advances_the_v2_index_like_etcd(machines):
+def test_failed_removal_of_an_auth_role_still_advances_the_v2_index_like_etcd(machines):
     rejected = machines.apply_auth_change(RemoveRole("r")).value
     assert rejected == AuthRejection(404, "auth: Role r doesn't exist.")
     assert machines.v2.index == 4
@@ -388,7 +390,9 @@ def test_failed_role_removal_still_advances_the_v2_index_like_etcd(machines):
     assert (machines.auth.written, machines.auth.index) == (True, 0)
 
 
-def test_permissions_are_checked_at_the_log_index_of_the_write(make_machines):
+def test_write_that_follows_a_permission_revocation_in_the_raft_log_is_denied(
+    make_machines,
+):
     """A write that follows a revocation in the log is denied."""
     machines = make_machines()
     assert machines.apply_auth_change(PutUser("root", "hash")).value == AuthResult(

@@ -55,14 +55,14 @@ def test_checksum_does_not_depend_on_the_order_in_which_keys_are_held_in_memory(
     assert request_checksum(one) == request_checksum(other)
 
 
-def test_a_checksum_is_the_same_after_a_restore_from_a_snapshot():
+def test_state_checksum_is_the_same_after_a_restore_from_a_snapshot():
     machines = machines_with_keys(BUCKET_MAX)
     restored = machines.restarted()
     assert list(machines.applier.snapshot()) != list(restored.applier.snapshot())
     assert request_checksum(machines) == request_checksum(restored)
 
 
-def test_checksum_does_not_depend_on_path_compression_of_directories():
+def test_state_checksum_does_not_depend_on_how_v2_directories_are_stored_in_memory():
     machines, other = Machines(), Machines()
     path = "/".join(str(number % 7) for number in range(300))
     machines.set(f"/{path}/end", "x")
@@ -158,7 +158,7 @@ def test_checksum_of_large_values_is_computed_incrementally(monkeypatch):
     assert steps > 15
 
 
-def test_checksum_steps_do_not_block_the_reactor_on_a_large_store():
+def test_computing_the_checksum_of_a_large_store_does_not_block_the_reactor():
     machines = Machines()
     root = machines.v2._store.root
     for number in range(60_000):
@@ -239,7 +239,7 @@ def test_restoring_a_snapshot_discards_the_corruption_check_in_progress():
     assert (sums.request_index, sums.checking, sums.mismatch_seen) == (0, None, False)
 
 
-def test_checksum_values_and_their_raft_entry_encoding_do_not_change():
+def test_state_checksum_and_its_raft_entry_encoding_match_known_reference_values():
     """Changing these values requires a new version of the checksum entries."""
     machines = Machines()
     machines.bootstrap(1)

@@ -46,7 +46,7 @@ def test_request_envelope_round_trips(name, member, sequence, now, body):
 
 @given(st.binary(max_size=60))
 @settings(max_examples=100, deadline=None)
-def test_decoding_random_bytes_raises_only_request_error(data):
+def test_decoding_random_bytes_as_a_request_raises_no_unexpected_exception(data):
     for decode in (decode_request, peek_request_id):
         with suppress(RequestError):
             decode(data)
@@ -181,7 +181,7 @@ def test_malformed_snapshot_frames_are_rejected(frames):
         read(stream(*frames))
 
 
-def test_leaving_part_of_a_snapshot_section_unread_is_an_error():
+def test_snapshot_reader_raises_if_a_state_machine_leaves_its_data_partly_unread():
     reader = SectionReader([EXAMPLE])
     with pytest.raises(StorageError, match="unexpected trailing data"):
         list(reader.sections())
@@ -197,7 +197,7 @@ def test_membership_change_round_trips_with_its_request_id():
         split_request_id_from_change(change)
 
 
-def test_requests_can_be_filtered_by_state_machine_name_and_first_body_byte():
+def test_raft_entries_can_be_filtered_by_state_machine_and_request_type():
     def entry(index, machine, body, kind=EntryKind.NORMAL):
         data = encode_request(Request(machine, RequestId(1, index), 0, body))
         return Entry(index, 1, kind, data)

@@ -34,7 +34,7 @@ def member(level=REVISION_BUMP):
 @pytest.mark.parametrize(
     ("minimum", "index", "revision"), [(900, 900, 900), (5, 105, 5), (0, 105, 102)]
 )
-def test_bump_raises_the_revision_to_the_minimum_or_by_the_increment(
+def test_revision_bump_jumps_to_the_given_minimum_or_else_adds_the_given_increment(
     minimum, index, revision
 ):
     machines, v3 = member()

@@ -57,7 +57,7 @@ def test_verify_command_fails_if_the_cluster_data_differs_from_the_archive(live)
     assert (status, "differs from the cluster" in output) == (1, True)
 
 
-def test_verify_fails_if_the_archive_lacks_recent_writes(live, store):
+def test_backup_verify_command_fails_if_the_archive_lacks_recent_writes(live, store):
     live.write()
     store.put = lambda *_: None
     status, output = kvctl("verify", URL)
@@ -65,7 +65,7 @@ def test_verify_fails_if_the_archive_lacks_recent_writes(live, store):
     assert kvctl("verify", "--offline", URL)[0] == 0
 
 
-def test_list_and_verify_report_a_missing_segment(live, store):
+def test_backup_list_and_verify_commands_report_a_missing_log_segment(live, store):
     live.write()
     live.advance(1.2)
     (timeline,) = read_timelines(store)
@@ -106,7 +106,7 @@ def test_incompletely_downloaded_snapshot_is_not_saved(live, store, tmp_path, dr
         (f"--from {__file__}", "snapshot"),
     ],
 )
-def test_invalid_restore_explains_the_error_and_creates_no_files(
+def test_restore_with_invalid_arguments_explains_the_error_and_creates_no_files(
     live, tmp_path, words, message
 ):
     arguments = [*words.split(), "--data-dir", str(tmp_path / "data")]
@@ -122,6 +122,6 @@ def test_restore_rejects_a_data_directory_in_use_before_it_reads_the_archive(tmp
     assert result == (1, f"kvd: {tmp_path}: the directory is not empty\n")
 
 
-def test_error_for_saving_into_a_missing_directory_names_the_file(live):
+def test_saving_a_backup_into_a_missing_directory_reports_the_file_path(live):
     expected = "Error: /missing/file: No such file or directory\n"
     assert kvctl("save", "/missing/file") == (1, expected)

@@ -106,7 +106,9 @@ def test_corrupt_archive_object_is_reported_with_the_last_restorable_time(
             assert checksum(state) == states[segments.index(key)]
 
 
-def test_replay_that_diverges_from_the_recorded_revision_fails(start, store):
+def test_restore_fails_if_replay_does_not_reach_the_revision_recorded_in_the_backup(
+    start, store
+):
     start()
     (timeline,) = read_timelines(store)
     wrong = timeline.end._replace(revision=9)
@@ -138,7 +140,7 @@ RESTORED = timeline("b", (200, 300), (9000, 9050))
         (timeline("a", (90, 110), (45, 60)), LATEST, True),
     ],
 )
-def test_restore_picks_the_archived_history_that_covers_the_target_point(
+def test_restore_picks_the_backup_that_covers_the_requested_restore_point(
     other, target, is_chosen
 ):
     chosen = choose_backup_timeline([PRODUCTION, other], target)
@@ -155,7 +157,7 @@ def test_restore_picks_the_archived_history_that_covers_the_target_point(
         (timeline("b", (40, 60), (9000, 9001)), RecoveryTarget("time_ns", 50 * SECOND)),
     ],
 )
-def test_restore_does_not_silently_choose_between_unrelated_archived_histories(
+def test_restore_does_not_silently_choose_between_backups_of_unrelated_clusters(
     other, target
 ):
     with pytest.raises(ArchiveError, match="different histories"):
@@ -163,7 +165,7 @@ def test_restore_does_not_silently_choose_between_unrelated_archived_histories(
 
 
 @pytest.mark.parametrize("cluster", ["a", "b"])
-def test_restore_does_not_pick_a_newer_empty_cluster_over_the_lost_clusters_history(
+def test_restore_does_not_prefer_a_new_empty_clusters_backup_to_the_lost_clusters(
     cluster,
 ):
     first = timeline(cluster, (200, 300), (1, 80))
@@ -201,7 +203,7 @@ def stored(store, start, end, *, cluster=1, has_base=True):
         (20, {"start": 30, "end": 200, "cluster": 2}, False),
     ],
 )
-def test_expired_history_is_deleted_only_if_a_newer_intact_history_exists(
+def test_expired_backup_is_deleted_only_if_a_newer_intact_backup_exists(
     store, old_end, successor, is_deleted
 ):
     foreign = stored(store, 1, 2, cluster=3)
@@ -212,7 +214,7 @@ def test_expired_history_is_deleted_only_if_a_newer_intact_history_exists(
 
 @pytest.mark.parametrize("suffix", [".part", ".base"])
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_retention_keeps_a_history_if_the_next_one_has_a_corrupt_base_snapshot(
+def test_expired_backup_is_kept_if_the_next_backup_has_a_corrupt_base_snapshot(
     store, suffix, damage
 ):
     old, new = stored(store, 10, 20), stored(store, 30, 200)

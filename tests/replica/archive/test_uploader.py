@@ -39,7 +39,7 @@ def test_restored_archive_has_v2_and_v3_keys_leases_users_expiry_and_membership(
     assert (list(state.v3.leases), len(state.cluster.members())) == ([8], 4)
 
 
-def test_new_leader_continues_the_archived_history_without_a_new_base_snapshot(
+def test_new_leader_continues_the_existing_backup_without_a_new_base_snapshot(
     start, store
 ):
     live = start(3)
@@ -54,7 +54,9 @@ def test_new_leader_continues_the_archived_history_without_a_new_base_snapshot(
     assert len(read_timelines(store)) == 1
 
 
-def test_late_upload_of_a_deposed_leader_is_harmless(start, store, latency):
+def test_delayed_upload_by_a_deposed_leader_does_not_corrupt_the_backup(
+    start, store, latency
+):
     live = start(3)
     latency["kvd-backup-log"] = 0.5
     live.write()
@@ -72,7 +74,7 @@ def test_late_upload_of_a_deposed_leader_is_harmless(start, store, latency):
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_different_cluster_with_the_same_id_does_not_continue_the_archived_history(
+def test_different_cluster_with_the_same_id_does_not_append_to_the_existing_backup(
     start, store
 ):
     first = start(seed=1)
@@ -143,7 +145,7 @@ def test_writes_are_archived_while_a_slow_base_snapshot_is_uploaded(
         assert checksum(store.recover(RecoveryTarget("time_ns", time_ns))) == expected
 
 
-def test_large_uploads_are_split_into_parts_and_used_only_when_all_have_arrived(
+def test_upload_split_into_several_objects_is_restored_only_if_all_of_them_exist(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(timelines, "OBJECT_BYTES", 100)
@@ -191,7 +193,7 @@ def test_hung_archive_delays_neither_writes_nor_shutdown(start, latency):
     live.cluster.leader.stop(seconds=3)
 
 
-def test_leader_uploads_a_new_base_snapshot_if_its_archived_history_is_deleted(
+def test_leader_uploads_a_new_base_snapshot_if_its_current_backup_is_deleted(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
@@ -213,7 +215,7 @@ def test_leader_uploads_a_new_base_snapshot_if_part_of_the_current_one_is_delete
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_forced_new_cluster_does_not_continue_the_originals_archived_history(
+def test_force_new_cluster_does_not_append_to_the_original_clusters_backup(
     start, store, monkeypatch
 ):
     live = start()
@@ -233,7 +235,7 @@ def test_forced_new_cluster_does_not_continue_the_originals_archived_history(
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_leader_starts_a_new_archived_history_if_another_writer_is_ahead_of_it(
+def test_leader_starts_a_new_backup_if_another_process_appends_to_its_current_one(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
@@ -247,7 +249,7 @@ def test_leader_starts_a_new_archived_history_if_another_writer_is_ahead_of_it(
     assert checksum(replay(store, own, RecoveryTarget())) == checksum(live.leader)
 
 
-def test_hung_upload_of_a_base_snapshot_releases_the_snapshot(
+def test_base_snapshot_is_freed_from_memory_when_its_upload_times_out(
     start, store, latency, monkeypatch
 ):
     monkeypatch.setattr(uploader, "OBJECT_BYTES", 1)
@@ -269,7 +271,7 @@ def test_hung_upload_of_a_base_snapshot_releases_the_snapshot(
     assert live.leader.uploader.failures == 1
 
 
-def test_failed_base_snapshot_uploads_leave_no_parts_and_do_not_stop_retention(
+def test_failed_base_snapshot_uploads_are_cleaned_up_and_old_backups_still_expire(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 1)
@@ -291,7 +293,7 @@ def test_failed_base_snapshot_uploads_leave_no_parts_and_do_not_stop_retention(
     assert len({parent for parent, name in store.objects if "part" in name}) <= 2
 
 
-def test_retention_keeps_exactly_the_histories_needed_for_the_retention_period(
+def test_only_the_backups_needed_to_cover_the_retention_period_are_kept(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 1)
@@ -311,7 +313,7 @@ def test_retention_keeps_exactly_the_histories_needed_for_the_retention_period(
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_random_faults_never_restore_a_state_that_the_cluster_did_not_have(
+def test_backups_taken_under_random_faults_restore_only_states_the_cluster_had(
     start, store, latency, monkeypatch, seed
 ):
     random = Random(seed)

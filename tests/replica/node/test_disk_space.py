@@ -180,7 +180,7 @@ def test_undecodable_forwarded_request_is_rejected_when_disk_space_is_low():
     assert not guard.try_reserve_entry(EntryKind.NORMAL, b"")
 
 
-def test_compare_and_swap_to_same_value_needs_no_more_disk_space_than_a_ttl_refresh():
+def test_compare_and_swap_to_the_same_value_counts_as_a_ttl_refresh_on_a_low_disk():
     """Clients that predate ``refresh=true`` renew their locks this way."""
 
     def swap(value, **fields):
@@ -215,7 +215,7 @@ def test_proposals_between_disk_measurements_reduce_the_free_space_estimate():
     guard.reserve_for_proposal("v3", put_)
 
 
-def test_snapshot_must_leave_the_disk_reserve_free_or_a_quarter_of_it_on_a_low_disk():
+def test_snapshot_may_use_the_disk_reserve_only_if_disk_space_is_already_low():
     guard = DiskSpaceGuard(RESERVE)
     guard.record_free_space(RESERVE + 10)
     assert (guard.has_space_for_snapshot(10), guard.has_space_for_snapshot(11)) == (
@@ -230,7 +230,7 @@ def test_snapshot_must_leave_the_disk_reserve_free_or_a_quarter_of_it_on_a_low_d
     ) == (True, False)
 
 
-def test_free_disk_space_required_for_essential_requests_is_capped():
+def test_essential_requests_need_little_free_space_even_with_a_huge_disk_reserve():
     guard = DiskSpaceGuard(1 << 50)
     guard.record_free_space(1 << 30)
     assert guard.is_low
@@ -289,7 +289,7 @@ def test_deletes_succeed_on_every_member_when_disk_space_is_low():
         set_free_space(world, 1 << 40)
 
 
-def test_only_membership_changes_succeed_below_half_the_reserved_disk_space():
+def test_below_half_the_disk_reserve_deletes_fail_but_a_member_can_be_removed():
     world = World(3).start()
     set_free_space(world, RESERVE // 2 - 1)
     for one in world.all():
@@ -308,7 +308,7 @@ def test_leader_with_a_full_disk_rejects_a_forwarded_membership_change():
     assert str(rejected) == "the leader is low on disk space"
 
 
-def test_proposals_that_only_a_leader_may_make_also_require_free_disk_space():
+def test_leader_only_proposals_such_as_lease_checkpoints_also_need_free_disk_space():
     world = World(1).start()
     one = world[1]
     set_free_space(world)

@@ -24,13 +24,13 @@ def levels(world):
     return {one.cluster.feature_level for one in world.all() if one.running}
 
 
-def test_a_ready_member_has_the_feature_level_of_its_cluster():
+def test_cluster_starts_at_the_highest_feature_level_that_all_members_support():
     world = releases(3, 2, 3).start()
     assert levels(world) == {2}
     assert [item.feature_level for item in world[1].cluster.members()] == [3, 2, 3]
 
 
-def test_new_cluster_uses_the_bootstrap_feature_level_with_a_member_down():
+def test_new_cluster_reaches_its_initial_feature_level_although_a_member_is_down():
     world = releases(2, 2, 2, founded_level=2)
     here = world.all()[:2]
     for one in here:
@@ -44,7 +44,7 @@ def raises(one):
     return sum(b'{"level":2}' in entry.data for entry in one.disk.entries.values())
 
 
-def test_uncommitted_feature_level_raise_is_retried_without_piling_up_proposals():
+def test_proposal_to_raise_the_feature_level_is_retried_one_at_a_time():
     world = releases(2, 2, 1).start()
     assert levels(world) == {1}
     leader, last = world.leader, world[3]

@@ -90,13 +90,13 @@ def test_exception_in_a_leader_rpc_handler_is_logged(logged_failures):
     logged_failures.clear()
 
 
-def test_unknown_rpc_kind_and_leader_rpc_to_a_follower_are_rejected():
+def test_rpc_fails_if_its_kind_is_unknown_or_a_follower_gets_one_meant_for_a_leader():
     world = World(3).start()
     for one, why in ((world.leader, "does not support"), (world.followers[0], "lead")):
         assert why in str(world.result(one.node.rpc_received(b"what", b"")))
 
 
-def test_peer_rpc_is_served_by_any_member():
+def test_rpc_addressed_to_a_specific_peer_is_served_by_leaders_and_followers_alike():
     world = World(3).start()
     leader, (one, other) = world.leader, world.followers
     for member in world.all():
@@ -155,7 +155,7 @@ def test_errback_of_a_failed_rpc_may_cancel_other_rpcs(requests, end):
     assert failures == [CancelledError, Unavailable]
 
 
-def test_proposals_that_only_a_leader_may_make_are_never_forwarded():
+def test_leader_only_proposals_are_dropped_on_a_follower_instead_of_being_forwarded():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     commands = [encode_command(Command(Op.SET, f"/{n}", value="x")) for n in (1, 2)]

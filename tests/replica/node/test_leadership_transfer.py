@@ -55,12 +55,14 @@ def other(member_id, **fields):
         ({"recently_active": False}, {"writable": False, "match": 1}),
     ],
 )
-def test_leader_picks_its_successor_by_free_disk_space_before_log_length(worse, better):
+def test_leader_prefers_a_successor_with_free_disk_space_to_one_with_a_longer_log(
+    worse, better
+):
     assert choose_successor(status_of(other(2, **worse), other(3, **better))) == 3
     assert choose_successor(status_of(other(3, **worse), other(2, **better))) == 2
 
 
-def test_successor_choice_skips_full_disks_only_when_a_writable_disk_is_required():
+def test_member_with_a_full_disk_is_chosen_as_successor_unless_that_is_disallowed():
     status = status_of(other(2, writable=False), other(5))
     assert choose_successor(status) == 2
     assert choose_successor(status, writable=True) == 0

@@ -67,7 +67,7 @@ def test_linearizable_read_waits_until_its_read_index_is_applied(core, reads):
     assert result(read_result) == 6
 
 
-def test_reads_that_exceed_the_time_budget_wait_for_the_next_reactor_iteration(core):
+def test_confirmed_reads_are_postponed_once_the_iterations_cpu_budget_is_used_up(core):
     clock = Clock()
     scheduler = admission_control(clock).scheduler
     reads = LinearizableReads(core.start_round, scheduler, pending_max=3)
@@ -144,7 +144,9 @@ def test_read_is_rejected_when_too_many_reads_are_pending(reads):
     assert caught.value.reason is UnavailableReason.TOO_MANY_REQUESTS
 
 
-def test_linearizable_read_times_out_at_whichever_stage_it_is_waiting(core, reads):
+def test_read_times_out_whether_it_is_queued_unconfirmed_or_waiting_for_apply(
+    core, reads
+):
     confirmed = reads.wait_for_read_index(now=0.0)
     reads.start_read_index_round(now=0.0)
     reads.confirm_read_index(1, 9)
@@ -198,7 +200,9 @@ def test_stopping_the_node_fails_every_pending_read(core, reads):
     assert result(read_result).value.reason is UnavailableReason.STOPPED
 
 
-def test_leadership_check_does_not_queue_behind_reads_that_wait_for_apply(core, reads):
+def test_leadership_confirmation_completes_without_waiting_for_entries_to_be_applied(
+    core, reads
+):
     read = reads.wait_for_read_index(now=0)
     confirmation = reads.wait_for_read_index(now=0, needs_apply=False)
     reads.start_read_index_round(now=0)

@@ -82,7 +82,7 @@ def test_reconnecting_to_a_peer_discards_its_claim_that_this_member_was_removed(
     assert one.removed == []
 
 
-def test_member_without_known_voters_stops_when_one_peer_says_it_was_removed():
+def test_new_member_that_knows_no_voters_stops_when_one_peer_says_it_was_removed():
     world = World(1)
     newcomer = world.network.members[2] = FakeMember(world, 2).start()
     report_removal(newcomer, world[1])
@@ -103,7 +103,7 @@ def test_joining_member_stops_when_a_majority_reports_its_removal():
 
 
 @pytest.mark.parametrize("was_told", [True, False], ids=["joined", "started again"])
-def test_joining_member_counts_itself_in_the_majority_needed_to_confirm_its_removal(
+def test_joining_member_of_three_stops_only_when_both_peers_say_it_was_removed(
     was_told,
 ):
     # With the joining member there are three voters, so one report is not enough.
@@ -123,7 +123,7 @@ def test_joining_member_counts_itself_in_the_majority_needed_to_confirm_its_remo
     assert newcomer.removed == ["it is gone"]
 
 
-def test_joining_member_counts_learners_in_the_majority_to_confirm_its_removal():
+def test_joining_member_counts_learners_as_voters_when_peers_say_it_was_removed():
     # The learners may have been promoted. Without them, one report would be enough.
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
@@ -138,7 +138,7 @@ def test_joining_member_counts_learners_in_the_majority_to_confirm_its_removal()
     assert newcomer.removed == ["it is gone"]
 
 
-def test_joining_member_not_yet_in_its_member_list_ignores_a_single_removal_notice():
+def test_joining_member_does_not_stop_when_a_single_peer_says_it_was_removed():
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
     newcomer.remotes = world.leader.cluster.members()
@@ -147,7 +147,7 @@ def test_joining_member_not_yet_in_its_member_list_ignores_a_single_removal_noti
     assert newcomer.removed == []
 
 
-def test_learner_counts_itself_in_the_majority_needed_to_confirm_its_removal():
+def test_learner_stops_only_when_both_voters_say_it_was_removed():
     world = World(2).start()
     record = attrs.evolve(
         world.leader.cluster.members()[0],
@@ -215,14 +215,14 @@ def test_member_with_a_replaced_disk_stops_when_peers_keep_saying_it_lost_its_da
     assert [str(error).partition(",")[0] for error in one.fatal] == [LOST]
 
 
-def test_member_with_its_original_data_dir_ignores_already_bootstrapped_errors():
+def test_member_with_its_original_data_dir_ignores_a_claim_that_it_lost_its_data():
     world = World(3, directory_id=7).start()
     world[2].node.data_loss_reported(LOST)
     assert world[2].fatal == []
     assert isinstance(world.result(put(world[2], "/a", "1")), AppliedResult)
 
 
-def test_removed_member_keeps_voting_until_its_removal_is_confirmed():
+def test_removed_member_rejects_requests_but_runs_until_peers_confirm_its_removal():
     world = World(3).start()
     victim = world.followers[0]
     with capturedLogs() as events:

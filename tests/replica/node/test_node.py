@@ -68,7 +68,7 @@ def test_single_member_cluster_applies_a_write():
     assert world[1].node.applied_term == applied.term
 
 
-def test_new_three_member_cluster_starts_at_v2_index_seven():
+def test_bootstrapping_three_members_leaves_the_v2_index_at_seven_like_etcd():
     world = World(3).start()
     world.run(2.0)
     applied = world.result(put(world.leader, "/a", "1"))
@@ -142,7 +142,7 @@ def test_large_proposal_queue_is_forwarded_over_several_reactor_iterations():
     assert len(taken) == 3
 
 
-def test_watchers_are_notified_in_batches_before_more_entries_apply():
+def test_watchers_are_notified_of_a_write_in_batches_before_the_next_is_applied():
     world = World(1).start()
     world.run(1.0)
     one, notified = world[1], []
@@ -263,7 +263,7 @@ def test_data_survives_a_restart_of_all_members():
     assert world.leader.node.status().raft.term > term
 
 
-def test_write_without_quorum_times_out_and_may_take_effect():
+def test_write_without_quorum_times_out_with_an_unknown_outcome():
     world = World(3).start()
     leader = world.leader
     for one in world.followers:
@@ -383,7 +383,9 @@ def test_forwarded_membership_change_is_deduplicated():
     assert leader.node.status().raft.last_index == before + 1
 
 
-def test_forwarded_request_id_cache_is_bounded(monkeypatch):
+def test_cache_of_request_ids_for_deduplicating_forwarded_proposals_is_bounded(
+    monkeypatch,
+):
     monkeypatch.setattr("kvd.replica.node.forwarded_requests.SEEN_MAX", 3)
     world = World(3).start()
     for n in range(10):
@@ -648,7 +650,7 @@ def test_snapshot_that_ran_out_of_space_is_retried_after_a_minute(
     assert not one.node.snapshots.is_out_of_space
 
 
-def test_a_restarted_member_knows_how_large_its_snapshot_is():
+def test_restarted_member_knows_the_size_of_its_newest_snapshot():
     world = World(1, snapshot_count=50).start()
     one = world[1]
     for n in range(100):
@@ -671,7 +673,7 @@ def test_restarted_single_member_is_ready_within_a_tick():
     assert world.clock.seconds() - stopped < one.node._settings.tick_seconds
 
 
-def test_forwarded_request_without_an_id_is_a_peer_error():
+def test_forwarded_proposal_without_a_request_id_is_a_peer_error():
     world = World(3).start()
     leader = world.leader
     change = encode_config_change(ConfigChange(ConfigChangeKind.REMOVE, 9))
@@ -686,7 +688,7 @@ def test_forwarded_request_without_an_id_is_a_peer_error():
     assert leader.fatal == []
 
 
-def test_received_snapshot_of_an_earlier_term_is_deleted():
+def test_snapshot_received_from_a_leader_of_an_earlier_term_is_deleted():
     world = World(3).start()
     one, leader = world.followers[0], world.leader.member_id
     meta = SnapshotMeta(999, 1, one.node.driver.raft.configuration)
@@ -759,7 +761,7 @@ def test_long_raft_log_is_freed_over_several_reactor_iterations(monkeypatch):
     assert [later - first for first, later in pairwise(firsts[1:-1])] == [2, 2, 2]
 
 
-def test_snapshots_of_a_large_store_are_rare():
+def test_snapshots_become_less_frequent_as_the_store_grows():
     world = World(1, snapshot_log_bytes=100_000, catchup_bytes=25_000).start()
     one = world[1]
     for n in range(400):
@@ -773,7 +775,7 @@ def test_snapshots_of_a_large_store_are_rare():
 
 
 @pytest.mark.parametrize("snapshot_count", [1, 10])
-def test_low_snapshot_count_option_does_not_cause_constant_snapshots_of_large_store(
+def test_low_snapshot_count_does_not_make_a_large_store_take_snapshots_constantly(
     snapshot_count,
 ):
     world = World(1, snapshot_count=snapshot_count).start()
@@ -808,7 +810,7 @@ def test_idle_member_takes_a_snapshot_before_the_log_size_threshold_is_reached()
     assert one.disk.writers == 1, "a snapshot at a quarter of the usual threshold"
 
 
-def test_a_snapshot_is_written_faster_than_the_log_grows():
+def test_snapshot_writing_keeps_pace_with_a_rapidly_growing_raft_log():
     world = World(1, snapshot_log_bytes=100_000, catchup_bytes=25_000).start()
     one = world[1]
     for n in range(200):
@@ -857,7 +859,7 @@ def test_leader_sends_entries_before_writing_them_to_its_wal():
     assert order[order.index("sent") - 1 :][:3] == ["queued", "sent", "saved"]
 
 
-def test_a_follower_far_behind_gets_a_snapshot():
+def test_follower_that_is_far_behind_catches_up_from_a_snapshot():
     world = World(3, snapshot_count=20, catchup_entries=5).start()
     follower = world.followers[0]
     follower.stop()
@@ -871,7 +873,7 @@ def test_a_follower_far_behind_gets_a_snapshot():
     assert follower.node.status().raft.configuration.voters == {1, 2, 3}
 
 
-def test_every_member_marks_the_end_of_its_wal_as_durable_shortly_after_a_write():
+def test_every_member_records_its_fsynced_wal_position_shortly_after_a_write():
     world = World(3).start()
     put(world.leader, "/k", "v")
     world.run(0.5)
@@ -1081,7 +1083,7 @@ def test_a_learner_joins_and_is_promoted_by_the_leader():
     assert isinstance(world.result(put(newcomer, "/a", "1")), AppliedResult)
 
 
-def test_a_learner_without_client_urls_is_not_promoted():
+def test_learner_that_has_not_published_its_client_urls_is_not_promoted():
     # If it lost its disk now, it would be readmitted empty, without its votes and the
     # entries that it acknowledged.
     world = World(3).start()
@@ -1226,7 +1228,7 @@ def test_duplicate_of_a_rejected_membership_change_is_never_applied():
     assert leader.cluster.member(9) is None
 
 
-def test_undecodable_change_rejection_is_a_peer_error():
+def test_undecodable_rejection_of_a_forwarded_membership_change_is_a_peer_error():
     world = World(1).start()
     change = encode_config_change(ConfigChange(ConfigChangeKind.REMOVE, 9, b"short"))
     rejected = ConfigChangeRejected(1, 2, 0, ConfigChangeRejection.PENDING, change)
@@ -1289,7 +1291,7 @@ def test_removed_member_stays_connected_until_it_is_told_that_its_removal_commit
     assert notified == [rest | {victim.member_id}, rest]
 
 
-def test_removal_callback_is_called_once():
+def test_callback_for_this_members_removal_from_the_cluster_is_called_only_once():
     world = World(3).start()
     victim = world.followers[0]
     world.result(
@@ -1303,7 +1305,7 @@ def test_removal_callback_is_called_once():
     assert victim.member_id not in world.leader.link.peers
 
 
-def test_a_leader_that_removes_itself_leaves_the_rest_able_to_elect():
+def test_remaining_member_becomes_leader_after_the_leader_removes_itself():
     world = World(2).start()
     leader, other = world.leader, world.followers[0]
     world.result(
@@ -1359,7 +1361,7 @@ def member_writing_snapshot(write_seconds):
     return world, one, one.disk.snapshot[0].index
 
 
-def test_a_stop_finishes_the_snapshot_that_is_being_written():
+def test_graceful_stop_finishes_the_snapshot_that_is_being_written():
     world, one, before = member_writing_snapshot(write_seconds=0.1)
     world.result(one.node.stop())
     assert one.disk.aborted == 0
@@ -1379,7 +1381,7 @@ def test_stop_abandons_a_snapshot_that_takes_too_long():
     assert one.fatal == []
 
 
-def test_a_member_that_has_failed_writes_no_snapshot():
+def test_snapshot_in_progress_is_aborted_when_a_member_stops_after_a_fatal_error():
     world, one, before = member_writing_snapshot(write_seconds=0.1)
     one.node.driver.fail(StorageError("the disk is gone"))
     world.result(one.node.stop())
@@ -1487,7 +1489,7 @@ def test_proposal_listener_receives_the_result_unless_it_was_unregistered():
     assert value_of(follower, "/a") == "2", "a forgotten write is applied"
 
 
-def test_proposal_listener_is_notified_of_a_timeout_but_not_of_a_rejection():
+def test_proposal_listener_gets_a_timeout_but_an_immediate_rejection_is_raised():
     world = World(3, request_timeout_seconds=2.0).start()
     late, stopped = RecordingListener(), RecordingListener()
     for one in world.followers:

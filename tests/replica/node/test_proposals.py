@@ -36,7 +36,7 @@ def test_request_ids_have_the_member_id_and_an_increasing_sequence():
     assert proposals.next_request_id() == RequestId(7, 102)
 
 
-def test_proposal_is_removed_from_the_send_queue_once_it_is_sent():
+def test_proposal_leaves_the_queue_once_raft_accepts_it():
     proposals = make_tracker()
     for data in (b"a", b"b", b"c"):
         proposals.enqueue(proposals.next_request_id(), data, now=0.0)
@@ -127,7 +127,7 @@ def test_timed_out_proposal_may_take_effect_only_if_it_was_handed_to_raft():
     assert not proposals.has_queued_proposals, "an expired request is never proposed"
 
 
-def test_requests_that_nobody_waits_for_expire_from_the_proposal_send_queue():
+def test_queued_proposal_times_out_even_if_no_caller_is_waiting_for_it():
     # One request is forwarded and one is canceled. A leader could appear hours later.
     proposals = make_tracker()
     proposals.enqueue_forwarded(
@@ -155,7 +155,7 @@ def test_errback_of_a_timed_out_proposal_may_cancel_another_proposal():
     assert len(proposals) == 0
 
 
-def test_send_queue_stays_within_its_byte_limit_no_matter_how_requests_leave_it():
+def test_proposal_queue_frees_its_byte_capacity_when_requests_are_sent_or_expire():
     proposals = make_tracker(bytes_max=10)
     assert proposals.has_capacity(1000), "an empty outbox accepts any size"
     ids = [proposals.next_request_id() for _ in range(4)]

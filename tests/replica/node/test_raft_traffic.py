@@ -15,7 +15,7 @@ def append_response(
     return AppendResponse(1, sender, 1, index, rejected, 0, 0)
 
 
-def test_append_rates_cover_a_sliding_window_and_go_stale_after_a_second():
+def test_append_rates_cover_a_sliding_window_and_drop_to_zero_after_an_idle_second():
     rate = AppendRate()
     assert rate.rates(now=0.0) == (0.0, 0.0)
     for n in range(300):

@@ -69,7 +69,7 @@ def test_unused_preallocated_wal_space_is_not_reported_as_corruption():
     assert machine.segments() == [path]
 
 
-def test_last_wal_record_is_discarded_if_any_of_its_sectors_are_missing():
+def test_last_wal_record_is_discarded_if_any_of_its_disk_sectors_were_not_written():
     """Later sectors may have reached the disk although earlier ones did not."""
     machine, path, starts = preallocated_wal()
     whole = bytes(machine.bytes_of(path))
@@ -100,7 +100,7 @@ def check_corruption_is_rejected():
             check_startup_fails(machine, path, start)
 
 
-def test_corruption_or_zeros_before_a_valid_record_fail_startup():
+def test_corrupt_or_zeroed_wal_record_followed_by_a_valid_one_fails_startup():
     check_corruption_is_rejected()
 
 
@@ -123,7 +123,7 @@ def test_corrupt_record_body_fails_startup_regardless_of_the_bytes_after_it():
     check_startup_fails(machine, path, starts[-2])
 
 
-def test_nonzero_byte_at_the_end_of_long_preallocated_wal_space_is_detected():
+def test_invalid_wal_record_followed_by_zeros_and_then_stray_data_fails_startup():
     machine, path, starts = preallocated_wal()
     machine.bytes_of(path)[starts[-1] - 1] ^= 1
     machine.bytes_of(path).extend(bytes(3_000_000) + b"\1")
@@ -153,7 +153,7 @@ def test_more_wal_space_is_preallocated_before_writing_a_record_that_would_not_f
     assert 1 < seen.count([allocate, *save]) < 5
 
 
-def test_wal_segment_is_trimmed_of_unused_space_before_it_is_sealed():
+def test_unused_preallocated_space_is_truncated_before_a_wal_segment_is_rotated():
     machine, _, _ = preallocated_wal(segment_bytes=300)
     made = calls(machine, lambda: machine.save(None, entries(4, 4)))
     at = made.index(("trim", "wal"))

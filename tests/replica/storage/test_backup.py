@@ -103,7 +103,7 @@ def test_backup_holds_the_snapshot_and_all_later_entries():
     assert machine.recovered.entries[-1] == entry(11, 2)
 
 
-def test_without_a_snapshot_the_log_is_copied_from_its_beginning():
+def test_backup_of_a_member_without_a_snapshot_contains_the_whole_log():
     machine = with_log()
     done, _ = back_up_machine(machine)
     found = restored(machine).recovered
@@ -121,7 +121,7 @@ def test_backup_with_no_entries_after_the_snapshot_has_an_empty_log():
     assert (done.last_index, done.last_term) == (10, 2)
 
 
-def test_checksum_is_equal_for_a_member_its_backup_and_a_backup_of_that_backup():
+def test_member_its_backup_and_a_backup_of_that_backup_have_the_same_checksum():
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     first, _ = back_up_machine(machine)
@@ -226,7 +226,7 @@ def test_backup_of_a_corrupt_wal_reports_the_offset_and_cleans_up():
     assert machine.disk.holding == 0
 
 
-def test_backup_fails_if_the_wal_segment_after_a_sealed_segment_is_missing():
+def test_backup_fails_if_the_last_wal_segment_is_missing_after_a_rotation():
     machine = with_log()
     (*_, last) = machine.segments()
     machine.disk.remove(last)
@@ -396,7 +396,7 @@ def check_live(seed, segment_bytes, ahead_bytes=0):
     ahead_bytes=st.sampled_from([0, 100, 1000]),
 )
 @pytest.mark.slow
-def test_backup_of_a_running_member_matches_one_of_its_past_states(
+def test_backup_of_a_running_member_equals_a_state_that_the_member_once_had(
     seed, segment_bytes, ahead_bytes
 ):
     check_live(seed, segment_bytes, ahead_bytes)
@@ -597,7 +597,7 @@ def test_backup_that_fails_verification_is_discarded(monkeypatch):
     assert leftovers(machine) == []
 
 
-def test_snapshot_truncated_during_the_backup_is_not_copied():
+def test_backup_fails_if_the_snapshot_file_is_truncated_while_it_is_being_copied():
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     steps = read_contents(machine.disk, machine.settings, pause=lambda _: None)

@@ -135,7 +135,7 @@ def test_bit_flip_in_any_data_file_never_silently_loses_data(
     check_bit_flips(machine, stride=stride)
 
 
-def test_bit_flip_near_an_empty_last_wal_segment_never_silently_loses_data():
+def test_bit_flip_just_after_a_wal_rotation_never_silently_loses_data():
     machine = member(LAST_SAVES["vote"])
     machine.persistence.wal.cut()
     assert len(machine.bytes_of(machine.segments()[-1])) == SEGMENT_HEADER_BYTES
@@ -197,7 +197,7 @@ def test_last_wal_record_is_truncated_if_any_of_its_sectors_were_not_written(
 
 @pytest.mark.parametrize("end", ["crash when idle", "clean stop", "restart"])
 @pytest.mark.parametrize("fill", [b"", b"\0", b"\xee"])
-def test_record_that_looks_torn_but_was_marked_durable_is_rejected_as_corrupt(
+def test_zeroed_wal_record_known_to_be_fsynced_is_corruption_and_not_a_torn_write(
     end, fill
 ):
     machine = member(LAST_SAVES["entry"], segment_bytes=1 << 20)
@@ -279,7 +279,7 @@ def test_corrupt_record_after_the_snapshot_prevents_startup(index):
     assert (caught.value.path, caught.value.offset) == (path, starts[index])
 
 
-def test_corrupt_pre_snapshot_record_with_the_only_copy_of_a_vote_prevents_startup():
+def test_startup_fails_if_the_only_wal_record_that_holds_the_vote_is_corrupt():
     """kvd 1.0 did not restate the hard state after a snapshot."""
     machine = StorageFixture().open()
     machine.save(state(4, vote=9), entries(1, 1, term=4))
@@ -303,7 +303,7 @@ def test_corrupt_record_that_overwrote_earlier_entries_prevents_startup(segment_
 
 
 @pytest.mark.parametrize("is_adopted", [False, True])
-def test_received_snapshot_makes_corrupt_records_harmless_only_once_it_is_installed(
+def test_corrupt_wal_records_are_ignored_once_a_leaders_snapshot_has_replaced_them(
     is_adopted,
 ):
     machine = StorageFixture().open()
@@ -336,7 +336,7 @@ def seals(machine):
     return [name for name in machine.disk.list(WAL) if ".seal" in name]
 
 
-def test_marking_the_wal_tail_durable_takes_one_rename_and_happens_only_after_writes():
+def test_recording_the_fsynced_wal_position_takes_one_rename_and_only_if_it_changed():
     machine = member(LAST_SAVES["entry"])
     machine.disk.calls.clear()
     seal(machine)
@@ -346,21 +346,21 @@ def test_marking_the_wal_tail_durable_takes_one_rename_and_happens_only_after_wr
     assert name.endswith(".tmp"), "kvd 1.0 rejects other unknown names"
 
 
-def test_marking_the_wal_tail_durable_does_not_wait_behind_a_wal_write():
+def test_recording_the_fsynced_wal_position_is_skipped_while_a_wal_write_is_pending():
     machine = member(LAST_SAVES["entry"])
     machine.persistence.save(state(3), (), None)
     assert machine.persistence.write_sync_marker().called
     assert len(machine.worker.jobs) == 1
 
 
-def test_deleted_marker_file_for_the_durable_wal_tail_is_created_again():
+def test_file_that_records_the_fsynced_wal_position_is_recreated_if_deleted():
     machine = member(LAST_SAVES["entry"])
     machine.disk.remove(f"{WAL}/{seals(machine)[0]}")
     seal(machine)
     assert len(seals(machine)) == 1
 
 
-def test_marking_the_wal_tail_durable_tolerates_a_full_disk_but_no_other_error():
+def test_recording_the_fsynced_wal_position_ignores_a_full_disk_but_not_io_errors():
     machine = member(LAST_SAVES["entry"])
     machine.disk.failing["rename"] = OSError(errno.ENOSPC, "No space left on device")
     seal(machine)
@@ -369,7 +369,7 @@ def test_marking_the_wal_tail_durable_tolerates_a_full_disk_but_no_other_error()
         seal(machine)
 
 
-def test_crc_locates_any_single_flipped_bit_and_does_not_mistake_two_for_one():
+def test_crc_mismatch_locates_one_flipped_bit_and_never_reports_two_flips_as_one():
     data = seeded(1).randbytes(100)
     for bit in range(8 * len(data)):
         changed = bytearray(data)

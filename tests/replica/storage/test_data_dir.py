@@ -84,7 +84,7 @@ def test_leftover_temporary_identity_file_is_overwritten():
     assert data_dir.open() == Identity(3, 4)
 
 
-def test_saved_discovery_registration_is_used_only_for_the_same_discovery_location():
+def test_saved_discovery_registration_does_not_match_a_different_discovery_url():
     disk = FakeDisk()
     data_dir = DataDir(disk, StorageSettings(data_dir="/data"))
     data_dir.open()
@@ -121,7 +121,7 @@ def test_identity_file_round_trips(member, cluster):
     assert decode_identity(encode_identity(identity, old)) == (identity, old)
 
 
-def test_backup_marker_file_stays_until_a_member_starts_on_the_directory():
+def test_data_dir_stays_marked_as_a_backup_until_the_marker_is_explicitly_cleared():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     machine.close()

@@ -85,7 +85,9 @@ def test_appends_overwrite_preallocated_space(disk, path):
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EBADF])
-def test_file_grows_normally_when_preallocation_fails(disk, path, monkeypatch, number):
+def test_appends_still_work_when_preallocating_file_space_fails(
+    disk, path, monkeypatch, number
+):
     def refuse(descriptor, offset, size):
         # ext4 leaves a partial allocation behind when it is full.
         os.pwrite(descriptor, bytes(size // 2), offset)
@@ -153,7 +155,9 @@ def test_preallocation_on_ext4_without_a_journal_writes_and_syncs_zeros_first(
     file.close()
 
 
-def test_glibc_fallocate_emulation_is_disabled(disk, path, monkeypatch):
+def test_preallocation_disables_glibcs_slow_fallback_of_writing_to_every_block(
+    disk, path, monkeypatch
+):
     """The emulation writes to each block, unless the descriptor has ``O_APPEND``."""
     flags = []
 

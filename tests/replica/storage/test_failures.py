@@ -164,7 +164,7 @@ def test_invariant_violation_during_a_wal_write_is_fatal():
     )
 
 
-def test_save_to_an_unopened_wal_is_rejected():
+def test_writing_to_a_wal_that_is_not_open_raises_an_invariant_violation():
     wal = Wal(FakeDisk(), WAL, IDENTITY, StorageSettings(data_dir="/data"), bytes)
     with pytest.raises(InvariantViolated, match="not open"):
         wal.save(EMPTY_SAVE)
@@ -189,7 +189,7 @@ def test_fsyncs_written_bytes_and_disk_jobs_are_counted():
     assert machine.persistence.load.pending_jobs == 0
 
 
-def test_storage_error_without_a_message_is_fatal():
+def test_exception_without_a_message_still_stops_storage_with_a_readable_error():
     machine = started()
     machine.disk.failing = {"free_bytes": OSError()}
     assert "failed" in str(storage_error_of(machine, machine.persistence.free_bytes()))
@@ -271,7 +271,7 @@ def check_enospc_in_repair():
         machine.save(None, entries(4, 4))
 
 
-def test_full_disk_is_fatal_before_the_ack_and_restart_recovers():
+def test_wal_write_on_a_full_disk_fails_unacknowledged_and_a_restart_recovers():
     check_enospc_in_save()
     check_enospc_behind_snapshot()
     check_enospc_in_repair()
@@ -312,7 +312,7 @@ def test_received_snapshot_must_leave_a_quarter_of_the_reserved_disk_space_free(
     assert machine.disk.calls == []
 
 
-def test_received_snapshot_is_discarded_when_free_space_shrinks():
+def test_snapshot_being_received_is_discarded_if_free_disk_space_runs_low():
     machine = started(reserve_bytes=4000)
     machine.disk.capacity = machine.disk.used + 10_000
     writer = machine.persistence.receive_snapshot(meta_at(9), 300)
@@ -366,7 +366,7 @@ def test_low_disk_space_triggers_deletion_of_unneeded_snapshots_and_wal_segments
 
 
 @pytest.mark.parametrize("call", ["append", "sync"])
-def test_exceeded_quota_is_treated_like_a_full_disk(call):
+def test_exceeded_disk_quota_during_a_snapshot_is_treated_like_a_full_disk(call):
     machine = started()
     machine.disk.failing = {call: OSError(errno.EDQUOT, "Disk quota exceeded")}
     with pytest.raises(InsufficientDiskSpace, match="Disk quota exceeded"):
@@ -416,7 +416,7 @@ def check_acks():
         assert len(inode.data) > size
 
 
-def test_saves_are_acknowledged_in_order_after_their_fsync():
+def test_wal_writes_are_acknowledged_in_order_after_their_fsync():
     check_acks()
 
 

@@ -160,7 +160,7 @@ def test_oversized_record_body_is_rejected(monkeypatch):
 
 
 @given(header=HEADERS)
-def test_version_1_segment_header_has_no_salt(header):
+def test_version_1_segment_header_without_random_bytes_can_still_be_decoded(header):
     data = as_version_1(encode_segment_header(header)[0])
     assert len(data) == 84
     found, crc = decode_segment_header(data + b"rest")
@@ -171,7 +171,7 @@ def test_version_1_segment_header_has_no_salt(header):
         decode_segment_header(data[:83])
 
 
-def test_segment_header_cannot_be_written_without_a_salt():
+def test_wal_segment_header_cannot_be_encoded_without_its_random_bytes():
     header = SegmentHeader(1, 2, 3, 4, 5, state(), 6, b"")
     with pytest.raises(InvariantViolated):
         encode_segment_header(header)

@@ -141,7 +141,7 @@ def test_crash_during_initialization_leaves_a_usable_data_dir():
 # -- segments -------------------------------------------------------------------------
 
 
-def test_only_segments_after_the_snapshot_are_read():
+def test_recovery_does_not_read_wal_segments_that_the_snapshot_covers():
     machine = with_log(9, segment_bytes=1, wals_keep=0)
     machine.write_snapshot(meta_at(5))
     machine.do(machine.persistence.compact(5))
@@ -174,7 +174,7 @@ def test_compaction_keeps_the_configured_number_of_wal_segments():
     assert machine.segments() == before
 
 
-def test_wal_segment_is_kept_until_the_highest_index_written_to_it_is_compacted():
+def test_wal_segment_is_kept_while_any_index_ever_written_to_it_is_uncompacted():
     machine = StorageFixture(segment_bytes=1).open()
     machine.save(state(), entries(1, 9))
     machine.save(state(term=2, commit=4), entries(5, 5, term=2))
@@ -243,7 +243,9 @@ def versions(machine):
     return [machine.bytes_of(path)[8] for path in machine.segments()]
 
 
-def test_version_1_wal_continues_in_a_new_version_2_segment(monkeypatch):
+def test_wal_in_format_version_1_is_recovered_and_continued_in_a_version_2_segment(
+    monkeypatch,
+):
     for segment_bytes, before in ((1 << 20, [1]), (1, [1] * 6)):
         machine = version_1_wal(monkeypatch, segment_bytes=segment_bytes)
         assert versions(machine) == before
@@ -280,7 +282,9 @@ def test_upgrade_of_a_version_1_wal_survives_a_power_failure(monkeypatch):
             assert versions(machine)[-1] == 2
 
 
-def test_interrupted_initialization_with_a_version_1_wal_starts_fresh(monkeypatch):
+def test_wal_in_format_version_1_left_by_an_interrupted_first_start_is_replaced(
+    monkeypatch,
+):
     machine = version_1_wal(monkeypatch, last=0)
     machine.disk.remove(f"{DATA_DIR}/member/identity")
     machine.reopen()
@@ -317,7 +321,7 @@ def test_startup_deletes_temporary_files():
     assert [path for path in left if machine.disk.exists(path)] == []
 
 
-def test_data_after_the_record_that_seals_a_wal_segment_fails_startup():
+def test_data_after_the_end_marker_of_a_wal_segment_fails_startup():
     machine = with_log(2, segment_bytes=1)
     first = machine.segments()[0]
     size = len(machine.bytes_of(first))
@@ -491,7 +495,7 @@ def test_renaming_a_corrupt_snapshot_out_of_the_way_survives_a_power_failure():
             assert machine.disk.exists(snap(4, suffix="snap.damaged"))
 
 
-def test_corrupt_snapshot_that_the_wal_depends_on_fails_startup():
+def test_startup_fails_if_the_snapshot_that_the_wal_depends_on_is_corrupt():
     machine = with_log(6, segment_bytes=1)
     machine.write_snapshot(meta_at(5))
     machine.do(machine.persistence.compact(5))
@@ -506,7 +510,7 @@ def test_corrupt_snapshot_that_the_wal_depends_on_fails_startup():
     assert machine.recovered.snapshot == meta_at(5)
 
 
-def test_corrupt_installed_snapshot_fails_startup():
+def test_startup_fails_if_a_snapshot_installed_from_the_leader_is_corrupt():
     machine = with_log(6)
     machine.write_snapshot(meta_at(4))
     received(machine, meta_at(50))

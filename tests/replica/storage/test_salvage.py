@@ -86,7 +86,7 @@ def test_salvage_reports_a_corrected_bit_flip():
     )
 
 
-def test_the_loss_of_the_bootstrap_entries_is_reported():
+def test_salvage_reports_the_loss_of_the_entries_that_bootstrapped_the_cluster():
     machine = StorageFixture().open()
     for index in (1, 2):
         machine.save(state(), entries(index, index))
@@ -111,7 +111,7 @@ def test_salvage_reports_a_truncated_wal():
     )
 
 
-def test_salvage_reads_wal_records_although_the_start_of_their_segment_is_gone():
+def test_salvage_reads_wal_records_although_their_segment_header_is_destroyed():
     machine, path, starts = with_snapshot(3, last=5)
     machine.bytes_of(path)[: starts[2] + 5] = bytes(starts[2] + 5)
     contents = salvage(machine)
@@ -130,7 +130,7 @@ def test_salvage_tolerates_missing_or_unreadable_segments_and_unknown_files():
     assert indexes(salvage(machine, skip_lost=True)) == [1, 3, 5]
 
 
-def test_salvage_stops_after_entries_that_a_lost_record_may_have_overwritten():
+def test_salvage_stops_where_a_corrupt_wal_record_may_have_overwritten_entries():
     machine = StorageFixture().open()
     machine.save(state(1), entries(1, 3))
     machine.save(state(2), entries(3, 3, term=2))

@@ -30,7 +30,7 @@ def add_member(disk):
     return disk
 
 
-def test_data_stays_quarantined_if_power_fails_while_it_is_being_moved_aside():
+def test_corrupt_data_stays_marked_unusable_if_power_fails_while_it_is_moved_aside():
     for operations in count():
         disk = add_member(SimulatedDisk(Random(operations)))
         disk.crash_after = operations
@@ -47,7 +47,7 @@ def test_data_stays_quarantined_if_power_fails_while_it_is_being_moved_aside():
     assert "identity" in disk.list("/data/set-aside/1")
 
 
-def test_corrupt_data_is_not_moved_aside_if_too_many_earlier_copies_exist():
+def test_corrupt_data_is_not_moved_aside_again_once_the_limit_on_copies_is_reached():
     disk = SimulatedDisk(Random(0))
     paths = [
         set_aside_member_data(add_member(disk), SETTINGS, "") for _ in range(COPIES_MAX)
@@ -65,7 +65,7 @@ def test_data_dir_in_use_by_another_process_is_not_moved_aside():
         set_aside_member_data(disk, SETTINGS, "")
 
 
-def test_cluster_id_of_quarantined_data_is_known_unless_its_identity_is_unreadable():
+def test_cluster_id_is_read_from_corrupt_member_data_if_its_identity_file_is_intact():
     disk = add_member(SimulatedDisk(Random(0)))
     DataDir(disk, SETTINGS).quarantine("corrupt")
     assert stored_cluster_id(disk, SETTINGS) == 2
@@ -75,7 +75,7 @@ def test_cluster_id_of_quarantined_data_is_known_unless_its_identity_is_unreadab
     assert stored_cluster_id(disk, SETTINGS) is None
 
 
-def test_unrelated_files_in_the_wal_directory_stay_where_they_are():
+def test_moving_corrupt_data_aside_leaves_unrelated_files_in_the_wal_directory():
     disk = add_member(SimulatedDisk(Random(0)))
     disk.create("/wal/notes.txt").sync()
     set_aside_member_data(disk, SETTINGS, "corrupt")
@@ -83,7 +83,9 @@ def test_unrelated_files_in_the_wal_directory_stay_where_they_are():
     assert disk.list("/wal/set-aside/1") == ["1.wal", "2.wal"]
 
 
-def test_disk_error_is_reported_as_a_storage_error(monkeypatch):
+def test_disk_error_while_moving_corrupt_data_aside_is_reported_as_a_storage_error(
+    monkeypatch,
+):
     disk = add_member(SimulatedDisk(Random(0)))
 
     def fail(*_paths):
@@ -95,7 +97,7 @@ def test_disk_error_is_reported_as_a_storage_error(monkeypatch):
     assert disk.exists("/data/member/identity")
 
 
-def test_data_without_a_separate_wal_directory_is_moved_in_one_piece():
+def test_corrupt_data_without_a_separate_wal_directory_can_be_moved_aside():
     disk = SimulatedDisk(Random(0))
     settings = StorageSettings(data_dir="/data")
     data = DataDir(disk, settings)

@@ -180,7 +180,7 @@ def test_planted_bug_ignoring_records_after_a_corrupt_one_is_caught(monkeypatch)
         check_lost_header_before_the_end()
 
 
-def test_wal_corruption_before_the_record_written_at_startup_fails_the_next_startup():
+def test_corruption_of_a_record_recovered_at_an_earlier_startup_is_not_taken_as_torn():
     """
     The record written at startup proves that earlier records were intact and durable.
     """
@@ -194,7 +194,7 @@ def test_wal_corruption_before_the_record_written_at_startup_fails_the_next_star
         check_startup_fails(other, path, starts[-2])
 
 
-def test_corruption_before_the_clean_shutdown_record_fails_startup():
+def test_corrupt_last_wal_record_fails_startup_after_a_clean_shutdown():
     machine, path, starts = unclosed_wal()
     machine.close()
     machine.bytes_of(path)[starts[-1] - 1] ^= 1
@@ -202,7 +202,7 @@ def test_corruption_before_the_clean_shutdown_record_fails_startup():
 
 
 @pytest.mark.parametrize("ahead_bytes", [0, 1000])
-def test_record_whose_fsync_failed_is_recovered_from_disk_not_the_page_cache(
+def test_recovery_after_a_failed_fsync_does_not_trust_data_in_the_page_cache(
     ahead_bytes,
 ):
     """
@@ -306,7 +306,7 @@ def check_torn_value(value, *, lost=0):
         check_truncated(machine, path, 9, start)
 
 
-def test_fake_record_header_inside_a_value_does_not_prevent_torn_write_truncation():
+def test_torn_wal_record_is_truncated_even_if_its_value_contains_a_record_header():
     """This holds even with the right salt, as in a value that is a copy of the WAL."""
     machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
@@ -316,7 +316,7 @@ def test_fake_record_header_inside_a_value_does_not_prevent_torn_write_truncatio
 
 
 @pytest.mark.slow
-def test_fake_record_header_inside_a_value_is_ignored_when_the_real_header_is_lost():
+def test_wal_record_header_embedded_in_a_value_is_not_mistaken_for_the_next_record():
     machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     salt, _ = salt_and_chain(good, starts)
@@ -335,7 +335,7 @@ def test_client_cannot_forge_a_valid_wal_record_header_inside_a_value():
         check_torn_value(value, lost=SECTOR)
 
 
-def test_each_wal_segment_has_a_different_checksum_salt():
+def test_each_wal_segment_salts_its_record_checksums_differently():
     """A recreated data directory may reuse the disk blocks of the old one."""
     salts = set()
     for seed in range(20):
@@ -394,11 +394,13 @@ def check_zero_and_garbage_tail():
         check_truncated(machine, path, 9, starts[-1])
 
 
-def test_trailing_zeros_and_garbage_are_truncated():
+def test_zeros_and_garbage_after_the_last_wal_record_are_truncated():
     check_zero_and_garbage_tail()
 
 
-def test_planted_bug_trusting_a_length_beyond_the_file_is_caught(monkeypatch):
+def test_planted_bug_accepting_a_wal_record_that_extends_past_the_file_is_caught(
+    monkeypatch,
+):
     monkeypatch.setattr(
         SegmentReader,
         "_read_valid_body",
@@ -455,7 +457,9 @@ def test_stale_records_in_reused_disk_space_are_not_replayed():
     check_stale_records()
 
 
-def test_planted_bug_ignoring_the_record_salt_is_caught(monkeypatch):
+def test_planted_bug_accepting_wal_records_left_over_from_another_segment_is_caught(
+    monkeypatch,
+):
     whole = decode_record_header
 
     def unsalted(data, salt):

@@ -112,7 +112,7 @@ def test_job_result_is_never_delivered_synchronously(reactor, worker):
     reactor.until(result)
 
 
-def test_job_finished_while_results_are_delivered_waits_for_next_reactor_iteration(
+def test_job_that_finishes_during_result_delivery_is_delivered_in_the_next_iteration(
     reactor, worker
 ):
     """Otherwise, back-to-back writes could starve all other work on the reactor."""
@@ -132,7 +132,7 @@ def test_job_finished_while_results_are_delivered_waits_for_next_reactor_iterati
     assert given == [1, 2]
 
 
-def test_calls_queued_by_a_job_result_callback_run_in_the_same_reactor_iteration(
+def test_work_deferred_by_a_disk_job_callback_runs_in_the_same_reactor_iteration(
     reactor,
 ):
     after_reading = AfterReading(reactor)

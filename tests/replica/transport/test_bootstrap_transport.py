@@ -70,7 +70,7 @@ def bootstrapped_cluster(**changes):
     return world, second
 
 
-def test_two_bootstrapping_members_exchange_their_state():
+def test_two_bootstrapping_members_can_query_each_others_bootstrap_progress():
     world = World(0)
     one, two = bootstrapping_member(world, 1), bootstrapping_member(world, 2)
     assert result_of(world, one.query_state(2)) == state_without_peers(2)
@@ -82,7 +82,7 @@ def test_two_bootstrapping_members_exchange_their_state():
     )
 
 
-def test_bootstrap_query_uses_the_last_announced_data_directory_id():
+def test_bootstrap_query_presents_the_members_updated_data_directory_id():
     world, _ = bootstrapped_cluster(founders={1: 0xF7})
     one = bootstrapping_member(world, 1)
     assert isinstance(result_of(world, one.query_state(2)), DataLost)
@@ -108,7 +108,9 @@ def simulate_older_release(monkeypatch):
     monkeypatch.setattr(InboundConnection, "_hello_response", older_response)
 
 
-def test_older_release_reports_only_its_own_data_directory_id(monkeypatch):
+def test_bootstrap_query_works_with_an_older_peer_that_sends_no_initial_member_list(
+    monkeypatch,
+):
     simulate_older_release(monkeypatch)
     world = World(0)
     bootstrapping_member(world, 2)

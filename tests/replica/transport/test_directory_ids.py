@@ -37,7 +37,7 @@ def test_handshake_with_a_wrong_data_directory_id_is_rejected():
     assert not RawPeerClient(world, one).hello(folder=directory_id_of(2)).closed
 
 
-def test_unknown_member_must_present_the_accepting_members_data_directory_id():
+def test_unlisted_peer_is_accepted_only_if_it_knows_this_members_data_directory_id():
     world = published_cluster()
     one = world.members[0]
     # Without a leader, members that are not in the member list may connect.
@@ -58,7 +58,7 @@ def test_data_directory_id_is_not_checked_before_its_member_has_published_it():
     assert not RawPeerClient(world, world.members[0]).hello().closed
 
 
-def test_member_that_could_not_verify_a_dialing_peer_dials_it_back_immediately():
+def test_member_connects_back_to_a_peer_whose_data_directory_id_it_cannot_verify():
     world = World()
     one, two = world.members
     one.set_known_peers(two).transport.start()
@@ -121,7 +121,7 @@ def is_hello_accepted(acceptor, by, *, expected_folder):
     one_applied=st.integers(0, 4),
     two_applied=st.integers(0, 4),
 )
-def test_of_any_two_members_at_least_one_can_always_connect_to_the_other(
+def test_data_directory_id_checks_always_let_two_members_connect_in_one_direction(
     log, one_applied, two_applied
 ):
     # The log gives the order in which members published; each has applied a prefix of

@@ -140,7 +140,7 @@ def test_malformed_amp_input_closes_the_connection_without_an_error_log(
         (box(a=bytes(60_000), b=bytes(60_000), c=b""), "is too large"),
     ],
 )
-def test_log_explains_http_tls_and_oversized_input_on_the_peer_port(
+def test_http_tls_or_oversized_input_on_the_peer_port_is_logged_with_an_explanation(
     log_lines, sent, why
 ):
     world = World().start()
@@ -421,7 +421,7 @@ def test_message_reassembly_buffer_stays_bounded_on_random_input():
             pass
 
 
-def test_endless_amp_box_closes_the_connection():
+def test_amp_box_that_never_ends_closes_the_connection():
     world = World().start()
     raw = RawPeerClient(world, world.members[0])
     for item in range(100):
@@ -429,7 +429,7 @@ def test_endless_amp_box_closes_the_connection():
     assert raw.closed
 
 
-def test_uint64_argument_must_be_eight_bytes():
+def test_amp_uint64_argument_is_rejected_unless_it_has_eight_bytes():
     assert UInt64().fromString(UInt64().toString(2**64 - 1)) == 2**64 - 1
     with pytest.raises(PeerError):
         UInt64().fromString(b"12")

@@ -147,7 +147,7 @@ def test_cluster_id_mismatch_is_rejected_and_logged_once(log_lines):
     assert ours.events.removals == []
 
 
-def test_swapped_peer_urls_within_a_cluster_are_rejected(log_lines):
+def test_connection_that_reaches_the_wrong_member_of_the_cluster_is_rejected(log_lines):
     world = World(3)
     one, two, three = world.members
     one.transport.set_peers({2: (three.url,), 3: (two.url,)})
@@ -315,7 +315,7 @@ def test_handshake_with_an_unknown_connection_type_closes_the_connection():
     assert b"tea" not in {item.value for item in ConnectionPurpose}
 
 
-def test_set_of_already_logged_handshake_rejections_is_bounded():
+def test_memory_used_to_rate_limit_logging_of_rejected_handshakes_is_bounded():
     world = World().start()
     one = world.members[0]
     for member in range(100, 500):
@@ -337,7 +337,9 @@ def test_no_peer_connection_is_accepted_before_start_or_after_stop():
     assert two.transport.connected_peers() == frozenset()
 
 
-def test_member_that_is_unknown_only_briefly_causes_no_warning(log_lines):
+def test_rejecting_a_peer_that_joins_the_member_list_moments_later_logs_no_warning(
+    log_lines,
+):
     """The members of a new cluster start one after another."""
     world = World().start()
     one, two = world.members
@@ -355,7 +357,7 @@ def test_member_that_is_unknown_only_briefly_causes_no_warning(log_lines):
     assert any("warn cannot connect to member 1" in line for line in log_lines)
 
 
-def test_second_process_with_the_same_member_id_is_distinguished_from_a_restart(
+def test_two_processes_running_as_one_member_are_detected_but_a_restart_is_not(
     log_lines,
 ):
     world = World()
@@ -376,7 +378,7 @@ def test_second_process_with_the_same_member_id_is_distinguished_from_a_restart(
     assert len(connect(*(7, 6) * 2)) == 2
 
 
-def test_process_ids_of_unknown_members_are_dropped_on_disconnect():
+def test_listener_forgets_the_process_ids_of_an_unlisted_peer_when_it_disconnects():
     world = World()
     one = world.members[0]
     one.leader = 0

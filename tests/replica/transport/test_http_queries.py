@@ -78,7 +78,7 @@ def test_peer_port_responds_once_to_a_fragmented_http_request_and_logs_nothing()
     assert (len(responses), logged) == (1, [])
 
 
-def test_client_request_on_the_peer_port_is_told_where_to_connect():
+def test_client_request_on_the_peer_port_gets_a_404_that_points_to_the_client_urls():
     (response,), (logged,) = send_bytewise(b"GET /v2/keys HTTP/1.1\r\n\r\n")
     assert response.status == 404
     assert b"listen-client-urls" in response.body

@@ -30,7 +30,7 @@ def test_rpcs_work_in_both_directions():
     assert outcome(world, two.transport.call_member(1, b"twice", b"y")) == b"yy"
 
 
-def test_rpc_bodies_are_allowed_up_to_the_size_limit():
+def test_rpc_response_at_the_size_limit_succeeds_and_a_larger_one_fails():
     world, one, two = connected()
     two.events.rpc_received = lambda _, body: succeed(body)
     longest = bytes(RPC_BYTES_MAX)
@@ -86,7 +86,9 @@ def test_malformed_rpc_response_fails_the_rpc_and_the_connection():
 
 
 @pytest.mark.parametrize("reason", ["x" * 70_000, "\udcff"])
-def test_rpc_error_of_any_length_and_text_is_delivered(reason):
+def test_rpc_error_with_an_overlong_or_unprintable_message_still_reaches_the_caller(
+    reason,
+):
     world, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError(reason))
     error = outcome(world, one.transport.call_member(2, b"echo", b""))

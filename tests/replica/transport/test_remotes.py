@@ -60,7 +60,9 @@ def test_new_member_that_knows_no_peers_responds_over_the_leaders_connection():
     assert world.streams(two, one) == []
 
 
-def test_planted_bug_not_using_the_inbound_connection_is_caught(monkeypatch):
+def test_planted_bug_never_responding_over_a_peers_inbound_connection_is_caught(
+    monkeypatch,
+):
     monkeypatch.setattr(
         PeerListener, "inbound_send_queue", lambda self, member_id: None
     )
@@ -68,7 +70,7 @@ def test_planted_bug_not_using_the_inbound_connection_is_caught(monkeypatch):
         test_new_member_that_knows_no_peers_responds_over_the_leaders_connection()
 
 
-def test_outbound_connection_is_preferred_once_the_peer_is_known():
+def test_member_sends_over_its_own_outbound_connection_once_it_knows_the_peers_url():
     world = leader_and_newcomer()
     one, two = world.members
     two.set_known_peers(one)
@@ -251,7 +253,7 @@ def test_connecting_peer_that_sends_pings_without_reading_responses_is_disconnec
     assert server.lost
 
 
-def test_long_stream_of_responses_does_not_trigger_the_idle_timeout():
+def test_long_stream_of_messages_from_the_accepting_side_causes_no_idle_timeout():
     world = leader_and_newcomer()
     one, two = world.members
     (client, _) = world.streams(one, two)[0]

@@ -59,7 +59,7 @@ def test_rpc_requests_responses_and_errors_keep_the_wire_format_of_release_1_0()
         ({"_error_description": b"x" * 5000}, "x" * 300),
     ],
 )
-def test_any_amp_error_response_reaches_a_caller_that_adds_its_errback_late(
+def test_amp_error_response_is_kept_for_a_caller_that_adds_its_errback_later(
     fields, message
 ):
     world, two, client, server = connected()

@@ -52,7 +52,7 @@ def test_a_snapshot_arrives_whole_and_is_durable_before_it_is_delivered():
 
 
 @pytest.mark.parametrize("size", [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 5 << 20])
-def test_a_snapshot_of_any_size_arrives(size):
+def test_snapshots_of_various_sizes_are_transferred_intact(size):
     content = bytes(size)
     world, one, two = cluster_with_snapshot(content)
     one.transport.send([INSTALL_SNAPSHOT])
@@ -104,7 +104,7 @@ def test_number_of_unacknowledged_snapshot_chunks_is_limited():
     assert in_flight * CHUNK_BYTES >= 4 << 20
 
 
-def test_sender_uses_the_kvd_1_0_chunk_window_if_the_receiver_advertises_none(
+def test_sender_uses_the_default_limit_on_unacked_chunks_if_the_receiver_states_none(
     monkeypatch,
 ):
     monkeypatch.setattr(
@@ -283,7 +283,7 @@ def end_box(checksum, tag=b"9"):
 GOOD = hashlib.sha256(b"0123456789").digest()
 
 
-def test_valid_snapshot_transfer_built_by_hand_in_the_test_is_accepted():
+def test_receiver_accepts_a_snapshot_sent_as_raw_amp_commands():
     world, one, _two = cluster_with_snapshot()
     raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
     raw.write(start_box()).write(chunk_box(b"01234")).write(chunk_box(b"56789", b"4"))
@@ -360,7 +360,7 @@ def test_snapshot_from_an_older_leader_does_not_replace_a_newer_one():
     assert not newer.closed
 
 
-def test_rapidly_replaced_snapshot_transfers_are_cleaned_up():
+def test_only_the_last_of_several_overlapping_snapshot_transfers_completes():
     world, one, _two = cluster_with_snapshot()
     raws = []
     one.disk.delay_seconds = 0.1

@@ -137,7 +137,7 @@ def test_message_batch_encoder_rejects_a_payload_over_the_amp_size_limit():
     assert len(two.messages) == 1
 
 
-def test_write_buffer_exceeds_its_limit_by_at_most_one_chunk():
+def test_large_message_is_written_in_chunks_so_the_write_buffer_stays_bounded():
     world = World().start()
     one, two = world.members
     one.transport.send([append(bytes(9 << 20))])
@@ -171,7 +171,9 @@ def test_messages_stay_ordered_when_a_peer_reconnects():
     assert [item.round for item in two.messages] == [1, 4, 5]
 
 
-def test_planted_bug_keeping_the_replaced_connection_is_caught(monkeypatch):
+def test_planted_bug_leaving_a_reconnected_peers_old_connection_open_is_caught(
+    monkeypatch,
+):
     # A planted bug for P05: the listener leaves the old connection open.
     def hello_accepted(self, connection):
         self._awaiting_hello.pop(connection, None)
@@ -285,7 +287,7 @@ def test_heartbeats_bypass_large_appends_on_a_slow_link():
     assert [item.entries[0].index for item in two.messages[2:]] == [1, 2, 3]
 
 
-def test_heartbeats_added_to_a_full_write_buffer_are_limited_in_size():
+def test_number_of_heartbeats_written_to_a_full_socket_buffer_is_limited():
     world = World(settings=PeerSettings(silent_pings_max=1000)).start()
     one, two = world.members
     (client, server) = world.streams(one, two)[0]
@@ -393,7 +395,7 @@ def test_reconnect_delay_grows_with_jitter_up_to_a_maximum():
     assert set(waits[6:]) == {1.0, 2.0}
 
 
-def test_several_urls_are_tried_in_turn_without_waiting_between_them():
+def test_each_url_of_a_peer_is_tried_without_a_backoff_delay_in_between():
     world = World()
     one, two = world.members
     two.set_known_peers(one).transport.start()
@@ -443,7 +445,7 @@ def test_short_lived_connections_do_not_cause_a_reconnect_storm():
     assert len(world.streams(one, two)) < 40
 
 
-def test_peer_url_update_reconnects():
+def test_changing_a_peers_url_reconnects_only_if_the_current_url_was_removed():
     # Covers failure scenario M18.
     world = World().start()
     one, two = world.members
@@ -571,7 +573,7 @@ def test_unexpected_endpoint_error_counts_as_a_failed_attempt(log_lines):
     assert one.transport.connected_peers() == frozenset()
 
 
-def test_stopped_peer_link_drops_messages_and_can_be_closed_twice():
+def test_stopped_peer_connection_drops_messages_and_can_be_closed_twice():
     world = World().start()
     one, two = world.members
     peer = one.transport._peers[2]
