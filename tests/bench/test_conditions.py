@@ -55,7 +55,7 @@ def test_build_description_includes_the_interpreter() -> None:
 
 
 @pytest.mark.parametrize("suffix", [".py", ".so"])
-def test_build_directory_takes_precedence_over_the_source_tree(
+def test_benchmark_imports_kvd_from_the_given_build_directory(
     suffix, tmp_path, monkeypatch
 ) -> None:
     for name in ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE"):
@@ -77,7 +77,7 @@ def test_build_directory_takes_precedence_over_the_source_tree(
         ((7, 10, 10), 0),
     ],
 )
-def test_longest_reactor_iteration_is_computed_from_histogram_deltas(
+def test_longest_reactor_iteration_is_derived_from_the_change_in_histogram_buckets(
     now, longest
 ) -> None:
     before = iteration_counts((TURNS % (7, 10, 10)).encode())

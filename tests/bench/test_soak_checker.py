@@ -73,14 +73,14 @@ def test_unacknowledged_write_may_or_may_not_take_effect(key):
         key.record_read(Record(5, b"a"))
 
 
-def test_conditional_write_must_not_apply_after_its_key_changed(key):
+def test_checker_detects_a_conditional_write_applied_after_its_key_changed(key):
     key.record_sent(b"b")
     key.record_acknowledged(key.record_sent(b"c"), 6)
     with pytest.raises(Violation):
         key.record_read(Record(7, b"b"))
 
 
-def test_unacknowledged_create_may_apply_after_a_later_delete():
+def test_checker_allows_an_unacknowledged_create_to_apply_after_a_later_delete():
     key = GuardedKey(KEY)
     key.record_sent(b"late")
     key.record_acknowledged(key.record_sent(b"a"), 5)
@@ -149,7 +149,9 @@ def test_duplicate_event_is_detected(again):
 
 
 @pytest.mark.parametrize("missing", [UPDATED, DELETED])
-def test_missed_watch_event_is_detected_by_the_next_event_of_the_key(missing):
+def test_missed_watch_event_is_detected_when_the_next_event_for_that_key_arrives(
+    missing,
+):
     with pytest.raises(Violation, match="was"):
         checker_with_events(*(event for event in ALL if event != missing))
 
@@ -173,7 +175,7 @@ def test_event_older_than_a_progress_notification_is_detected():
         checker.record_event(UPDATED)
 
 
-def test_disconnected_watcher_may_miss_compacted_events():
+def test_checker_allows_a_disconnected_watcher_to_miss_compacted_events():
     checker = checker_with_events(CREATED)
     checker.compacted(7)
     assert checker.next_revision == 8
@@ -182,7 +184,7 @@ def test_disconnected_watcher_may_miss_compacted_events():
     checker.check_complete(ACKNOWLEDGED)
 
 
-def test_prev_kv_may_be_missing_after_a_compaction():
+def test_checker_allows_an_event_without_prev_kv_only_after_a_compaction():
     checker = checker_with_events(CREATED)
     late = put(7, b"b", version=2)
     with pytest.raises(Violation, match="absent before"):

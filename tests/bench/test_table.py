@@ -86,7 +86,9 @@ def test_variation_above_20_percent_between_benchmark_rounds_is_flagged(
     assert BenchResult("x", "s", loads(1.0, 1.0, 1.0), loads(*kvd)).is_wide is wide
 
 
-def test_latency_ratios_exist_only_where_latency_was_measured() -> None:
+def test_latency_ratio_to_etcd_is_omitted_for_benchmarks_that_measure_no_latency() -> (
+    None
+):
     etcd = loads(1.0, 1.0, median_ms=2.0, slowest_ms=10.0)
     kvd = loads(1.0, 1.0, median_ms=1.0, slowest_ms=20.0)
     figure = BenchResult("GET", "requests/s", etcd, kvd)

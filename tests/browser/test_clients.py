@@ -5,7 +5,7 @@ from __future__ import annotations
 from playwright.sync_api import expect
 
 
-def test_clients_screen_lists_the_browser_itself(visit, make_members):
+def test_clients_screen_lists_the_browsers_own_address_as_a_client(visit, make_members):
     (member,) = make_members(1, **{"enable-v2": False})
     opened = visit(member.url, "#/clients")
     page = opened.page

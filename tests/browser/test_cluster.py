@@ -73,7 +73,7 @@ def test_time_range_is_selected_by_link_keyboard_shortcut_or_mouse_drag(visit, m
     expect(times.locator("[aria-current]")).to_have_text("10 min")
 
 
-def test_restarted_member_shows_its_state_history_from_before_the_restart(
+def test_restarted_member_shows_its_earlier_downtime_as_recorded_by_its_peers(
     visit, members
 ):
     """The history comes from the other members."""

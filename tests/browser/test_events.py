@@ -108,7 +108,9 @@ def test_similar_events_fold_into_one_expandable_row(visit, member):
     expect(page.locator("#events")).to_contain_text("jobs/39")
 
 
-def test_missed_events_are_reported_in_the_log(visit, make_members):
+def test_event_log_says_when_changes_were_missed_while_the_tab_was_hidden(
+    visit, make_members
+):
     """The change history overflows while the tab is hidden."""
     (forgetful,) = make_members(1, **{"ui-changes-bytes-max": MEMORY_BYTES})
     put(forgetful, "/seen", "1")

@@ -62,7 +62,9 @@ def links(root: str) -> list[str]:
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
-def test_every_hostile_key_name_can_be_opened_by_its_link(visit, member, root):
+def test_keys_with_special_characters_in_their_names_open_by_direct_link(
+    visit, member, root
+):
     page = visit(member.url).page
     for number, link in enumerate(links(root)):
         page.goto(f"{member.url}/ui/{link}")
@@ -82,7 +84,9 @@ def test_long_name_does_not_push_adjacent_cells_out_of_view(visit, member):
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
-def test_every_hostile_name_is_listed_and_links_to_its_value(visit, member, root):
+def test_keys_with_special_characters_in_their_names_are_listed_with_working_links(
+    visit, member, root
+):
     """Hidden v2 keys, which start with an underscore, are not listed."""
     top = "#/keys/names" if root == "v2" else "#/v3/"
     page = visit(member.url, top).page

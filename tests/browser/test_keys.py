@@ -50,7 +50,7 @@ def test_empty_cluster_shows_instructions_for_creating_the_first_key(
     expect(page.locator("main#keys")).to_contain_text(f"curl -X PUT {empty.url}/v2")
 
 
-def test_a_key_is_found_in_the_tree_and_shown(visit, member):
+def test_clicking_through_the_key_tree_shows_the_selected_keys_value(visit, member):
     put(member, "/service/orders/config", '{"workers":4,"log":"info"}')
     put(member, "/service/orders/lock", "host-7", ttl=500)
     page = visit(member.url, "#/keys/").page

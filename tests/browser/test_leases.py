@@ -49,7 +49,7 @@ def test_leases_screen_shows_a_lock_passing_to_its_waiter(visit, member):
     expect(page.locator("#keys .lines")).to_have_text("<b>host-2</b>")
 
 
-def test_v3_user_signs_in_and_lands_on_the_v3_keys(visit, member):
+def test_signing_in_as_a_v3_user_opens_the_list_of_v3_keys(visit, member):
     put_v3(member, {"greeting": "hello"})
     kvctl(member, "user add root:secret")
     kvctl(member, "auth enable")

@@ -90,7 +90,9 @@ def test_ui_reports_a_frozen_peer_and_the_loss_of_the_member_serving_the_ui(
     expect(strip).to_have_count(0)
 
 
-def test_added_member_is_shown_as_never_started(visit, make_members):
+def test_member_that_was_added_but_not_started_is_shown_as_never_started(
+    visit, make_members
+):
     (first,) = make_members(1)
     page = visit(first.url, "#/cluster").page
     expect(page.get_by_role("heading", level=1)).to_contain_text("The only member")

@@ -539,7 +539,9 @@ def test_user_and_role_management_matches_etcd(auth_pair, item):
 
 @pytest.mark.oracle
 @pytest.mark.parametrize("item", WHO, ids=names(WHO))
-def test_requests_get_the_permissions_of_their_user(guarded_pair, item):
+def test_requests_are_authorized_by_their_users_permissions_as_in_etcd(
+    guarded_pair, item
+):
     check(guarded_pair, item)
 
 

@@ -264,7 +264,7 @@ ODD = [
         "cluster-health",
     ],
 )
-def test_invalid_server_responses_are_handled_like_etcdctl(command):
+def test_kvctl_admin_commands_handle_invalid_server_responses_like_etcdctl(command):
     require_etcdctl()
     with misbehaving_server() as server:
         for how in ODD:

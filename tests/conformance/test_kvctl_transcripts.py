@@ -510,7 +510,7 @@ def test_key_commands_print_the_same_as_etcdctl(four):
     four.agree(KEYS)
 
 
-def test_past_watch_events_print_the_same_as_etcdctl(four):
+def test_watching_from_a_past_index_prints_the_same_as_etcdctl(four):
     four.agree(WATCHES)
 
 
@@ -530,7 +530,7 @@ def test_debug_curl_output_matches_etcdctl(four):
     four.agree(DEBUG)
 
 
-def test_invalid_server_responses_are_handled_like_etcdctl(four):
+def test_kvctl_key_commands_handle_invalid_server_responses_like_etcdctl(four):
     with misbehaving_server() as four.words["odd"]:
         four.agree(ODD)
 

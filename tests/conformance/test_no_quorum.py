@@ -76,7 +76,9 @@ def _names(servers: list[Server]) -> dict[str, str]:
     return names
 
 
-def test_new_three_member_cluster_starts_at_v2_index_seven_like_etcd(clusters) -> None:
+def test_bootstrapping_three_members_leaves_the_v2_index_at_seven_like_etcd(
+    clusters,
+) -> None:
     for servers in clusters:
         assert [server.etcd_index() for server in servers] == [7, 7, 7]
 
@@ -96,7 +98,9 @@ def test_member_and_cluster_ids_are_derived_from_peer_urls_and_the_cluster_token
         assert servers[0].cluster_id() == f"{int(expected, 16):x}"
 
 
-def test_all_members_report_the_same_members_leader_and_machines(clusters) -> None:
+def test_all_members_return_the_same_member_list_leader_and_client_urls(
+    clusters,
+) -> None:
     for servers in clusters:
         for path in ("/v2/members", "/v2/members/leader", "/v2/machines"):
             bodies = {server.fetch(path)[2] for server in servers}
@@ -314,7 +318,9 @@ def _normalize_listing(text: str) -> str:
     return head + str(sorted(listed["members"], key=lambda item: item["name"]))
 
 
-def test_cluster_recovers_when_a_second_member_returns(failing) -> None:
+def test_cluster_serves_requests_again_once_a_restarted_member_restores_quorum(
+    failing,
+) -> None:
     # This depends on the previous test, and restarts one of the two killed members.
     responses = []
     for servers in failing:

@@ -137,7 +137,7 @@ BY_DEFAULT = row(
 )
 
 
-def test_default_cors_behavior_differs_from_etcd_only_as_expected(lone_servers):
+def test_default_cors_responses_match_etcd_apart_from_known_differences(lone_servers):
     pair = ServerPair(
         *(ComparedServer(server.port) for server in lone_servers(cors=""))
     )

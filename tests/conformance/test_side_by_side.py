@@ -68,7 +68,9 @@ def test_content_length_may_differ_only_if_the_body_contains_a_timestamp() -> No
     assert describe_difference(response("1", timed), response("2", timed)) == ""
 
 
-def test_expirations_are_compared_relative_to_the_request_time() -> None:
+def test_response_comparison_treats_expirations_as_relative_to_the_request_time() -> (
+    None
+):
     first = normalized(b'"expiration":"1970-01-01T00:01:40.25Z","ttl":100', now=0.0)
     later = normalized(b'"expiration":"1970-01-01T00:02:40Z","ttl":100', now=60.0)
     assert first.numbers == (100.25, 100.0)
@@ -91,7 +93,7 @@ def test_different_expirations_are_reported(body) -> None:
     assert describe_difference(first, normalized(body)) != ""
 
 
-def test_expiration_times_in_other_centuries_are_parsed() -> None:
+def test_response_comparison_parses_expiration_times_centuries_away() -> None:
     body = b'"expiration":"1734-03-01T12:00:00Z"'
     assert normalize_body(body, 0.0)[1] == (-7442280000.0,)
     assert normalize_body(b'"expiration":"2262-04-11T23:47:16Z"', 0.0)[1] == (
@@ -99,16 +101,16 @@ def test_expiration_times_in_other_centuries_are_parsed() -> None:
     )
 
 
-def test_explicit_zero_ttl_is_not_normalized_away() -> None:
+def test_response_comparison_keeps_a_ttl_of_zero_instead_of_masking_it() -> None:
     assert normalize_body(b'"ttl":0', 0.0) == ('"ttl":0', ())
 
 
-def test_timestamp_inside_a_value_is_not_normalized() -> None:
+def test_response_comparison_does_not_mask_a_timestamp_inside_a_keys_value() -> None:
     body = b'{"value":"\\"ttl\\":5,\\"expiration\\":\\"1970-01-01T00:00:00Z\\""}'
     assert normalize_body(body, 0.0) == (body.decode(), ())
 
 
-def test_node_order_matters_only_in_a_sorted_listing() -> None:
+def test_response_comparison_ignores_node_order_unless_the_listing_is_sorted() -> None:
     other = LISTING.replace(b"/b", b"/c").replace(b"/a", b"/b").replace(b"/c", b"/a")
     assert other != LISTING
     loose = [normalize_body(item, 0.0, sorted_nodes=False) for item in (LISTING, other)]
@@ -117,7 +119,9 @@ def test_node_order_matters_only_in_a_sorted_listing() -> None:
     assert strict[0] != strict[1]
 
 
-def test_normalizing_an_unsorted_listing_keeps_the_order_of_its_json_fields() -> None:
+def test_response_comparison_notices_json_field_order_even_in_unsorted_listings() -> (
+    None
+):
     one = b'{"node":{"nodes":[{"key":"/a","value":"1"}]}}'
     two = b'{"node":{"nodes":[{"value":"1","key":"/a"}]}}'
     loose = [normalize_body(item, 0.0, sorted_nodes=False) for item in (one, two)]
@@ -161,7 +165,7 @@ class ExpiringServer(ComparedServer):
 @pytest.mark.parametrize(
     ("ttl", "difference", "attempts"), [(1, "", 2), (1000, "gone", 1)]
 )
-def test_comparison_case_is_retried_if_it_ran_too_slowly_for_its_ttl(
+def test_comparison_with_etcd_is_retried_if_a_key_expired_because_it_ran_too_slowly(
     ttl, difference, attempts
 ) -> None:
     oracle, subject = ExpiringServer([0.0, 0.0]), ExpiringServer([0.0, 0.6])

@@ -148,7 +148,7 @@ def machines(root, tmp_path):
         instance.down()
 
 
-def test_readme_works_for_a_regular_user(newcomer):
+def test_readme_commands_work_for_a_non_root_user_on_a_fresh_debian_system(newcomer):
     newcomer("reader").follow(steps("README.rst"))
 
 
@@ -230,7 +230,9 @@ def test_package_downgrade_restores_the_previous_version(newcomer, machines):
     )
 
 
-def test_dockerfile_steps_work(newcomer, root):
+def test_dockerfile_commands_produce_a_healthy_server_on_a_fresh_debian_system(
+    newcomer, root
+):
     """
     Runs the Dockerfile's steps directly, since containers cannot be built everywhere.
     """

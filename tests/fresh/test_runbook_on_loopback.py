@@ -74,7 +74,9 @@ class LoopbackHost(DocsRunner):
         self.type([Line(f"unset ETCDCTL_ENDPOINTS; here=$PWD; {functions}")])
 
 
-def test_runbook_works_with_v3_authentication_and_the_v2_api_disabled(tmp_path):
+def test_disaster_recovery_guide_works_with_v3_auth_enabled_and_the_v2_api_disabled(
+    tmp_path,
+):
     with ExitStack() as stack:
         hosts = []
         for number in (1, 2, 3):

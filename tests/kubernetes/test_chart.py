@@ -70,7 +70,7 @@ def test_chart_rejects_invalid_values(values, message):
     assert message in output.partition("Error:")[2]
 
 
-def test_chart_installs_the_projects_alerts_and_scrapes_every_member():
+def test_chart_installs_prometheus_alert_rules_and_a_monitor_for_every_member():
     objects = render(CUSTOM)
     alerts = yaml.safe_load((ROOT / "deploy/alerts.yml").read_text())
     assert objects["PrometheusRule", "kvd"]["spec"] == alerts
@@ -328,7 +328,7 @@ def test_default_helm_release_bootstraps_and_keeps_its_secret_across_an_upgrade(
     assert "could cost the quorum" in release.helm("replicaCount=1", check=False)
 
 
-def test_secured_helm_release_scales_recovers_and_upgrades_under_load(
+def test_helm_release_with_tls_and_auth_scales_recovers_and_upgrades_under_load(
     release, tmp_path
 ):
     release.tls = create_secrets(release, tmp_path)

@@ -102,7 +102,7 @@ def call(server, method, **message):
     return json.loads(body) if status == 200 else None
 
 
-def test_lost_cluster_is_restored_from_the_bucket_and_its_watcher_recovers(
+def test_lost_cluster_is_restored_from_s3_and_a_watching_client_resynchronizes(
     url, tmp_path
 ):
     servers = cluster(Implementation.KVD, tmp_path, 3, **{"backup-url": url})

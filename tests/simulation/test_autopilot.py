@@ -175,7 +175,9 @@ SCENARIOS = {
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: SCENARIOS[bug][0].__name__)
-def test_autopilot_is_safe_in_each_hazardous_scenario(bug, waiting):
+def test_autopilot_passes_every_planted_bug_scenario_when_no_bug_is_planted(
+    bug, waiting
+):
     SCENARIOS[bug][0](waiting)
 
 
@@ -189,11 +191,11 @@ def test_the_autopilot_simulator_detects_the_planted_bug(bug, waiting):
 # -- Healing and resizing --------------------------------------------------------------
 
 
-def test_autopilot_heals_a_corrupt_wal_in_a_separate_directory(waiting):
+def test_autopilot_recovers_a_member_whose_separate_wal_directory_is_corrupt(waiting):
     one_wal_is_corrupt(waiting, "/wal")
 
 
-def test_slow_peer_query_does_not_mistake_a_deposed_leader_for_a_healthy_quorum():
+def test_autopilot_keeps_corrupt_data_in_place_while_the_cluster_has_no_quorum():
     cluster = running_cluster()
     corrupt, cut_off = (m for m in cluster.machines[:3] if m is not cluster.leader())
     cluster.partition([cut_off])
@@ -213,7 +215,9 @@ def test_corrupt_data_is_not_moved_aside_to_join_a_different_cluster(waiting):
     assert "leads a different cluster" in waiting()
 
 
-def test_host_at_a_stale_address_is_not_mistaken_for_an_initial_member(waiting):
+def test_other_host_at_an_initial_members_address_does_not_bootstrap_in_its_place(
+    waiting,
+):
     cluster = AutopilotCluster()
     absent, second, third, spare, _ = cluster.machines
     # The spare machine now has the address at which the others expect the first one.
@@ -262,7 +266,7 @@ def test_autopilot_keeps_a_quorum_when_scaling_in_during_a_rolling_restart():
     assert len(cluster.newest.members()) == 3
 
 
-def test_autopilot_keeps_initial_members_beyond_the_cluster_size_as_standbys():
+def test_autopilot_does_not_make_surplus_initial_members_voters():
     cluster = AutopilotCluster(size=5, cluster_size=3)
     cluster.start(5)
     cluster.run(8)

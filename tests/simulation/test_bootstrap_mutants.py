@@ -11,7 +11,7 @@ from tests.simulator.member import Factories
 from .test_mutants import expect
 
 
-def test_simulator_catches_bug_that_puts_member_names_in_bootstrap_entries(monkeypatch):
+def test_simulator_finds_bootstrap_entries_that_differ_between_members(monkeypatch):
     """Each member's configuration has different names, so their logs diverge."""
     initial_members = start.initial_member_records
 
@@ -29,7 +29,7 @@ def test_simulator_catches_bug_that_puts_member_names_in_bootstrap_entries(monke
     expect("log matching: . has another entry 1", faults=("kill",))
 
 
-def test_simulator_catches_bug_where_a_joined_member_revalidates_its_options(
+def test_simulator_finds_restart_of_a_joined_member_rejected_as_a_duplicate_join(
     monkeypatch,
 ):
     find_own = JoinRequest._find_own_member

@@ -31,7 +31,7 @@ def test_simulator_catches_bug_where_lease_renewals_wait_for_entries_to_be_appli
     assert re.search("slow disks: a keep-alive", first_problem())
 
 
-def test_simulator_catches_bug_where_lease_time_stops_while_applying_entries_lags(
+def test_simulator_finds_leases_that_do_not_expire_while_apply_is_lagging(
     monkeypatch,
 ):
     tick = LeaseClock._tick
@@ -91,7 +91,7 @@ def test_a_slow_leader_that_is_elected_again_waits_before_another_transfer():
 @pytest.mark.parametrize(
     ("members", "slow_followers"), [(2, 0), (3, 1), (3, 2), (5, 2)]
 )
-def test_slow_leader_keeps_leadership_unless_fast_followers_form_a_quorum(
+def test_leader_with_a_slow_disk_stays_leader_unless_a_quorum_has_faster_disks(
     members, slow_followers
 ):
     world, leader = settled_world(members)
@@ -128,7 +128,7 @@ def test_writes_that_queue_at_a_paused_member_succeed(role, seconds):
     assert [type(result) for (result,) in results] == [AppliedResult] * 3
 
 
-def test_a_write_forwarded_to_a_paused_leader_reaches_its_successor():
+def test_write_forwarded_to_a_paused_leader_succeeds_after_a_new_leader_is_elected():
     world, leader = settled_world()
     resume = leader.pause()
     results = world.begin(world.others(leader)[0], Op.SET, "/key", "value")

@@ -242,7 +242,7 @@ def test_old_release_cannot_join_a_cluster_with_a_higher_feature_level():
     assert len(world.ledgers()) == 1
 
 
-def test_unstarted_new_member_blocks_raising_the_feature_level():
+def test_feature_level_is_not_raised_while_an_added_member_has_not_started_yet():
     world = MixedReleaseWorld(NEW, NEW, OLD)
     add_learner(world, 4)
     world.install(3, NEW)

@@ -6,7 +6,7 @@ from kvd.store.v2.commands import Op
 from .world import World
 
 
-def test_forwarded_request_held_by_old_leader_is_dropped_after_timeout():
+def test_write_queued_at_a_deposed_leader_is_not_applied_after_it_has_timed_out():
     # The leader starts a transfer, learns the next term but not its leader, and is then
     # partitioned for ten minutes.
     world = World(3, request_timeout_seconds=7.0)

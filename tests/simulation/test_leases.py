@@ -32,7 +32,9 @@ def test_keep_alives_through_followers_renew_the_lease(world):
     world.check()
 
 
-def test_resumed_old_leader_neither_expires_nor_renews_leases(world):  # T22
+def test_leader_deposed_during_a_process_pause_neither_expires_nor_renews_leases(
+    world,
+):  # T22
     old = world.lead()
     follower = world.others(old)[0]
     lease_id = world.grant(follower, 4)
@@ -52,7 +54,9 @@ def test_resumed_old_leader_neither_expires_nor_renews_leases(world):  # T22
     world.check()
 
 
-def test_deposed_leader_does_not_report_a_new_lease_as_missing(world):
+def test_deposed_leader_does_not_report_a_lease_granted_by_its_successor_as_missing(
+    world,
+):
     old = world.lead()
     new, other = world.others(old)
     assert world.renew(old, world.grant(old, 60)) == 60
@@ -70,7 +74,7 @@ def test_deposed_leader_does_not_report_a_new_lease_as_missing(world):
     assert world.until(lambda: results)[0] in {59, 60}
 
 
-def test_after_a_revoke_no_keep_alive_succeeds_anywhere(world):  # T23
+def test_keep_alive_for_a_revoked_lease_fails_on_every_member(world):  # T23
     runs = [world.lead(), *world.others(world.lead())]
     for number in range(30):
         one, other = runs[number % 3], runs[(number + 1) % 3]

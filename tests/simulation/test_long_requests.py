@@ -14,7 +14,7 @@ from tests.simulator.__main__ import describe
 
 
 @pytest.mark.parametrize("seed", [2, 14, 20])
-def test_requests_spanning_many_reactor_iterations_violate_no_simulator_invariant(
+def test_requests_applied_over_many_reactor_iterations_stay_correct_under_faults(
     seed, monkeypatch
 ):
     """Each reactor iteration runs one step, and each step handles one key."""

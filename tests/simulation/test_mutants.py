@@ -208,7 +208,7 @@ def test_simulator_finds_term_that_is_not_persisted():  # R03
     )
 
 
-def test_simulator_finds_response_sent_before_fsync():  # T05
+def test_simulator_finds_wal_write_reported_as_durable_before_its_fsync():  # T05
     class Unordered(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
@@ -313,7 +313,7 @@ def test_simulator_finds_log_trimmed_before_snapshot_is_durable():  # S11
     )
 
 
-def test_simulator_finds_hard_state_saved_after_its_entries():  # S17
+def test_simulator_finds_hard_state_and_entries_saved_in_separate_wal_writes():  # S17
     class Split(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.save_with_callback(saved, None, entries, snapshot)
@@ -590,7 +590,7 @@ def test_simulator_finds_forwarded_write_proposed_twice():  # R26
     )
 
 
-def test_simulator_finds_unknown_outcome_reported_as_failure():  # R27
+def test_simulator_finds_timed_out_write_wrongly_reported_as_having_no_effect():  # R27
     class Sure(Node):
         def propose(self, machine, body, observer=None):
             response = super().propose(machine, body, observer)
@@ -776,7 +776,9 @@ def test_simulator_finds_removed_leader_that_transfers_leadership_too_early(
     )
 
 
-def test_simulator_finds_removed_leader_that_trusts_unsynced_commit_index(monkeypatch):
+def test_simulator_finds_followers_that_confirm_a_removal_before_it_is_durable(
+    monkeypatch,
+):
     """The bug: followers confirm the removal before it is durable on their disks."""
 
     def eager(state, number):
@@ -846,7 +848,7 @@ def test_simulator_finds_entry_applied_twice_after_restart():  # S13
     )
 
 
-def test_simulator_finds_old_member_that_runs_at_unsupported_feature_level():
+def test_simulator_finds_old_release_that_keeps_running_at_a_newer_feature_level():
     """The bug: members skip unknown entries, as they did before feature levels."""
 
     class Careless(ClusterMachine):
@@ -861,7 +863,7 @@ def test_simulator_finds_old_member_that_runs_at_unsupported_feature_level():
     )
 
 
-def test_simulator_finds_new_member_that_ignores_the_cluster_feature_level():
+def test_simulator_finds_new_release_that_enables_features_before_the_cluster_does():
     class Hasty(Applier):
         def _sync_feature_level(self):
             super()._sync_feature_level()
@@ -937,7 +939,7 @@ def test_simulator_finds_key_that_expires_early():  # K02
 # -- watches -------------------------------------------------------------------------
 
 
-def test_simulator_finds_watch_that_skips_past_events():  # W01
+def test_simulator_finds_watch_from_a_past_index_that_misses_historical_events():  # W01
     class Gap(V2):
         def watch(self, path, *, recursive, stream, since, callback):
             store = self._store
@@ -1103,7 +1105,7 @@ def test_simulator_finds_watch_events_delivered_out_of_order(monkeypatch):  # W0
 # -- Availability with full disks ------------------------------------------------------
 
 
-def test_simulator_finds_leader_with_a_full_disk_that_drops_member_attribute_updates(
+def test_simulator_finds_full_disks_that_keep_restarted_members_from_becoming_ready(
     monkeypatch,
 ):
     """With this bug, restarted members cannot serve while all disks are full."""
@@ -1127,7 +1129,7 @@ def test_simulator_finds_leader_with_a_full_disk_that_drops_member_attribute_upd
         (("membership", ""), "a new member by"),
     ],
 )
-def test_simulator_finds_full_disk_that_blocks_essential_requests(
+def test_simulator_finds_requests_wrongly_rejected_when_disk_space_is_low(
     monkeypatch, kind, pattern
 ):
     monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FULL)

@@ -62,7 +62,7 @@ def test_keys_expire_exactly_once_and_never_early():
     assert world.cluster.counts["expired"] == 30
 
 
-def test_watch_from_future_index_waits_on_lagging_follower():
+def test_watch_for_an_index_that_a_follower_has_not_reached_fires_once_it_catches_up():
     world = World(3)
     leader = world.lead()
     slow = world.others(leader)[0]
@@ -83,7 +83,7 @@ def test_watch_from_future_index_waits_on_lagging_follower():
     assert [event.node.modified_index for event in once] == [index + 8]
 
 
-def test_history_survives_restart_and_snapshot_install():
+def test_v2_event_history_survives_a_restart_and_a_snapshot_install():
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()
     slow = world.others(leader)[0].member_id
@@ -102,7 +102,7 @@ def test_history_survives_restart_and_snapshot_install():
             assert world.watch(run, since=since) == [event]
 
 
-def test_snapshot_restore_delivers_no_event_early_and_skips_none():
+def test_watch_on_a_follower_restored_from_a_snapshot_gets_every_event_in_order():
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()
     slow = world.others(leader)[0]
@@ -130,7 +130,7 @@ def test_snapshot_restore_delivers_no_event_early_and_skips_none():
     assert seen_early == []
 
 
-def test_watch_order_is_kept_across_leader_and_member_changes():
+def test_watcher_that_switches_members_during_failovers_gets_events_in_order():
     """One client watches with waitIndex, and switches members after each event."""
     world = World(3, snapshot_count=20, catchup_entries=0)
     leader = world.lead()

@@ -45,7 +45,7 @@ def configurations(world):
     return {run.raft.status().configuration for run in world.cluster.serving()}
 
 
-def test_removed_member_cannot_disrupt_or_rejoin():
+def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():
     removed_member_comes_back()
 
 
@@ -203,7 +203,7 @@ def test_wrong_peer_url_of_new_member_does_not_disturb_cluster():
     world.settle()
 
 
-def test_peer_url_update_reconnects():
+def test_members_reconnect_after_a_peer_url_is_updated():
     # M18: a follower that was down during the URL changes still finds its peers.
     everybody_moves()
 
@@ -330,7 +330,7 @@ def test_new_member_that_never_published_its_attributes_can_rejoin_after_disk_lo
     assert world.value(world.member(4), "/k49") == "v"
 
 
-def test_force_new_cluster_member_never_follows_a_leader_of_the_old_cluster():
+def test_member_after_force_new_cluster_never_follows_a_leader_of_the_old_cluster():
     # Both clusters have the same ID, and the old one still lists the forced member.
     old = World(3, promote_learners=True)
     old.level()

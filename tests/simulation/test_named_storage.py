@@ -105,7 +105,7 @@ def test_leader_low_on_disk_space_hands_leadership_to_the_only_member_with_space
     world.put(roomy, "/k", "v")
 
 
-def test_requests_allowed_to_use_the_reserved_disk_space_do_not_fill_the_disk():
+def test_deletes_and_ttl_refreshes_allowed_on_a_low_disk_do_not_fill_it_up():
     """The log is compacted in time, and retained old files are deleted too."""
     world = World(3, snapshot_count=50, catchup_entries=0, segment_bytes=1024)
     leader = world.lead()
@@ -132,7 +132,7 @@ def test_requests_allowed_to_use_the_reserved_disk_space_do_not_fill_the_disk():
     assert world.value(leader, "/lock") == "me"
 
 
-def test_replay_is_deterministic():
+def test_restarting_all_members_reproduces_the_same_keys_and_events():
     """Restarting all members reproduces exactly the same state."""
     world = World(3, snapshot_count=30, catchup_entries=3)
     for number in range(90):
@@ -218,7 +218,7 @@ def slow_fsync(whose, factories=None):
         assert taken
 
 
-def test_restart_with_initial_cluster_state_new_keeps_data():
+def test_restart_keeps_data_although_initial_cluster_state_is_still_set_to_new():
     """The bootstrap options are still set, but must be ignored on a restart."""
     world = World(3)
     leader = world.lead()

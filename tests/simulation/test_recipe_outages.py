@@ -37,7 +37,7 @@ def cluster():
         yield made
 
 
-def test_service_instance_list_fails_over_from_a_partitioned_member(cluster):
+def test_service_registry_watcher_fails_over_from_a_partitioned_member(cluster):
     """Otherwise the partitioned member would keep serving its stale list forever."""
     near, far = cluster.members[:2]
     client = cluster.client(near, far, limits=LIMITS)
@@ -60,7 +60,7 @@ def test_service_instance_list_fails_over_from_a_partitioned_member(cluster):
     instances.close()
 
 
-def test_service_instance_list_reports_staleness_in_an_outage_and_then_recovers(
+def test_service_registry_watcher_reports_stale_data_in_an_outage_and_then_recovers(
     cluster,
 ):
     client = cluster.client(limits=LIMITS)
@@ -84,7 +84,9 @@ def test_service_instance_list_reports_staleness_in_an_outage_and_then_recovers(
     instances.close()
 
 
-def test_config_watcher_converges_after_history_is_lost(cluster):
+def test_config_watcher_resynchronizes_after_the_event_history_it_needs_is_cleared(
+    cluster,
+):
     client = cluster.client(limits=LIMITS)
     notified = []
     config = ConfigWatcher(
@@ -235,7 +237,9 @@ def run(cluster, seed, **retention):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_messages_that_expire_undelivered_are_reported_as_missed(seed):
+def test_topic_subscriber_is_told_that_it_missed_messages_that_expired_undelivered(
+    seed,
+):
     with InMemoryCluster(3, seed=seed) as cluster:
         publisher, awake, dozing = run(cluster, seed, retain_seconds=RETAIN_SECONDS)
     for listener in (awake, *dozing):
@@ -247,7 +251,9 @@ def test_messages_that_expire_undelivered_are_reported_as_missed(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_messages_trimmed_by_the_topic_size_limit_are_reported_as_missed(seed):
+def test_topic_subscriber_is_told_that_it_missed_messages_dropped_by_the_size_limit(
+    seed,
+):
     with InMemoryCluster(3, seed=seed) as cluster:
         publisher, awake, dozing = run(cluster, seed, retain_seconds=None, retain_max=8)
         client = cluster.client()
@@ -293,7 +299,9 @@ def test_messages_that_expired_are_reported_as_missed_even_via_a_rejoining_membe
     listening.close()
 
 
-def test_checker_finds_topic_that_never_reports_missed_messages(monkeypatch):
+def test_simulation_finds_topic_subscriber_that_never_reports_missed_messages(
+    monkeypatch,
+):
     monkeypatch.setattr(
         Retention, "may_have_dropped_unread_messages", lambda *_, **__: False
     )

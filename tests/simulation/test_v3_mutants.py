@@ -33,7 +33,7 @@ def test_simulator_finds_watch_that_loses_event_between_history_and_live_deliver
     )
 
 
-def test_simulator_finds_compaction_that_checks_only_first_undelivered_revision():
+def test_simulator_finds_compaction_that_frees_events_still_being_sent_to_watchers():
     """
     Compaction frees hundreds of revisions at once, including partly delivered ones.
     """
@@ -100,7 +100,7 @@ def test_simulator_finds_txn_fast_path_that_ignores_the_comparison(monkeypatch):
     expect(r"never was true: RecordedResponse\(what='Txn", faults=("kill",), v3=True)
 
 
-def test_simulator_finds_compaction_that_mishandles_tombstones(monkeypatch):
+def test_simulator_finds_compaction_that_never_discards_tombstones(monkeypatch):
     forget = Store._discard_compacted_change
 
     def keep(self, revision, place, key, change):

@@ -72,7 +72,7 @@ def test_data_and_applied_index_are_consistent_after_a_crash(which):  # T01
         assert len({hashes(run, revision) for run in runs}) == 1
 
 
-def test_a_read_sees_what_was_acknowledged_before_it_began():  # T28
+def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():  # T28
     # etcd #7331, #20418, #21375
     world = KeysWorld(3)
     responded = 0

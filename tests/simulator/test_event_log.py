@@ -26,7 +26,7 @@ def do(v2, op, path, value="", **fields):
     v2.publish()
 
 
-def test_members_that_publish_identical_events_pass_the_check(chronicle):
+def test_event_checker_accepts_members_that_emit_identical_watch_events(chronicle):
     one, two = member(chronicle, "one"), member(chronicle, "two")
     for v2 in (one, two):
         do(v2, Op.SET, "/k", "a")
@@ -35,14 +35,14 @@ def test_members_that_publish_identical_events_pass_the_check(chronicle):
     assert chronicle.actions("/k") == ["set", "delete"]
 
 
-def test_member_that_publishes_a_different_event_is_detected(chronicle):
+def test_event_checker_detects_a_member_that_emits_a_different_watch_event(chronicle):
     one, two = member(chronicle, "one"), member(chronicle, "two")
     do(one, Op.SET, "/k", "a")
     with pytest.raises(Violated, match="two tells"):
         do(two, Op.SET, "/k", "b")
 
 
-def test_member_that_skips_an_event_is_detected(chronicle):
+def test_event_checker_detects_a_member_that_skips_a_watch_event(chronicle):
     one, two = member(chronicle, "one"), member(chronicle, "two")
     do(one, Op.SET, "/k", "a")
     do(one, Op.SET, "/k", "b")
@@ -95,7 +95,7 @@ def test_checker_requires_a_non_quorum_read_to_match_some_past_state(chronicle):
             chronicle.check_local_read(wrong)
 
 
-def test_checker_of_non_quorum_reads_propagates_unexpected_errors(chronicle):
+def test_local_read_helper_propagates_errors_other_than_key_not_found(chronicle):
     one = member(chronicle, "one")
     do(one, Op.SET, "/k", "a")
     with pytest.raises(RequestError):

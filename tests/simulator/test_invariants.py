@@ -55,7 +55,7 @@ def test_different_entries_with_same_index_and_term_are_detected(invariants):
 
 
 @pytest.mark.parametrize("found", [None, [entry(1, 1)]], ids=["not read", "read"])
-def test_possibly_durable_bootstrap_entries_must_match_on_all_members(
+def test_checker_rejects_differing_bootstrap_entries_if_one_may_have_reached_a_disk(
     invariants, found
 ):
     invariants.saving(1, None, [entry(1, 1)], None)
@@ -65,7 +65,7 @@ def test_possibly_durable_bootstrap_entries_must_match_on_all_members(
         save(invariants, 2, [entry(1, 1, b"y")])
 
 
-def test_bootstrap_entries_that_reached_no_disk_may_be_replaced(invariants):
+def test_checker_lets_bootstrap_entries_that_reached_no_disk_be_replaced(invariants):
     invariants.saving(1, None, [entry(1, 1)], None)
     invariants.logs[1].recovered(HardState(), None, [])
     save(invariants, 2, [entry(1, 1, b"y")])
@@ -73,7 +73,7 @@ def test_bootstrap_entries_that_reached_no_disk_may_be_replaced(invariants):
         save(invariants, 1, [entry(1, 1)])
 
 
-def test_same_entry_with_different_predecessor_is_detected(invariants):
+def test_checker_detects_logs_that_share_an_entry_but_differ_before_it(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 3)])
     with pytest.raises(Violated, match="log matching"):
         save(invariants, 2, [entry(1, 2), entry(2, 3)])
@@ -87,7 +87,9 @@ def test_leader_missing_a_committed_entry_is_detected(invariants):
         finish_iteration(invariants, 2, 2, role=Role.LEADER)
 
 
-def test_leader_of_older_term_may_lack_entries_committed_later(invariants):
+def test_checker_allows_a_stale_leader_to_lack_entries_committed_in_a_later_term(
+    invariants,
+):
     save(invariants, 1, [entry(1, 3)])
     finish_iteration(invariants, 1, 3, commit=1, role=Role.LEADER)
     finish_iteration(invariants, 2, 2, role=Role.LEADER)
@@ -138,7 +140,9 @@ def test_checker_requires_an_acknowledged_entry_to_be_durable_on_a_quorum(invari
     invariants.acknowledged(1, 1)
 
 
-def test_snapshot_counts_as_a_durable_copy_of_earlier_entries(invariants):
+def test_checker_counts_a_snapshot_as_a_durable_copy_of_the_entries_it_covers(
+    invariants,
+):
     save(invariants, 1, snapshot=SnapshotMeta(5, 2, VOTERS))
     save(invariants, 2, snapshot=SnapshotMeta(5, 2, VOTERS))
     invariants.acknowledged(3, 1)
@@ -181,7 +185,9 @@ class TestRecovery:
                 HardState(2, 3, 1), None, [entry(1, 1), entry(2, 2), entry(3, 2)]
             )
 
-    def test_wal_write_in_flight_at_a_crash_may_or_may_not_be_recovered(self, log):
+    def test_checker_allows_a_wal_write_in_flight_at_a_crash_to_be_kept_or_lost(
+        self, log
+    ):
         log.pending = (None, [entry(2, 3), entry(3, 3)], None)
         log.recovered(HardState(2, 3, 1), None, [entry(1, 1), entry(2, 2)])
         log.pending = (None, [entry(2, 3), entry(3, 3)], None)
@@ -189,7 +195,7 @@ class TestRecovery:
         assert log.term(2) == 3
         assert log.last == 2
 
-    def test_recovered_local_snapshot_counts_as_holding_the_entries_before_it(
+    def test_checker_treats_entries_covered_by_a_recovered_snapshot_as_not_lost(
         self, log
     ):
         log.recovered(HardState(2, 3, 1), SnapshotMeta(1, 1, VOTERS), [entry(2, 2)])
@@ -200,13 +206,17 @@ class TestRecovery:
         with pytest.raises(Violated, match="no save named"):
             log.recovered(HardState(2, 3, 1), SnapshotMeta(9, 2, VOTERS), [])
 
-    def test_received_snapshot_being_saved_at_a_crash_may_be_recovered(self, log):
+    def test_checker_allows_recovering_a_snapshot_that_was_being_saved_at_the_crash(
+        self, log
+    ):
         log.pending = (None, [], SnapshotMeta(9, 2, VOTERS))
         log.recovered(HardState(2, 3, 9), SnapshotMeta(9, 2, VOTERS), [])
         assert log.base == 9
         assert log.holds(4, 1)
 
-    def test_losing_a_saved_received_snapshot_is_detected(self, log):
+    def test_checker_detects_a_durable_snapshot_from_the_leader_lost_in_recovery(
+        self, log
+    ):
         log.pending = (None, [], SnapshotMeta(9, 2, VOTERS))
         log.done()
         with pytest.raises(Violated, match="forgot the snapshot"):
@@ -228,7 +238,7 @@ def applied(invariants, member_id, *entries):
         invariants.check_apply(member_id, item, item.index - 1, place)
 
 
-def test_force_new_cluster_must_keep_the_surviving_members_committed_entries(
+def test_checker_requires_force_new_cluster_to_keep_the_survivors_committed_entries(
     invariants,
 ):
     committed = [entry(1, 1), entry(2, 1), entry(3, 2)]
@@ -244,7 +254,7 @@ def test_force_new_cluster_must_keep_the_surviving_members_committed_entries(
     assert branch.check_apply(2, entry(3, 9), 2, 0)
 
 
-def test_checker_takes_the_first_recovery_of_an_unknown_disk_as_its_baseline():
+def test_checker_trusts_the_first_recovery_from_a_disk_it_has_not_seen_written():
     log = DurableLog(known=False)
     log.recovered(HardState(term=3, commit=2), None, [entry(1, 1), entry(2, 3)])
     assert log.term(2) == 3
@@ -252,7 +262,9 @@ def test_checker_takes_the_first_recovery_of_an_unknown_disk_as_its_baseline():
         log.recovered(HardState(term=3), None, [entry(1, 1)])
 
 
-def test_member_with_lost_disk_may_recover_an_empty_log(invariants):
+def test_checker_allows_a_member_whose_disk_was_wiped_to_recover_an_empty_log(
+    invariants,
+):
     save(invariants, 1, [entry(1, 1)], HardState(term=5, vote=2))
     save(invariants, 2, [entry(1, 1)])
     invariants.forget(1)
@@ -262,7 +274,9 @@ def test_member_with_lost_disk_may_recover_an_empty_log(invariants):
         invariants.acknowledged(2, 1)
 
 
-def test_cluster_restored_from_backup_may_reuse_later_terms(invariants):
+def test_checker_lets_a_cluster_restored_from_backup_elect_a_leader_in_a_used_term(
+    invariants,
+):
     # Seed 102713: the member knew a later term than that of its last entry.
     save(invariants, 1, [entry(1, 2)], HardState(term=3))
     finish_iteration(invariants, 2, 3, role=Role.LEADER)

@@ -157,12 +157,12 @@ def test_compare_and_delete_checks_the_modified_index():
     )
 
 
-def test_update_of_missing_key_must_fail():
+def test_successful_update_of_a_missing_key_is_not_linearizable():
     assert not is_linearizable([op("update", 0, 1, wrote(3), value="a")])
     assert is_linearizable([op("update", 0, 1, failed_with(NOT_FOUND), value="a")])
 
 
-def test_write_with_wrong_previous_value_is_detected():
+def test_write_that_reports_the_wrong_previous_value_is_not_linearizable():
     assert not is_linearizable(
         [
             op("set", 0, 1, wrote(3), value="a"),
@@ -178,7 +178,7 @@ def test_each_key_is_checked_independently():
     assert keys_not_linearizable([good, bad]) == ["/bad"]
 
 
-def test_initial_key_state_is_taken_into_account():
+def test_checker_starts_from_the_given_initial_value_of_a_key():
     history = [op("get", 0, 1, saw("old", 3))]
     assert keys_not_linearizable(history) == ["/k"]
     assert keys_not_linearizable(history, {"/k": KeyState("old", 3)}) == []
@@ -197,7 +197,7 @@ def test_two_writes_with_the_same_index_are_detected():
     assert "one index" in check_indexes([one, two])[0]
 
 
-def test_stale_and_future_reads_are_detected_by_index():
+def test_index_check_detects_reads_that_are_stale_or_newer_than_the_store():
     write = op("set", 0, 10, wrote(5), value="a")
     stale = op("get", 1, 9, saw("old", 3, 6))
     assert "stale" in check_indexes([write, stale])[0]
@@ -282,7 +282,9 @@ def test_many_writes_with_unknown_outcome_do_not_exhaust_the_search_state_limit(
 
 
 @pytest.mark.parametrize(("requested", "late"), [(5.0, 0), (5.9, 0), (6.1, 1)])
-def test_timed_out_write_that_overwrites_much_newer_write_is_reported(requested, late):
+def test_checker_reports_a_write_that_takes_effect_long_after_it_timed_out(
+    requested, late
+):
     """The client timed out at 3 s, and the request may stay in flight for 3 s."""
     history = [op("set", requested, requested + 1, wrote(7))]
     found = check_late_writes(
@@ -292,7 +294,7 @@ def test_timed_out_write_that_overwrites_much_newer_write_is_reported(requested,
     assert all("old took effect" in sentence for sentence in found)
 
 
-def test_timed_out_write_ordered_before_newer_writes_is_accepted():
+def test_checker_accepts_a_timed_out_write_that_is_ordered_before_later_writes():
     """The entry lingered in a log and was committed later in its original position."""
     history = [op("set", 99, 100, wrote(8))]
     effects = [(7, "old"), (8, "new")]

@@ -145,7 +145,7 @@ def test_messages_arrive_asynchronously_and_in_order(world):
     assert world.network.counts.delivered == 20
 
 
-def test_cutting_a_link_affects_one_direction_and_is_reported_once(world):
+def test_cut_link_drops_messages_one_way_and_reports_the_peer_unreachable_once(world):
     world.network.cut(1, 2)
     assert world.one.transport.connected_peers() == frozenset()
     world.beat(1, 2, 3)
@@ -233,7 +233,7 @@ def test_links_drop_and_duplicate_messages_at_the_configured_rates(world):
     assert world.two.recorded == [beat(7), beat(7)]
 
 
-def test_link_with_swap_probability_reorders_messages(world):
+def test_link_reorders_messages_when_configured_to(world):
     link = world.network.link(1, 2)
     link.swap, link.jitter = 0.5, 0.1
     world.beat(*range(50))
@@ -253,7 +253,9 @@ def test_removed_member_is_notified_and_its_messages_are_dropped(world):
     assert set(world.one.recorded) == {("removed", 2, "you were removed")}
 
 
-def test_observer_and_codec_hook_see_every_message(world):
+def test_network_passes_each_message_through_its_observer_and_serialization_hooks(
+    world,
+):
     seen = []
     world.network.observer = seen.append
     world.network.wire = encode_and_decode
@@ -262,7 +264,9 @@ def test_observer_and_codec_hook_see_every_message(world):
     assert seen == world.two.recorded == [beat(5)]
 
 
-def test_snapshot_is_copied_before_its_message_is_delivered(world):
+def test_snapshot_data_is_stored_before_the_install_snapshot_message_is_delivered(
+    world,
+):
     content = bytes(range(256)) * 300
     world.one.reader = Reader(content)
     world.one.transport.send([install(), install()])

@@ -67,7 +67,7 @@ def world():
     return World()
 
 
-def test_a_connection_waits_until_it_is_accepted(world):
+def test_connection_to_a_simulated_peer_port_waits_until_the_member_accepts_it(world):
     _, outcomes = world.dial()
     world.run(1)
     assert outcomes == []
@@ -101,7 +101,7 @@ def test_address_without_a_listener_refuses_connections(world):
     assert outcomes[0].type is error.ConnectionRefusedError
 
 
-def test_cut_link_delivers_data_after_it_heals(world):
+def test_data_sent_during_a_network_partition_is_delivered_after_it_heals(world):
     world.answers.accept(Factory.forProtocol(Echo))
     _, outcomes = world.dial()
     world.run(0.0025)  # connected, with the request in flight
