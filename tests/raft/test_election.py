@@ -320,7 +320,8 @@ def test_five_members_connected_in_a_ring_keep_one_leader():  # R16, Cloudflare 
     assert leader.raft.commit == leader.log.last
 
 
-def test_election_timer_is_reset_only_by_granting_a_vote_or_hearing_from_the_leader():  # R17
+def test_election_timer_is_reset_only_by_granting_a_vote_or_hearing_from_the_leader():
+    # R17
     def elapsed_after(message, **how):
         member = start_lone_member((1, 1), term=2, **how)
         member.tick(7)
@@ -375,7 +376,8 @@ def test_new_leaders_noop_entry_commits_entries_of_previous_terms():
 # -- terms -----------------------------------------------------------------------------
 
 
-def test_message_with_a_stale_term_changes_nothing_and_is_told_the_current_term():  # R31
+def test_message_with_a_stale_term_changes_nothing_and_is_told_the_current_term():
+    # R31
     member = start_lone_member((1, 2), term=5)
     for message in (
         AppendEntries(1, 2, 4, 2, 2, (Entry(3, 4, EntryKind.NORMAL, b""),), 3),

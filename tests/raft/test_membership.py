@@ -52,7 +52,8 @@ def make_ready_leader(**how):
     return member
 
 
-def test_config_change_is_rejected_until_the_leader_commits_an_entry_in_its_term():  # M01, Ongaro 2015
+def test_config_change_is_rejected_until_the_leader_commits_an_entry_in_its_term():
+    # M01, Ongaro 2015
     member = start_lone_member((1, 1), commit=2)
     make_leader(member)
     assert (
@@ -498,7 +499,8 @@ def test_cluster_keeps_working_after_its_leader_is_removed(size):  # M05, M07
     network.check()
 
 
-def test_sole_remaining_voter_can_be_elected_with_the_vote_of_the_removed_leader():  # M05
+def test_sole_remaining_voter_can_be_elected_with_the_vote_of_the_removed_leader():
+    # M05
     # The removed leader restarts before the other member learns of the commit. It has
     # no entries after its removal, so the other member can still win its vote.
     network = Network([1, 2])
@@ -534,7 +536,8 @@ def test_new_leader_detects_its_own_pending_removal():
     assert member.raft.role is Role.LEADER
 
 
-def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():  # M06, etcd #1488
+def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():
+    # M06, etcd #1488
     network = Network([1, 2, 3, 4])
     leader = network.elect(1)
     network.tick(count=2)
@@ -673,7 +676,8 @@ def test_snapshot_includes_the_cluster_membership():  # M10, etcd #18055
     network.check()
 
 
-def test_uncommitted_config_change_has_no_effect_after_a_new_leader_overwrites_it():  # M11
+def test_uncommitted_config_change_has_no_effect_after_a_new_leader_overwrites_it():
+    # M11
     member = start_lone_member((1,), commit=1)
     pending = change_entry(2, 1, ConfigChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (pending,), 1))
@@ -786,7 +790,7 @@ def test_learner_is_promotable_once_its_lag_is_small():  # M15
     assert member.raft.promotable_learner({3: 0}) == 0
 
 
-def test_member_accepts_an_unknown_leader_only_if_its_configuration_may_be_stale():
+def test_unknown_member_is_accepted_as_leader_only_if_the_local_config_may_be_stale():
     newcomer = Network(disks={1: Disk()})[1]
     assert newcomer.raft.could_be_leader(9)
     make_follower(newcomer, leader=9)

@@ -105,7 +105,8 @@ def test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable():
     assert member.applied[-1][0] == at + 2
 
 
-def test_entries_overwritten_during_their_disk_write_are_not_counted_as_durable():  # R05
+def test_entries_overwritten_during_their_disk_write_are_not_counted_as_durable():
+    # R05
     # etcd/raft: TestLeaderMsgAppSelfAckAfterTermChange
     member = start_lone_member(pre_vote=False)
     make_leader(member)
@@ -340,7 +341,7 @@ def test_proposals_in_one_ready_batch_share_one_append_message():
     assert len(message.entries) == 5
 
 
-def test_appends_to_followers_at_the_same_log_index_share_one_tuple_of_entries():
+def test_appends_to_several_followers_share_one_in_memory_copy_of_the_entries():
     member = make_replicating_leader()
     member.raft.propose([b"x", b"y"])
     ready = member.raft.ready()
@@ -409,7 +410,8 @@ def test_lost_append_in_the_probe_state_is_resent_after_a_heartbeat_response(): 
     assert len(appends_to(member, 2)) == 1
 
 
-def test_replication_to_an_unreachable_follower_resumes_on_its_heartbeat_response():  # R29
+def test_replication_to_an_unreachable_follower_resumes_on_its_heartbeat_response():
+    # R29
     member = make_replicating_leader()
     member.raft.report_unreachable(2)
     member.raft.report_unreachable(99)

@@ -74,7 +74,7 @@ def test_a_leader_with_a_slow_disk_transfers_leadership_once(log_lines):
     assert sum("check this member's disk" in line for line in log_lines) == 1
 
 
-def test_a_slow_leader_that_is_elected_again_waits_before_another_transfer():
+def test_reelected_leader_with_a_slow_disk_delays_its_next_leadership_transfer():
     world, leader = settled_world()
     leader.machine.disk.sync_seconds = 0.15
     write_for(world, 5, leader)
@@ -117,7 +117,7 @@ def test_isolated_disk_stalls_do_not_move_leadership():
 
 @pytest.mark.parametrize("seconds", [0.4, 1.2, 2.5])
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_writes_that_queue_at_a_paused_member_succeed(role, seconds):
+def test_writes_sent_to_a_paused_member_succeed_after_it_resumes(role, seconds):
     world, leader = settled_world()
     paused = leader if role == "leader" else world.others(leader)[0]
     resume = paused.pause()

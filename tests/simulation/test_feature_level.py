@@ -104,7 +104,7 @@ def test_members_can_be_downgraded_until_all_have_been_upgraded():
     assert world.level() == {OLD}
 
 
-def test_new_request_type_forwarded_by_an_old_release_is_rejected_by_all_members():
+def test_all_members_reject_a_forwarded_request_that_needs_a_higher_feature_level():
     world = MixedReleaseWorld(NEW, OLD, NEW)
     world.lead()
     rejected = world.write(world.member(2), "line")

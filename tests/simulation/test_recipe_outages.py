@@ -266,7 +266,7 @@ def test_topic_subscriber_is_told_that_it_missed_messages_dropped_by_the_size_li
     assert set(kept) >= {item for item in publisher.at if item >= kept[-8]}
 
 
-def test_messages_that_expired_are_reported_as_missed_even_via_a_rejoining_member(
+def test_topic_subscriber_on_a_lagging_member_learns_it_missed_expired_messages(
     cluster,
 ):
     """The first events that the member delivers are old, although it just got them."""

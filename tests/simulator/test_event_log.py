@@ -102,7 +102,9 @@ def test_local_read_helper_propagates_errors_other_than_key_not_found(chronicle)
         read_locally(one, "/k/below")
 
 
-def test_watch_from_past_index_finishes_immediately_and_future_one_waits(chronicle):
+def test_simulated_watch_returns_past_events_at_once_and_waits_for_future_ones(
+    chronicle,
+):
     one = member(chronicle, "one")
     do(one, Op.SET, "/k", "a")
     notified = []

@@ -253,11 +253,12 @@ def read_base_snapshot(
     ] = prefetch_in_threads,
 ) -> Iterator[bytes]:
     """
-    Yield the parts of a base snapshot.
+    Download a base snapshot from the archive, yielding its parts in order.
 
-    :param map_parts: ``prefetch_in_threads``, or ``map`` to hold only one part at a
-        time.
-    :raises ArchiveError: the base is missing, or, after the last part, is corrupt.
+    :param map_parts: ``prefetch_in_threads``, or ``map`` to hold only one part in
+        memory at a time.
+    :raises ArchiveError: the snapshot is missing or corrupt. A checksum mismatch is
+        raised only after the last part.
     """
     if not timeline.chain:
         raise ArchiveError("its base snapshot is missing")

@@ -106,8 +106,8 @@ class SlowDiskDetector:
         Return the follower with the lowest append latency, as the leader's successor.
 
         The result is ``NOBODY`` unless a quorum of followers is much faster than the
-        leader's disk. A transfer would not help then, since every commit and the
-        election itself would still wait for a slow disk.
+        leader's disk. Without such a quorum a transfer would not help, since every
+        commit and the election itself would still wait for a slow disk.
         """
         raft = self._raft
         if (

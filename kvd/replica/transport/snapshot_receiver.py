@@ -314,8 +314,7 @@ class SnapshotReceiver:
 
     def _on_no_space(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
         """
-        Log that the leader's snapshot does not fit on the disk, once until one
-        succeeds.
+        Log that the leader's snapshot does not fit on the disk. Retries are not logged.
         """
         if not self._logged_no_space:
             self._logged_no_space = True

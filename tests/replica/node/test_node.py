@@ -164,7 +164,7 @@ def test_watchers_are_notified_of_a_write_in_batches_before_the_next_is_applied(
     assert seen == [0, 500, 1000, 1200, 1700, 2200, 2400]
 
 
-def test_batched_watch_notifications_do_not_wait_for_a_tick():
+def test_backlog_of_watch_events_is_delivered_without_waiting_for_raft_ticks():
     world = World(1).start()
     one, notified = world[1], []
     for _ in range(2400):
