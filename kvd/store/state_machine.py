@@ -178,8 +178,8 @@ class StateMachine(Protocol):
         """
         Notify as many watchers as fit in one reactor iteration.
 
-        :param is_paused: whether a state machine that can merge several events into one
-            notification should hold them back. A call without it follows shortly.
+        :param is_paused: True to hold events back, if the state machine can later merge
+            them into fewer notifications. A call with False follows shortly.
         :returns: True if more notifications are pending, other than those held back.
         """
 

@@ -77,9 +77,8 @@ class Election(FairLock):
         """
 
         def is_cancelled() -> bool:
-            # ``leading`` is the Deferred that lead() returns. It counts as called as
-            # soon as the caller cancels it, even while the work function is still
-            # cleaning up.
+            # Check whether the caller has canceled the campaign. Its Deferred is marked
+            # as called at once, even while the work function is still cleaning up.
             return leading.called
 
         leading = Deferred.fromCoroutine(

@@ -72,7 +72,7 @@ class Client(ClusterClient):
     .. versionadded:: 1.0
     """
 
-    _sends_password = False  # v3 requests carry an auth token, not the password
+    _sends_password = False  # v3 requests carry an auth token instead of the password.
 
     _namespace: Text = attrs.field(default="", kw_only=True)
 

@@ -187,7 +187,8 @@ class V2StyleAdapter:
     def watch(
         self, key: str, *, recursive: bool = False, after_index: int | None = None
     ) -> V2StyleWatch:
-        # Ignore the flag, because a v3 prefix watch always includes all descendants.
+        # Ignore ``recursive``, because a v3 prefix watch always includes all
+        # descendants.
         del recursive
         return V2StyleWatch(self._client.watch(_key_range(key), after=after_index), key)
 

@@ -276,11 +276,10 @@ class Watch(Stream[Change]):
     @property
     def _resume_revision_known_to_exist(self) -> int:
         """
-        The watch's position, capped at the highest revision that is known to exist.
+        The watch's position, capped at the highest revision seen in any response.
 
-        A watch can be started at a future revision. A member that has not reached such
-        a revision is not lagging, so the result is capped at the highest revision in
-        any response.
+        A watch can be started at a future revision. The cap keeps a member that has not
+        reached that revision from being mistaken for a lagging one.
         """
         return min(self._received or 0, self._gateway.highest_revision)
 

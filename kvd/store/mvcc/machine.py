@@ -205,9 +205,9 @@ class V3:
         # The two sets of lagging watchers take turns at catching up.
         self._backlogs = [self._slightly_behind, self._far_behind]
         # The oldest revision that a slow watcher has yet to accept. Garbage collection
-        # keeps the history from there on. One value covers the time since the last call
-        # to release_stalled_watcher_history(), and the other the period before that
-        # call.
+        # keeps the history from that revision on. It is tracked separately for the
+        # current and the previous interval between release_stalled_watcher_history()
+        # calls.
         self._undelivered = self._undelivered_before = NEVER
         # Old MVCC stores that a snapshot restore or key import has replaced. Their
         # memory is freed a little at a time, to avoid a long pause.
@@ -779,7 +779,9 @@ class V3:
         return self._store.live.range_items(*key_range, limit)
 
     def estimate_range_size(self, request: RangeRequest) -> int:
-        """Estimate the memory that a range request needs, in ``ITEM_BYTES``."""
+        """
+        Estimate the memory that a range request needs, as a multiple of ``ITEM_BYTES``.
+        """
         return estimate_range_size(self._store, request)
 
     def evaluate_small_range(self, request: RangeRequest) -> RangeResult | None:
@@ -898,8 +900,9 @@ class V3:
         """
         Deliver one batch of new changes to the synced watchers.
 
-        :param is_paused: whether to leave the changes for a later call.
-        :returns: True if more changes remain to be delivered at once.
+        :param is_paused: True to deliver nothing now, so that a later call can send
+            more events per response.
+        :returns: True if more changes are ready to be delivered.
         :raises WatchersFailed: see :meth:`_deliver_to_watchers`.
         """
         self._stores_with_pending_ranges.clear()

@@ -25,8 +25,8 @@ The maximum number of puts in a transaction that this fast path accepts.
 A longer transaction takes the general path, which can yield to the reactor.
 """
 
-_PUT_ENTRY: Final = 0x0A  # The protobuf tag of Request.put
-_TXN_ENTRY: Final = 0x1A  # The protobuf tag of Request.txn
+_PUT_ENTRY: Final = 0x0A  # The protobuf tag of the field Request.put.
+_TXN_ENTRY: Final = 0x1A  # The protobuf tag of the field Request.txn.
 _COMPARE: Final = 0x0A  # Protobuf tags of TxnRequest fields
 _SUCCESS: Final = 0x12
 _FAILURE: Final = 0x1A

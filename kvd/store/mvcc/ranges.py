@@ -55,8 +55,8 @@ The data itself is shared with the store, so this is only two list pointers.
 # A range request inside a transaction must see the transaction's earlier writes, so it
 # copies them. It yields to the reactor after copying this many.
 _STEP_CHANGES: Final = 8192
-# The memory of a record that is being sorted, in ITEM_BYTES: a tuple, its sort key, and
-# the pointers to them.
+# The memory needed to sort one key-value record, as a multiple of ITEM_BYTES. It covers
+# a (sort key, record) tuple, the sort key, and the pointers to them.
 _SORTED_RECORD_UNITS: Final = 7
 _UNCHANGED: Final = ChangeMap()
 # The approximate size of the largest value that the max-request-bytes option allows.
@@ -103,7 +103,8 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
         # Sorting by value also makes a copy of each value.
         return units * size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
     if 0 < limit < size and (limit <= STEP_KEYS or not is_sorted):
-        # Between two steps, the evaluation also holds a batch of keys and records.
+        # Besides its result, a range request holds the batch of keys and records that
+        # it is currently examining.
         return units * limit + 2 * min(size, STEP_KEYS)
     return units * size
 
@@ -319,14 +320,16 @@ def _sort_records(
     order = _ORDERS.get(request.sort_target)
     descending = request.sort_order == _DESCEND
     limit = max(request.limit, 0)
-    # Sorted runs of (sort key, record). Each sort key is computed once, because it may
-    # be a copy of a long value.
+    # Each batch of records becomes a sorted list of (sort key, record), and the lists
+    # are merged at the end. A sort key is computed only once, because it may be a copy
+    # of a long value.
     runs: list[list[tuple[bytes | int, bytes]]] = []
     seen = 0
     for batch in chain.from_iterable(map(_split_into_batches, batches)):
         run: list[tuple[bytes | int, bytes]]
         if order is None:
-            # Records arrive in key order, so their position saves copying the key.
+            # The records arrive in key order. To sort by key, use each record's
+            # position as its sort key, which avoids copying the key.
             run = list(enumerate(batch, seen))
         else:
             run = [(order(record), record) for record in batch]

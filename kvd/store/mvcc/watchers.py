@@ -41,7 +41,7 @@ was compacted, or a bug prevented the delivery, in which case the revision argum
 FAILED: Final = -1
 
 NEVER: Final = 1 << 62
-"""A sentinel that is higher than any real revision."""
+"""A sentinel revision number that is higher than any real revision."""
 
 MATCHES_MAX: Final = 2_000
 """
@@ -52,14 +52,15 @@ Each change that is examined, and each watcher that it matches, counts as one un
 
 SHARED_CHANGES: Final = 64
 """
-Number of changes that a batch may hold for an interval, however many watchers it has.
+The number of changes per watched key range that count only once in a delivery batch.
 
-Both the member and its clients spend far more on a response than on an event in it, so
-these changes count against ``MATCHES_MAX`` only once. Later ones count per watcher.
+Further changes count against the batch's work limit (``MATCHES_MAX``) once per watcher.
+The allowance exists because sending several events in one response is much cheaper than
+sending a response for each.
 """
 
 SHARED_BYTES: Final = 8 << 10
-"""Maximum total size of the :data:`SHARED_CHANGES`."""
+"""The size limit for the changes that count once per batch (:data:`SHARED_CHANGES`)."""
 
 PREFIX_LENGTHS_MAX: Final = 64
 """
@@ -190,11 +191,11 @@ class _WatcherIndex:
 
 class _Delivery:
     """
-    The changes of one batch in one interval. All watchers of the interval share them.
+    The key changes that are queued for all the watchers of one key range.
 
     :ivar size: the total size of the changes, in bytes.
-    :ivar watchers: those that have yet to be notified, last one first. It is None until
-        the delivery starts.
+    :ivar watchers: the watchers that have yet to be notified, in reverse order. It is
+        None until the delivery starts.
     """
 
     __slots__ = ("changes", "size", "watchers")
@@ -319,7 +320,8 @@ class WatcherGroup:
         Queue the next revisions' changes for their watchers, up to ``matches_max``.
         """
         budget = self._matches_max
-        # A revision that spans several steps completes its batch.
+        # If the previous call stopped in the middle of a revision, queue only the rest
+        # of that revision, and then deliver the batch.
         is_finishing = self._unmatched_changes is not None
         while budget > 0:
             unmatched = self._unmatched_changes
@@ -347,13 +349,14 @@ class WatcherGroup:
 
     def _queue_change(self, change: bytes, *, is_required: bool) -> int:
         """
-        Queue a change for the intervals that contain it; return the units of work.
+        Queue a key change for the watched ranges that contain its key; return its cost.
 
-        Each KiB of the change counts as a unit, which limits the bytes that a watcher
-        gets at once.
+        The cost counts against the batch's work limit. Each KiB of the change adds one,
+        which limits the bytes that a watcher receives at once.
 
-        :param is_required: whether the batch is already full, but needs this change to
-            complete its last revision. The number of watchers is then irrelevant.
+        :param is_required: True if the batch is already full, but needs this change to
+            complete its last revision. The cost then does not depend on the number of
+            watchers.
         """
         size = len(change)
         cost = 1 + (size >> 10)
@@ -395,9 +398,11 @@ class WatcherGroup:
             del self._queued[key_range]
 
     def _notify(self, watcher: Watcher, changes: list[bytes]) -> None:
-        """Offer changes to a watcher, and remove it from the group if it declines."""
+        """
+        Pass changes to a watcher's callback; remove the watcher if it declines them.
+        """
         callback = watcher.callback
-        if callback is None:  # canceled since the delivery started
+        if callback is None:  # The watcher was canceled after this delivery started.
             return
         if not changes:
             self._index.remove(watcher)

@@ -172,7 +172,9 @@ class V2:
         return self._store.hub.is_publishing
 
     def publish(self, is_paused: bool = False) -> bool:
-        del is_paused  # v2 events cannot be merged, and their queue is bounded
+        # ``is_paused`` is ignored, because holding back v2 events has no benefit: they
+        # cannot be merged into one response, and their queue has a size limit.
+        del is_paused
         self._store.disposal.free(FREED_AT_PUBLISH)
         return self._store.hub.publish()
 

@@ -276,15 +276,17 @@ class _ValueDeduplicator:
 
     def add(self, file: File) -> None:
         """
-        Remember the encoded key of a history event, so that later copies can share it.
+        Remember a history event's node, so that equal nodes can share its memory.
 
-        Keys must be added in order of their modified index.
+        Nodes must be added in order of their modified index.
         """
         if len(file) >= _SHARED_BYTES_MIN:
             self._known[file_modified_index(file)] = file
 
     def deduplicate(self, file: File) -> File:
-        """Return the event history's equal copy of an encoded key, or else ``file``."""
+        """
+        Return an already decoded node that equals ``file``, or else ``file`` itself.
+        """
         if len(file) < _SHARED_BYTES_MIN:
             return file
         known = self._known.get(file_modified_index(file), file)

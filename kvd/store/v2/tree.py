@@ -337,15 +337,11 @@ class DirectoryChain(NamedTuple):
     last: Directory
 
     def nested_names(self) -> list[str]:
-        """
-        Return the names of the chain's nested directories, except for the outermost.
-        """
+        """Return the names along a compressed directory path, except for the first."""
         return self.path[self.at :].split("/")
 
     def first_directory(self) -> Directory:
-        """
-        Build a temporary, read-only :class:`Directory` for the chain's outermost level.
-        """
+        """Return the outermost directory of a compressed path as a read-only object."""
         path, at, made, last = self
         end = path.find("/", at)
         if end < 0:

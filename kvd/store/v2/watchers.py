@@ -143,8 +143,8 @@ class WatcherHub:
             for at in self._ancestor_path_lengths(key):
                 self._queue_for_path_watchers(key[:at] or "/", event, recursive=True)
             if recorded.removes_directory:
-                # This prefix search also finds the watchers of the removed directory
-                # itself.
+                # The watched paths under a removed directory include the directory's
+                # own path, so its watchers need no separate lookup.
                 for path in list(self._watched_paths_under(key)):
                     self._queue_for_path_watchers(path, event)
             else:

@@ -98,7 +98,8 @@ class Faults:
     """
 
     _plan: FaultPlan
-    _target_member = ""  # the member whose requests get faults, or empty for any member
+    # The name of the member whose requests get the faults, or empty for all members.
+    _target_member = ""
 
     def fail_next(
         self,

@@ -31,7 +31,7 @@ EPOCH_NS = 1_700_000_000 * 1_000_000_000
 _CLIENT_PORT = 2379
 _PEER_PORT = 2380
 _HOUR = 3600.0
-_BCRYPT_COST = 4  # the lowest cost that bcrypt accepts
+_BCRYPT_COST = 4  # The lowest bcrypt cost, which keeps password hashing fast in tests.
 # The longest heartbeat interval that the default election timeout allows.
 _HEARTBEAT_MS = 200
 
