@@ -1,4 +1,4 @@
-"""Deadlines that clients set for their calls."""
+"""Enforces the ``grpc-timeout`` deadlines of gRPC calls."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ Maximum number of gRPC calls that are expired in one reactor iteration.
 The limit is low because expiring a ``Lock`` call costs a transaction.
 """
 
-# Timers are set at most this many ticks (one hour) ahead. A call with a later deadline
-# is rescheduled when its timer fires.
+# The longest delay of a timer (one hour), in units of TICK_SECONDS. A call with a later
+# deadline is rescheduled when its timer fires.
 _TICKS_MAX: Final = 36_000
 
 
 class ExpiringCall(Protocol):
-    """A call with a deadline."""
+    """The interface of a gRPC call that can be ended when its deadline passes."""
 
     def on_deadline_exceeded(self) -> None:
         """End the call because its deadline has passed."""
@@ -39,15 +39,15 @@ class Deadlines:
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        # The timer tick and the exact deadline of each call.
+        # Maps each call to its deadline, both rounded to a timer tick and exact.
         self._calls: dict[ExpiringCall, tuple[int, float]] = {}
         # The gRPC calls whose deadlines fall in each timer tick.
         self._due: dict[int, dict[ExpiringCall, None]] = {}
-        self._ticks: list[int] = []  # a heap of the keys of _due
+        self._ticks: list[int] = []  # the timer ticks that have deadlines, as a heap
         self._tick_call: IDelayedCall | None = None
-        self._next = 0  # the tick for which _tick_call is scheduled
-        # gRPC calls that are due to expire. Some may have completed since, and are then
-        # no longer in _calls.
+        self._next = 0  # the tick at which the pending timer fires
+        # Calls whose deadlines have passed but that have not been ended yet. Any that
+        # complete in the meantime are skipped.
         self._overdue: deque[ExpiringCall] = deque()
 
     def add(self, call: ExpiringCall, seconds: float) -> None:
@@ -77,7 +77,7 @@ class Deadlines:
 
     def _schedule_timer(self) -> None:
         """
-        Set the timer for the earliest tick, unless it is already set early enough.
+        Schedule the timer for the earliest deadline, unless it already fires by then.
         """
         if self._tick_call is not None:
             if self._next <= self._ticks[0]:

@@ -17,7 +17,7 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 PREFIX_BYTES: Final = 5
 ENCODINGS: Final = (b"identity", b"gzip")
-"""The ``grpc-encoding`` values of requests. Responses are never compressed."""
+"""The compression algorithms that requests may use. Responses are never compressed."""
 
 _GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
 
@@ -39,7 +39,7 @@ class MessageReader:
         self._headers = headers
         self._bytes_max = bytes_max
         self._data = bytearray()
-        self._at = 0  # bytes consumed so far
+        self._at = 0  # bytes at the start of the buffer that were already parsed
 
     def feed(self, data: bytes) -> None:
         """Append received body data to the buffer."""

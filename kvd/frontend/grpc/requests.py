@@ -18,8 +18,8 @@ operations and 128 comparisons has 2,000. A million fields take 0.2 s to parse.
 _SMALL_BYTES: Final = 16 << 10
 _VARINT_BYTES_MAX: Final = 10
 _TRANSACTION: Final = "TxnRequest"
-# Maximum size of the unknown or overwritten protobuf fields that a long-lived call may
-# keep in memory. Larger requests are copied to drop such fields.
+# Requests larger than this are copied after parsing if their call is long-lived. The
+# copy drops unknown and duplicate protobuf fields, which would waste memory.
 _PADDING_BYTES_MAX: Final = 512
 
 
@@ -116,7 +116,7 @@ def _decode_varint(body: bytes, at: int) -> tuple[int, int]:
 
 
 class RequestParser:
-    """Parses the requests of one method."""
+    """Parses the protobuf requests of one RPC method, within size and field limits."""
 
     def __init__(self, method: Method) -> None:
         self._read = method.request.FromString
@@ -131,7 +131,7 @@ class RequestParser:
             )
         )
 
-    # The request type depends on the method.
+    # The result is typed as Any because each RPC method has its own message class.
     def parse(self, body: bytes) -> Any:  # noqa: ANN401
         """
         Parse a request.
@@ -145,8 +145,8 @@ class RequestParser:
         try:
             request = self._read(body)
             if self._is_long_lived and len(body) > _PADDING_BYTES_MAX:
-                # A message keeps the memory of unknown and overwritten fields, even
-                # after they are discarded. Only a new message is free of them.
+                # Copy the message, because protobuf does not free the memory of
+                # discarded or overwritten fields until the message itself is freed.
                 request.DiscardUnknownFields()
                 return self._read(request.SerializeToString())
             return request

@@ -67,7 +67,7 @@ class Services:
         self, headers: RequestHeaders, client: Client
     ) -> StreamReceiver | None:
         """
-        Return the receiver for an HTTP/2 request, or None if it is not a gRPC call.
+        Return the handler for an HTTP/2 request, or None if it is not a gRPC call.
         """
         fields = dict(headers.fields)
         kind = fields.get(b"content-type", b"")

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 class StreamingMethod(StreamReceiver):
     """
-    Receives all calls of one streaming method.
+    Starts a :class:`StreamingCall` for each HTTP/2 stream that calls one RPC method.
 
     :ivar bytes_max: maximum size of a request.
     :ivar is_client_streaming: whether a call may have several requests instead of
@@ -66,7 +66,10 @@ class StreamingMethod(StreamReceiver):
         self.is_client_streaming = counts.method.client_streams
 
     def on_open(self, stream: Stream) -> None:
-        """Start a new streaming call, which receives the stream's further events."""
+        """
+        Start a streaming call on a new HTTP/2 stream, and make it the stream's
+        receiver.
+        """
         call = StreamingCall(self, stream)
         stream.receiver = call
         call.start()
@@ -92,16 +95,16 @@ class StreamingCall(StreamReceiver):
         self._stream = stream
         self._reader = MessageReader(method.bytes_max, stream.headers)
         self._requests: RequestStream | None = None
-        # The memory reserved for a large request that the service is still using. If
-        # the call has only one request, it stays reserved until the call ends.
+        # The memory reserved for a large request that the RPC handler is still using.
+        # If the call has only one request, it stays reserved until the call ends.
         self._request_memory: MemoryReservation | None = None
         self._headers_sent = False
         self._has_ended = False
-        self._is_waiting = False  # the service is not ready for another request
+        self._is_waiting = False  # the RPC handler is not ready for another request
         self._is_reading = False
         self._has_request = False  # at least one request has arrived
         self._input_ended = False
-        # Whether the service has been notified that the client finished sending.
+        # Whether the RPC handler has been notified that the client finished sending.
         self._is_half_closed = False
 
     @property
@@ -110,7 +113,7 @@ class StreamingCall(StreamReceiver):
         return not (self._stream.unsent_bytes or self._is_waiting)
 
     def start(self) -> None:
-        """Open the call by invoking the service's stream handler."""
+        """Start the call by invoking the RPC method's handler."""
         self._method.counts.started += 1
         headers = self._stream.headers
         seconds = parse_grpc_timeout(self._stream.timeout)
@@ -129,7 +132,7 @@ class StreamingCall(StreamReceiver):
     # -- StreamReceiver ----------------------------------------------------------------
 
     def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
-        """Buffer request data, and pass each complete message to the service."""
+        """Buffer request data, and pass each complete message to the RPC handler."""
         self._reader.feed(data)
         self._input_ended = ended
         self._read_requests()
@@ -144,7 +147,7 @@ class StreamingCall(StreamReceiver):
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002
         """
-        Abort the call if the client has stalled, but not if the service is slow.
+        Abort the call if the client has stalled, but not if the RPC handler is slow.
         """
         if not self._is_waiting:
             self.on_deadline_exceeded()
@@ -161,7 +164,7 @@ class StreamingCall(StreamReceiver):
         self._abort(rpc_errors.STOPPED)
 
     def on_resume(self, stream: Stream) -> None:  # noqa: ARG002
-        """Notify the service that the client accepts responses again."""
+        """Tell the RPC handler that the client is reading responses again."""
         if self._requests is not None:
             self._requests.resume()
 
@@ -179,7 +182,7 @@ class StreamingCall(StreamReceiver):
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
     def _read_requests(self) -> None:
-        """Deliver buffered requests to the service for as long as it accepts them."""
+        """Pass buffered requests to the RPC handler for as long as it accepts them."""
         if self._is_reading or self._is_waiting:
             return
         self._is_reading = True
@@ -238,7 +241,7 @@ class StreamingCall(StreamReceiver):
 
     def _authenticate_and_deliver_request(self, body: bytes) -> Deferred[Any] | None:
         """
-        Reserve memory for a request, check its credentials, and pass it to the service.
+        Reserve memory for a request, check credentials, and pass it to the RPC handler.
         """
         stream = self._stream
         if len(body) > STREAM_BYTES:
@@ -296,7 +299,9 @@ class StreamingCall(StreamReceiver):
 
     @property
     def is_blocked(self) -> bool:
-        """Whether the service should wait for the client to read earlier responses."""
+        """
+        Whether the RPC handler should wait for the client to read earlier responses.
+        """
         return self._stream.is_blocked
 
     def send(self, response: Encoded) -> None:

@@ -1,4 +1,4 @@
-"""Serves unary gRPC calls. A typical call receives two frames and sends three."""
+"""Serves unary gRPC calls, which have one request and one response."""
 
 # Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
@@ -53,7 +53,7 @@ _log: Final = Logger(__name__)
 
 class UnaryMethod(StreamReceiver):
     """
-    Receives all calls of one unary method.
+    Handles the HTTP/2 streams that call one unary RPC method.
 
     :ivar bytes_max: maximum size of a request.
     """
@@ -99,7 +99,8 @@ class UnaryMethod(StreamReceiver):
         layer, caller = stream.layer, cast(Caller, stream.headers.context)
         layer.flow.requests += 1
         scheduler = layer.scheduler
-        # The request had arrived when this unit of work started, so reuse that time.
+        # Derive the request's start time from the scheduler, which avoids reading the
+        # clock again.
         timing = RequestTiming(layer.flow, scheduler.since - scheduler.waited_seconds)
         try:
             ready: Deferred[Any] | None = self._rpc.check_credentials(caller, len(body))
@@ -138,8 +139,8 @@ class UnaryMethod(StreamReceiver):
         request = self._parse(body)
         self.counts.received += 1
         self.counts.received_bytes += len(body)
-        # Keep the raw request for the slow-request log, unless the call may wait
-        # indefinitely. It would then keep any padding in the request in memory.
+        # Keep the raw request for the slow-request log. Skip this for calls such as
+        # Lock, which may wait indefinitely and would hold that memory meanwhile.
         if not self.counts.may_wait_indefinitely:
             timing.request = body
         scheduler.timing = timing

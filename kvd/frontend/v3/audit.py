@@ -50,8 +50,8 @@ _REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
 _IMPORT: Final = "/kvdpb.Migration/ImportKeys"
 # Memory used by a change that is queued for the audit log, excluding its key.
 _CHANGE_BYTES: Final = 200
-# Calls to RPC methods with these annotations (``traits.proto``) are audited only if
-# they are denied.
+# Calls to RPC methods that have one of these annotations in ``traits.proto`` are
+# written to the audit log only if permission is denied.
 _UNAUDITED_TRAITS: Final = frozenset(("reads", "of-others"))
 _DENIED_STATUSES: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
 # Authentication failures that etcd reports with the status INVALID_ARGUMENT.
@@ -61,7 +61,7 @@ _AUTHENTICATION_ERRORS: Final = (
     rpc_errors.AUTH_OLD_REVISION,
     rpc_errors.NO_PASSWORD_USER,
 )
-# Statuses that leave it unknown whether the request took effect.
+# gRPC status codes after which it is unknown whether the request took effect.
 _INDETERMINATE_STATUSES: Final = frozenset(
     (
         Status.CANCELLED,
@@ -135,8 +135,8 @@ class Audit:
         try:
             return open_(call, outlet)
         finally:
-            # Break the call's reference to itself, or its headers would stay in memory
-            # until a full garbage collection.
+            # The call object is its own audit record. Break that reference cycle, or
+            # the request headers would stay in memory until a full garbage collection.
             call.audit_record = None
 
     def _intercept_unary(
@@ -160,8 +160,8 @@ class Audit:
             call.record_failure(error)
             raise
         if call.proposal_reports_failure:
-            # Avoid adding a callback to the response, because that would account for a
-            # quarter of the cost of auditing a put.
+            # The put's proposal writes the audit record itself. Adding a callback to
+            # the response instead would make auditing a put a third more expensive.
             return response
         result = as_value_or_deferred(response)
         if not isinstance(result, Deferred):
@@ -188,7 +188,9 @@ class Audit:
 
 def _iter_audit_lines(fields: str, changes: ChangeMap, revision: int) -> Iterator[str]:
     """
-    Yield the fields of each audit line for a revision; all but the last set ``more``.
+    Yield the fields of each audit log line for one revision.
+
+    A long list of keys is split across lines; all but the last have a ``more`` field.
     """
     put: list[str] = []
     deleted: list[str] = []
@@ -228,8 +230,8 @@ class AuditedCall(Caller):
     """
 
     def __init__(self, audit: Audit, method: Method, caller: Caller) -> None:
-        # Set the base class's four attributes directly, which saves a call on every
-        # put.
+        # Copy the attributes of ``Caller`` here instead of calling its constructor,
+        # which saves a function call on every put.
         self.client = caller.client
         self.metadata = caller.metadata
         self.principal = principal = caller.principal
@@ -244,14 +246,15 @@ class AuditedCall(Caller):
 
     def set_request(self, request: Message) -> None:
         """
-        Audit this request instead of the original, after the server has filled in
-        fields.
+        Replace the request that is described in the audit record.
+
+        This is used when the server fills in fields that the client left empty.
         """
         self.request_fields = _format_request_fields(request)
 
     def on_applied(self, result: object) -> None:
         """
-        Write the audit line for the call's applied proposal, if it took effect.
+        Write the audit log line for this call once its Raft entry is applied.
 
         See ``ApplyObserver``. If the client disconnected or timed out first, a line
         with the result ``unknown`` has already been written.
@@ -288,7 +291,7 @@ class AuditedCall(Caller):
         return done.revision if self._path == _IMPORT else 0
 
     def on_response(self, response: Encoded) -> Encoded:
-        """Record a successful call that had no proposal of its own, such as a login."""
+        """Audit a successful call that has not been logged yet, such as a login."""
         if self.audit_record is not None and self.may_write:
             self._write_audit_line(self.request_fields, "ok")
         self.audit_record = None
@@ -305,7 +308,9 @@ class AuditedCall(Caller):
         self._record_error(translate_error(error) or rpc_errors.INTERNAL_ERROR)
 
     def record_denied(self, request: pb.Message, rejection: Rejection) -> None:
-        """Record a stream request that was denied."""
+        """
+        Write an audit record for a request on a stream that was denied permission.
+        """
         self.request_fields = _format_request_fields(request)
         self._record_error(rejection)
 

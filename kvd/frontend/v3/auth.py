@@ -28,8 +28,8 @@ from kvd.store.v2.auth import Auth as AuthOfV2
 
 _log: Final = Logger(__name__)
 _LOGGED_ROOTS_MAX: Final = 20
-# Issuing a token is attempted up to this many times if users change during the password
-# check.
+# Maximum number of login attempts. A login is retried if the user is modified while its
+# password is being checked.
 _TOKEN_ATTEMPTS_MAX: Final = 5
 _WITH_PASSWORDS: Final = (pb.AuthUserAddRequest, pb.AuthUserChangePasswordRequest)
 # Maps each request type to the field that holds it in a Raft log entry.
@@ -120,7 +120,7 @@ class Auth:
         was_enabled = self._context.store.accounts.enabled
         done = await propose(self._context.member, caller, entry)
         self._log_if_auth_toggled(caller, was_enabled)
-        # the response has only a header
+        # These responses have no fields other than the header.
         return self._context.headers.encode_header_field(done.revision)
 
     auth_enable = auth_disable = _propose_change

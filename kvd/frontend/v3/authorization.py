@@ -42,7 +42,7 @@ Checks a caller's permissions against local state; see :meth:`Authorization.chec
 _EXEMPT_TRAITS: Final = frozenset(("no-user", "own-check"))
 # Any authenticated user may make these requests, without further permissions.
 _FOR_ANY_USER: Final = (MemberListRequest, StatusRequest)
-# The auth revision of credentials that never expire.
+# An auth revision so high that credentials with it are never rejected as outdated.
 _NEVER_STALE_REVISION: Final = (1 << 63) - 1
 
 
@@ -80,8 +80,9 @@ class Authorization:
 
     def wrap_rpcs(self, rpcs: Rpcs) -> Rpcs:
         """
-        Add permission checks to all methods except those that are exempt or check for
-        themselves.
+        Add permission checks to an RPC table.
+
+        Methods that need no permission, or do their own checks, are left unchanged.
         """
         protected = intercept(
             rpcs,
@@ -98,7 +99,9 @@ class Authorization:
         self, caller: Caller, deny: Callable[[], UnaryResult]
     ) -> Deferred[Encoded] | None:
         """
-        Call ``deny`` if the credentials are still invalid after a linearizable read.
+        Check a caller's credentials, and call ``deny`` if they are invalid.
+
+        Before denying, wait until this member has applied all committed entries.
         """
         if not self.is_anonymous(caller):
             return None
@@ -282,8 +285,8 @@ class _AuthorizedStream:
         audit_record = self._caller.audit_record
         if rejection is not None and audit_record is not None:
             audit_record.record_denied(request, rejection)
-        # A denied watcher is canceled individually, and the rest of its stream
-        # continues.
+        # If creating a watcher is denied, cancel only that watcher and keep the stream
+        # open.
         if rejection is None or isinstance(request, WatchRequest):
             return self._stream.on_request(request)
         self.stop()

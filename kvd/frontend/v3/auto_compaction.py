@@ -20,8 +20,8 @@ HOUR: Final = 3600.0
 REVISION_CHECK_SECONDS: Final = 300.0
 """Interval between compactions in revision mode."""
 
-# How often the store's revision is recorded per retention period, or per hour if the
-# period is longer than an hour.
+# Number of times per retention period that the current revision is sampled. If the
+# period is longer than an hour, this is the number of samples per hour.
 _SAMPLES_PER_PERIOD: Final = 10
 
 
@@ -34,8 +34,8 @@ class AutoCompaction:
     _context: ServiceContext
 
     def __attrs_post_init__(self) -> None:
-        # History is kept up to an age, or up to a number of revisions; the unused limit
-        # is 0.
+        # History is limited either by age or by number of revisions. The other limit is
+        # 0.
         self._period_seconds = self._context.config.compaction_period_seconds
         self._revisions = self._context.config.compaction_revisions
         # Samples of (time, store revision), oldest first.
@@ -71,7 +71,8 @@ class AutoCompaction:
         due = now >= self._compacted_at + min(self._period_seconds, HOUR)
         samples, cutoff = self._revision_samples, now - self._period_seconds
         while len(samples) > 1 and samples[1][0] <= cutoff:
-            samples.popleft()  # keep only the newest sample that is old enough
+            # Of the samples older than the retention period, keep only the newest.
+            samples.popleft()
         old = samples[0][1] if samples[0][0] <= cutoff else 0
         if due and old:
             self._compacted_at = now
@@ -87,9 +88,7 @@ class AutoCompaction:
         )
 
     def _on_compacted(self, _: AppliedResult, revision: int) -> None:
-        """
-        Record that history is compacted up to ``revision``, by this request or another.
-        """
+        """Remember that the history has been compacted up to ``revision``."""
         self._compacted = revision
         self._log.info(
             "compacted the v3 history up to revision {revision}", revision=revision

@@ -145,7 +145,7 @@ class _RequireLeaderStream:
     """
     Wraps a ``hasleader`` stream so that it can be closed when the leader is lost.
 
-    :ivar requests: the service's request stream.
+    :ivar requests: the call's handler, which receives its requests.
     """
 
     requests: RequestStream
@@ -158,7 +158,7 @@ class _RequireLeaderStream:
         running[self] = None
 
     def abort(self) -> None:
-        """Stop the service's stream and end the call with a "no leader" error."""
+        """Stop the call's handler, and end the call with a "no leader" error."""
         self.requests.stop()
         self.end(NO_LEADER)
 

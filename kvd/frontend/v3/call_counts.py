@@ -64,8 +64,8 @@ class CallCounts:
         self.failed_durations.observe(seconds)
         if seconds >= self._slow_seconds:
             self._log_slow_call(timing, seconds)
-        # Raft may keep the timing object after the call has ended. It must not keep the
-        # request alive, since that no longer counts against the client's memory budget.
+        # Drop the reference to the request. A pending Raft proposal may keep the timing
+        # object after the call has ended, and would keep the request in memory too.
         timing.request = None
 
     def _log_slow_call(self, timing: RequestTiming, seconds: float) -> None:
@@ -80,14 +80,18 @@ class CallCounts:
 
     @property
     def grpc_type(self) -> str:
-        """The method's type, as in the ``grpc_type`` label of etcd's metrics."""
+        """The kind of RPC (unary or streaming), for the ``grpc_type`` metric label."""
         if self.method.client_streams:
             return "bidi_stream" if self.method.server_streams else "client_stream"
         return "server_stream" if self.method.server_streams else "unary"
 
 
 def _describe_keys(method: Method, request: object) -> str:
-    """Describe the key range of a KV request, or the first one of a transaction."""
+    """
+    Describe a KV request's keys for the slow-request log.
+
+    For a transaction, only the first key range is described.
+    """
     if request is None or not method.path.startswith("/etcdserverpb.KV/"):
         return _NO_KEYS
     # Typed as Any because the request type depends on the method.

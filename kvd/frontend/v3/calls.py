@@ -59,8 +59,8 @@ _UNIT_SECONDS: Final = {
 
 def parse_grpc_timeout(value: bytes) -> float | None:
     """Parse a ``grpc-timeout`` header into seconds, or return None if it is invalid."""
-    # Parsed by hand, because a regular expression is slow after the process has been
-    # idle (docs/design/compiled.rst).
+    # This avoids a regular expression, which measured slower on a mostly idle server
+    # (docs/design/compiled.rst).
     if not 1 <= len(value) - 1 <= _TIMEOUT_DIGITS_MAX:
         return None
     number = 0
@@ -75,7 +75,8 @@ def parse_grpc_timeout(value: bytes) -> float | None:
 
 class BadBodyError(RequestRejected):
     """
-    A JSON request body is not a valid message. The error text is sent to the client.
+    Raised when a JSON request body is not a valid protobuf message. Its text is sent to
+    the client.
 
     This class is defined here because its base class is compiled to C, so it must be in
     a compiled module too.
@@ -184,7 +185,8 @@ class ResponseOutlet(Protocol):
     @property
     def is_blocked(self) -> bool:
         """
-        True if the client is not reading fast enough, so the service should pause.
+        True if the client is reading too slowly, so the RPC handler should stop
+        sending.
         """
 
     def send(self, response: Encoded) -> None:
@@ -199,9 +201,9 @@ class ResponseOutlet(Protocol):
 
 
 class RequestStream(Protocol):
-    """The service's side of a streaming call, which receives the client's requests."""
+    """The handler of one streaming call, which receives the client's requests."""
 
-    # The request type depends on the method.
+    # The request is typed as Any because each RPC method has its own message class.
     def on_request(self, request: Any) -> Deferred[None] | None:  # noqa: ANN401
         """
         Handle the next request.
@@ -227,14 +229,16 @@ class RequestStream(Protocol):
 ResponseCallbacks: TypeAlias = tuple[
     Callable[[Encoded], None], Callable[[Failure], None]
 ]
-"""A (callback, errback) pair for a response. Neither function may raise."""
+"""
+The success and failure callbacks of a :class:`PendingResponse`. Neither may raise.
+"""
 
 
 class PendingResponse:
     """
     A lightweight substitute for a Deferred response, used on the hot path of writes.
 
-    A Deferred would account for a twelfth of the cost of such a write.
+    A real Deferred would add about 8 % to the CPU cost of a put.
 
     :ivar listener: the callbacks, which must be set in the reactor iteration that
         created this object. None once they have been called or the response was
@@ -264,7 +268,7 @@ UnaryResult: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
 
 
 def as_value_or_deferred(result: UnaryResult) -> Encoded | Deferred[Encoded]:
-    """Convert a unary result to a value that a Deferred callback can return."""
+    """Wrap a :class:`PendingResponse` in a Deferred; return other results unchanged."""
     return result.as_deferred() if isinstance(result, PendingResponse) else result
 
 
@@ -276,7 +280,10 @@ Handles a unary call. Errors are raised, or delivered asynchronously, as
 """
 
 StreamHandler: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
-"""Opens a streaming call, or raises ``RequestRejected``."""
+"""
+The handler that starts a streaming call. It raises ``RequestRejected`` to reject the
+call.
+"""
 
 
 _Authenticate: TypeAlias = Callable[
@@ -365,12 +372,14 @@ def build_rpc_table(
 
 
 UnaryInterceptor: TypeAlias = Callable[[Method, UnaryHandler, Caller, Any], UnaryResult]
-"""Runs before a unary handler, and either calls it or rejects the call."""
+"""An interceptor for unary calls. It either calls the handler or rejects the call."""
 
 StreamInterceptor: TypeAlias = Callable[
     [Method, StreamHandler, Caller, ResponseOutlet], RequestStream
 ]
-"""Runs before a streaming handler, and either calls it or rejects the call."""
+"""
+An interceptor for streaming calls. It either calls the handler or rejects the call.
+"""
 
 
 def intercept(

@@ -1,4 +1,4 @@
-"""The Cluster service: lists and changes the members."""
+"""The v3 Cluster service, which lists, adds, updates and removes cluster members."""
 
 from __future__ import annotations
 

@@ -43,7 +43,10 @@ class ServiceContext:
 
     @property
     def scheduler(self) -> Scheduler:
-        """The scheduler that interleaves long tasks in short steps on the reactor."""
+        """
+        The scheduler that runs long tasks in short steps, so they do not block the
+        reactor.
+        """
         return self.admission.scheduler
 
     @cached_property

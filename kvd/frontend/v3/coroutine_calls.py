@@ -42,7 +42,8 @@ async def propose(member: Node, caller: Caller, request: Request) -> ApplyResult
 
     :raises RequestRejected: the state machine rejected the request.
     """
-    # Unknown fields could have a meaning for a member that runs a newer release.
+    # Drop unknown protobuf fields. A member running a newer release might act on them,
+    # and its state would diverge.
     request.DiscardUnknownFields()
     body = request.SerializeToString() + caller.encode_user_field()
     applied = await member.propose("v3", body, caller.audit_observer())

@@ -104,7 +104,9 @@ def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.Le
 
 @lru_cache(_SHARED_RECORDS)
 def _intern_record(record: bytes) -> bytes:
-    """Intern a key's record, so that all observers of an election share one copy."""
+    """
+    Return a shared copy of a key-value record, so observers do not each keep their own.
+    """
     return record
 
 

@@ -32,8 +32,8 @@ _UNAVAILABLE: Final = {
     UnavailableReason.FEATURE_LEVEL: rpc_errors.NOT_CAPABLE,
 }
 
-# etcd's errors for rejected membership changes. The other reasons are transient, and
-# etcd has no message for them.
+# Maps reasons for rejecting a membership change to etcd's errors. Reasons not listed
+# here are transient and have no etcd equivalent.
 _RECONFIGURATION: Final = {
     ConfigChangeRejection.NO_LEADER.value: rpc_errors.NO_LEADER,
     ConfigChangeRejection.LAST_VOTER.value: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
@@ -59,7 +59,8 @@ def translate_error(error: BaseException | None) -> Rejection | None:
     if isinstance(error, RequestError):
         if error.code == ErrorCode.INVALID_FORM:
             return rpc_errors.REQUEST_TOO_LARGE
-        # The request needs a feature level that the cluster has not reached yet.
+        # The request uses a feature that is not enabled until all members have been
+        # upgraded.
         return rpc_errors.NOT_CAPABLE
     if isinstance(error, CancelledError):
         return rpc_errors.CANCELED

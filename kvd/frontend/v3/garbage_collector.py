@@ -16,7 +16,8 @@ _log: Final = Logger(__name__)
 POLL_SECONDS: Final = 1.0
 STALLED_WATCHER_POLLS: Final = 30
 """
-Number of garbage collector runs that keep compacted history for a stalled watcher.
+Number of polls (one per second) for which compacted history is kept for a watcher that
+makes no progress.
 """
 
 

@@ -58,9 +58,9 @@ PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
 
 NESTED_BYTES_MAX: Final = 4 << 20
 """
-Maximum size of a response that must be parsed whole, in one reactor iteration, before
-it can be rendered. This applies to transactions with large ranges. Parsing this many
-bytes of small records takes 20 ms.
+Maximum size of a nested response, such as a transaction with large ranges, that the
+gateway converts to JSON. It is parsed in one go, which blocks the reactor for about 20
+ms at this size.
 """
 
 _TOO_LONG: Final = Rejection(
@@ -80,8 +80,8 @@ _CROSS_ORIGIN: Final = common_responses.plain_error(
     "cors option.",
 )
 
-# Each service is followed by its paths; ``path=Method`` where the method has another
-# name.
+# The gateway's routes: a gRPC service name, followed by the URL paths of its methods.
+# ``path=Method`` names the RPC method if that differs from the last part of the path.
 _ROUTE_TABLE: Final = """
 etcdserverpb.KV kv/range kv/put kv/deleterange=DeleteRange kv/txn kv/compaction=Compact
 etcdserverpb.Watch watch
@@ -139,7 +139,8 @@ class Gateway:
         rpc_method = _METHODS.get(_strip_prefix(path))
         if method != "POST" or rpc_method is None:
             return 0
-        # Streamed requests are small, and are parsed one at a time.
+        # Streaming requests are small and are parsed one at a time, so use a fixed
+        # limit.
         if rpc_method.client_streams:
             return LONG_BYTES
         # Double the limit, because base64 makes keys and values larger in JSON.
@@ -190,7 +191,8 @@ class Gateway:
         """
         from kvd.net.http.websocket import WebSocket  # noqa: PLC0415 -- a late import
 
-        # Browsers do not apply CORS to WebSockets, so even reads are checked here.
+        # Check the origin even for read-only methods, because browsers do not apply
+        # CORS to WebSockets.
         block = request.headers
         is_public = "*" in self._port.settings.cors and not self.may_write(request.path)
         if not is_public and self._port.origins.is_cross_origin(
@@ -382,7 +384,8 @@ def _strip_prefix(path: str) -> str:
 
 def _client_identity(request: Request) -> Client:
     """
-    Return a request's client, without its TLS certificate identity by default.
+    Return the client's identity for authenticating a gateway request. By default, this
+    omits the names in its TLS certificate.
 
     As in etcd, a client certificate alone does not authenticate a gateway request. The
     client can request that with an option in its ``Connection`` header.

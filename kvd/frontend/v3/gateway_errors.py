@@ -43,14 +43,15 @@ _HTTP_STATUSES: Final = {
 
 
 def error_response(rejection: Rejection) -> Response:
-    """Build the HTTP response for a failed call. Clients use all three JSON fields."""
+    """Build the JSON error response for a failed call, in etcd's format."""
     text = quoted(rejection.text)
     document = f'{{"error":{text},"message":{text},"code":{rejection.status:d}}}'
     return _build_error_response(rejection, encode(document))
 
 
 def _build_error_response(rejection: Rejection, body: bytes) -> Response:
-    # Retrying does not help with the other causes of status 429, such as a full store.
+    # Only an overloaded server is worth retrying. Status 429 has other causes too, such
+    # as an exceeded storage quota.
     headers = JSON + RETRY_AFTER if rejection == SHED_ERROR else JSON
     return Response(_HTTP_STATUSES[Status(rejection.status)], headers, body)
 

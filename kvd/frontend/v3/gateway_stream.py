@@ -49,7 +49,7 @@ event with the largest value and previous value is smaller than this.
 _REQUESTS_MAX: Final = 100  # maximum requests handled per reactor iteration
 
 MoreInput: TypeAlias = Callable[[], Deferred[bytes]]
-"""Returns the next message of a WebSocket, which may contain several requests."""
+"""A function that reads the next WebSocket message, which may hold several requests."""
 
 
 class GatewayStream:
@@ -78,32 +78,37 @@ class GatewayStream:
         self._headers: Final = headers
         self._scheduler: Final = admission.scheduler
         self._flow: Final = admission.scheduler.current_flow
-        # The chunk that is being rendered.
+        # Memory reserved for the JSON chunk that is being rendered.
         self._memory: Final = admission.ledger.reserve(
             self._flow, self._abort_to_free_memory, is_response=True
         )
-        # Memory reserved for requests not yet passed to the service. If the method
+        # Memory reserved for requests not yet passed to the RPC handler. If the method
         # takes only one request, its memory stays reserved for the whole call.
         self._request_memory: Final = admission.ledger.reserve(
             self._flow, self._end_call_to_free_memory
         )
-        self._line_bytes = 0  # the encoded size of the response in ``_line``
+        # The protobuf size of the response that is being sent as JSON.
+        self._line_bytes = 0
         self._line_held_bytes = 0
         self._requests: RequestStream | None = None
         self._outlet: BodySink | None = None
         self._waiting: deque[Encoded] = deque()
-        # The unsent rest of a long response's line of JSON.
+        # Yields the unsent parts of a large response's JSON line.
         self._line: Iterator[bytes] | None = None
         # Fires with the next HTTP chunk of the response that is being rendered.
         self._rendering: Deferred[bytes] | None = None
-        self._was_blocked = False  # the service waits for a call of ``resume``
-        # The last bytes of the body; None until the call has ended.
+        # Whether the RPC handler has paused and is waiting for ``resume``.
+        self._was_blocked = False
+        # The final bytes of the HTTP body, such as an error line. None until the call
+        # has ended.
         self._last: bytes | None = None
         self._is_closed = False
 
     @property
     def buffered_bytes(self) -> int:
-        """The bytes held by unsent responses, except those shared with the store."""
+        """
+        The memory used by unsent responses, excluding records shared with the store.
+        """
         current = self._line_held_bytes if self._line is not None else 0
         return current + sum(map(_response_memory_bytes, self._waiting))
 
@@ -116,7 +121,7 @@ class GatewayStream:
         size: int,
     ) -> None:
         """
-        Open the call and deliver its requests to the service.
+        Start the streaming RPC, and pass the client's requests to its handler.
 
         :param first: the first request, or None if the body contains no requests.
         :param size: the size of all requests in bytes.
@@ -141,7 +146,7 @@ class GatewayStream:
 
     def _deliver_requests(self, message: Message | None, body: JsonBody) -> None:
         """
-        Deliver a request and the following ones, as fast as the service accepts them.
+        Pass this and all later requests to the RPC handler, as fast as it accepts them.
         """
         for _ in range(_REQUESTS_MAX):
             requests = self._requests
@@ -205,7 +210,9 @@ class GatewayStream:
 
     @property
     def is_blocked(self) -> bool:
-        """Whether the service should wait for earlier responses to be sent."""
+        """
+        Whether the RPC handler should pause until earlier responses have been sent.
+        """
         return not self.is_idle or (
             self._outlet is not None and self._outlet.is_blocked
         )
@@ -259,7 +266,10 @@ class GatewayStream:
         self._write_responses()
 
     def stop(self) -> None:
-        """Stop the service and free the queue, because the client has disconnected."""
+        """
+        Stop the RPC handler and drop unsent responses, because the client has
+        disconnected.
+        """
         self._stop_rpc_handler()
         self._release_resources()
 
@@ -272,7 +282,7 @@ class GatewayStream:
 
     def _write_responses(self) -> None:
         """
-        Write queued responses until the client stops reading or the time slice ends.
+        Write queued responses until the client stops reading or other work is due.
         """
         if not self.http_response.called and self._waiting:
             self.http_response.callback(
@@ -361,7 +371,7 @@ class GatewayStream:
         line.
         """
         outlet = self._outlet
-        # there is no connection to abort if the call was canceled
+        # If the call was canceled, there is no connection left to abort.
         if outlet is not None:
             translate_gateway_failure(failure, self._method.path)
             self.stop()
@@ -393,8 +403,7 @@ class GatewayStream:
 
     def _on_cancelled(self, response: Deferred[AnyResponse]) -> None:
         """
-        End a call that was canceled, by a disconnect or shutdown, before it sent
-        anything.
+        Clean up after a disconnect or shutdown that came before the first response.
         """
         self.stop()
         response.callback(stream_error_response(CANCELED))

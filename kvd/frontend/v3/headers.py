@@ -22,7 +22,8 @@ class Headers:
         self._ids: Final = ResponseHeader(
             cluster_id=member.cluster_id, member_id=member.member_id
         ).SerializeToString()
-        self._revision = self._term = 0  # the values in the cached header
+        # The field values from which the cached header was encoded.
+        self._revision = self._term = 0
         self._field = b""
 
     def encode_header_field(self, revision: int) -> bytes:
@@ -39,5 +40,5 @@ class Headers:
         return self._field
 
     def encode(self, revision: int, response: Message) -> bytes:
-        """Encode a response that has no header yet, with its header."""
+        """Encode a response message, and prepend the ``header`` field to it."""
         return self.encode_header_field(revision) + response.SerializeToString()

@@ -1,4 +1,6 @@
-"""A base class for server-streaming calls that produce their responses step by step."""
+"""
+A base class for server-streaming calls that generate responses as the client reads.
+"""
 
 # Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
@@ -36,20 +38,21 @@ class IncrementalResponseStream:
     def __attrs_post_init__(self) -> None:
         self._preparing: Deferred[None] | None = None
         self._steps: Iterator[None] | None = None
-        self._is_scheduled = False  # the next batch of responses is already scheduled
+        # whether a task to send more responses is already queued
+        self._is_scheduled = False
         self._is_closed = False
 
-    # The request type depends on the method.
+    # The request is typed as Any because each RPC method has its own message class.
     def prepare_responses(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401
         """
-        Return a Deferred that fires with an iterator whose steps each send some
+        Return a Deferred that fires with an iterator; each iteration sends some
         responses.
 
         :raises RequestRejected: directly or via the Deferred.
         """
         raise NotImplementedError
 
-    # The type depends on the method.
+    # The request is typed as Any because each RPC method has its own message class.
     def on_request(self, request: Any) -> None:  # noqa: ANN401
         """Start serving the call's only request."""
         self._preparing = self.prepare_responses(request).addCallbacks(
@@ -57,7 +60,9 @@ class IncrementalResponseStream:
         )
 
     def on_half_close(self) -> None:
-        """Do nothing, because the client continues to read responses."""
+        """
+        Ignore the end of the client's requests, since it is still reading responses.
+        """
 
     def resume(self) -> None:
         """Schedule the next responses, now that the client is reading again."""
@@ -85,7 +90,8 @@ class IncrementalResponseStream:
 
     def _send_next_responses(self) -> None:
         self._is_scheduled = False
-        # Other streams may have filled the connection since this step was queued.
+        # Check for backpressure again: other streams may have filled the connection's
+        # send buffer since this task was queued.
         if self._steps is None or self._outlet.is_blocked:
             return
         try:

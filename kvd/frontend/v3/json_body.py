@@ -24,15 +24,18 @@ from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.store.mvcc.messages import Message
 
 LONG_BYTES: Final = 4 * STEP_BYTES
-"""Maximum size of a body that is parsed at once; a longer one is parsed in steps."""
+"""
+Bodies up to this size are parsed in one go. Larger ones are parsed incrementally, to
+avoid blocking the reactor.
+"""
 
 MESSAGES_MAX: Final = 10_000
-"""Maximum number of messages in one request, nested or side by side."""
+"""Maximum total number of protobuf messages in one request, including nested ones."""
 
 DEPTH_MAX: Final = 60
 """Maximum nesting depth of messages. The protobuf library accepts 100."""
 
-# Strings longer than this are extracted from a large body and decoded in steps.
+# In a large body, strings longer than this are cut out and decoded incrementally.
 _EXTRACT_BYTES: Final = 1 << 10
 # Maximum size of a large body after its long strings have been extracted.
 _REST_BYTES_MAX: Final = 2 << 20
@@ -43,7 +46,7 @@ _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,19})")
 _NO_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 _NOT_BASE64: Final = re.compile(rb"[^A-Za-z0-9+/]")
-_ESCAPE_BYTES: Final = 6  # length of JSON's longest escape
+_ESCAPE_BYTES: Final = 6  # ``\uXXXX``, the longest JSON escape sequence
 # Maximum number of consecutive backslashes before a quote in a large body.
 _BACKSLASHES_MAX: Final = 1000
 _FROM_URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
@@ -107,7 +110,10 @@ class JsonBody:
     def next_message_incrementally(
         self, kind: type[Message]
     ) -> Generator[None, None, Message | None]:
-        """Like :meth:`next_message`, but yield between short steps."""
+        """
+        Like :meth:`next_message`, but as a generator that lets other work run in
+        between.
+        """
         message, extracted = self._parse_next_message(kind)
         left = STEP_BYTES
         for owner, name, data in extracted:
@@ -125,8 +131,8 @@ class JsonBody:
         self, kind: type[Message]
     ) -> tuple[Message | None, _ExtractedFields]:
         """
-        Parse a message, and list the fields whose extracted strings remain to be
-        decoded.
+        Parse the next message, and list its fields whose long strings are not decoded
+        yet.
         """
         text = self._text
         blanks = _BLANKS.match(text, self._at)
@@ -144,7 +150,7 @@ class JsonBody:
         try:
             if document is not None:
                 builder.fill_message(message, document, 0)
-        except ValueError as error:  # from protobuf, if a number is out of range
+        except ValueError as error:  # protobuf raises this if a number is out of range
             raise BadBodyError(f"invalid JSON: {error}") from None
         return message, builder.extracted
 
@@ -210,7 +216,7 @@ def _from_base64(data: str | bytes) -> bytes:
     """
     try:
         return a2b_base64(data, strict_mode=True)
-    except ValueError:  # also raised for non-ASCII text
+    except ValueError:  # non-ASCII input raises this error too
         pass
     given = data.encode("utf-8", "replace") if isinstance(data, str) else data
     plain = _normalize_base64(given)
@@ -224,7 +230,9 @@ def _from_base64(data: str | bytes) -> bytes:
 
 def _normalize_base64(data: bytes) -> bytes:
     """
-    Remove line breaks, as Go does, and map URL-safe base64, which newer etcd accepts.
+    Remove line breaks, and convert URL-safe base64 to the standard alphabet.
+
+    etcd accepts both variants.
     """
     return data.translate(_FROM_URL_SAFE, b"\r\n")
 
@@ -364,12 +372,13 @@ def _read_integer(value: object) -> int:
     return value
 
 
-# Protobuf does not provide a type for this argument.
+# The protobuf library has no type annotation for descriptors.
 def _enum_reader(enum: Any) -> Callable[[object], int]:  # noqa: ANN401
     """Return a function that parses an enum value given by name or number."""
     numbers = {name: value.number for name, value in enum.values_by_name.items()}
     package = enum.file.package
-    # Go joins the names of nested types with underscores.
+    # Match etcd's error messages, which use Go's names for nested types
+    # (``Outer_Inner``).
     kind = enum.full_name.removeprefix(f"{package}.").replace(".", "_")
 
     def read_enum(value: object) -> int:
@@ -394,7 +403,7 @@ _READERS: Final[dict[int, Callable[[object], object] | None]] = {
 }
 
 
-# Protobuf does not provide a type for this argument.
+# The protobuf library has no type annotation for descriptors.
 @cache
 def _field_specs_by_name(descriptor: Any) -> dict[str, _FieldSpec]:  # noqa: ANN401
     """Return a message's fields, keyed by both their protobuf and JSON names."""

@@ -27,20 +27,18 @@ Total record size above which a response is encoded over several reactor iterati
 
 SCARCE_SHORT_BYTES: Final = 64 << 10
 """
-While the memory budget for clients is nearly used up, responses whose records exceed
-this size are sent in chunks.
-
-A chunked response itself retains about this much memory.
+When client memory is scarce, responses larger than this are encoded chunk by chunk as
+they are sent. Smaller ones would not save memory that way.
 """
 
 _STEP_RECORDS: Final = 512
-# Large items are split across chunks only in responses up to this size, because the
-# JSON gateway has to parse such a response all at once.
+# Maximum size of a response in which one large item may be split across chunks. The
+# JSON gateway must parse such a response in one go.
 _SPLIT_BYTES_MAX: Final = 2 << 20
 
 
 def encode_message_field(tag: bytes, content: bytes) -> bytes:
-    """Encode a field that holds a message."""
+    """Encode a length-delimited protobuf field that holds an encoded message."""
     return tag + varint(len(content)) + content
 
 
@@ -67,7 +65,7 @@ def _encode_more_and_count_fields(found: RangeResult) -> bytes:
 def small_range_response(
     header: bytes, request: RangeRequest, found: RangeResult
 ) -> bytes:
-    """Encode a small RangeResponse in one step."""
+    """Encode a RangeResponse that is small enough not to block the reactor."""
     records = found.records
     if request.keys_only:
         records = [without_value(record) for record in records]
@@ -86,7 +84,7 @@ def range_response(
     found: RangeResult,
     copied_max: int = SHORT_BYTES,
 ) -> Generator[None, None, Encoded]:
-    """Encode a RangeResponse of any size, yielding between steps."""
+    """Encode a RangeResponse of any size, as a generator that lets other work run."""
     content = without_value if request.keys_only else None
     tail = _encode_more_and_count_fields(found)
     return (

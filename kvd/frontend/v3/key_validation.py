@@ -151,7 +151,7 @@ class _ChangedKeys:
         self.boundaries: Final[list[bytes]] = []
 
     def size(self) -> int:
-        """Return the approximate number of keys and intervals."""
+        """Return roughly how many put keys and deleted intervals this set holds."""
         return len(self.puts) + len(self.boundaries)
 
     def add_deleted_range(self, start: bytes, end: bytes | None) -> None:
@@ -220,7 +220,8 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
             changed, others = _larger_set_first(
                 _collect_changed_keys(txn.success), _collect_changed_keys(txn.failure)
             )
-            changed.merge(others)  # only one branch runs, so they cannot conflict
+            # only one branch of a transaction runs, so the two cannot conflict
+            changed.merge(others)
             inner.append(changed)
     if len(set(keys)) < len(keys):
         raise RequestRejected(rpc_errors.DUPLICATE_KEY)

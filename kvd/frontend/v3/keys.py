@@ -79,13 +79,13 @@ _RangeWithHeader: TypeAlias = tuple[bytes, RangeResult]
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
 # As in etcd, the response of a nested transaction has an empty header.
 _EMPTY_HEADER: Final = b"\x0a\x00"
-_STEP_OPERATIONS: Final = 64  # maximum operations encoded in one step
+# Maximum number of transaction operations that are encoded before yielding to the
+# reactor.
+_STEP_OPERATIONS: Final = 64
 _OPERATION_BYTES: Final = 1 << 10
 """
-Approximate memory that one operation of a transaction uses, parsed or as a result.
-
-Larger results share their records with the store instead of copying them, unless the
-transaction has only one or two operations.
+Approximate memory that one transaction operation or its result uses. Large results are
+not counted, because they share their records with the store.
 """
 
 # A lower bound for the time that a transaction needs to examine one key.
@@ -102,8 +102,8 @@ _TOO_LONG: Final = Rejection(
     Status.RESOURCE_EXHAUSTED,
     f"the transaction's response is larger than {TXN_BYTES_MAX} bytes",
 )
-# This error avoids etcd's text for a compacted revision. Clients match on that text,
-# and would retry a write that has already been applied.
+# This message deliberately differs from etcd's "revision has been compacted" error.
+# Clients match on that text, and would retry a write that has already been applied.
 _TOO_SLOW: Final = Rejection(
     Status.UNKNOWN, "the revision that it reads was compacted in the meantime"
 )
@@ -146,7 +146,7 @@ class Keys:
         )
 
     def put(self, caller: Caller, request: pb.PutRequest) -> UnaryResult:
-        """Put a key."""
+        """Serve a Put request, which sets a key's value through the Raft log."""
         check_put(request)
         return self._authorization.call_if_permitted(caller, request, self._put)
 
@@ -170,8 +170,8 @@ class Keys:
         self._submit_proposal(
             proposal, _PUT, caller, _encode_without_unknown_fields(request)
         )
-        # Make the proposal responsible for auditing failures only after it was
-        # submitted, because it never sees an error raised during submission.
+        # From here on, the proposal writes the audit record if it fails. An error
+        # raised during submission never reaches it, and is audited by the interceptor.
         if audit_record is not None:
             audit_record.proposal_reports_failure = True
         return proposal
@@ -179,7 +179,7 @@ class Keys:
     def delete_range(
         self, caller: Caller, request: pb.DeleteRangeRequest
     ) -> UnaryResult:
-        """Delete keys."""
+        """Serve a DeleteRange request, which deletes keys through the Raft log."""
         check_delete(request)
         return self._authorization.call_if_permitted(caller, request, self._delete)
 
@@ -191,8 +191,8 @@ class Keys:
     def txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
         """Execute a transaction. A read-only transaction needs no Raft log entry."""
         encoded = request.SerializeToString()
-        # The transaction has only simple puts without unknown fields, so check_txn
-        # could reject it only for too many operations or a duplicate key.
+        # Fast path for a transaction that has only plain puts. It is valid unless it
+        # has too many operations or a duplicate key, so full validation can be skipped.
         plain = parse_put_txn(encoded)
         puts = [] if plain is None else plain.puts
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
@@ -213,7 +213,7 @@ class Keys:
         self, size: int, caller: Caller, request: pb.TxnRequest
     ) -> _ResponseResult:
         """
-        Validate and execute a transaction.
+        Execute a validated transaction: locally if it is read-only, else through Raft.
 
         :param size: the memory that the parsed request takes.
         """
@@ -260,7 +260,9 @@ class Keys:
     def _abort_if_blocking_compaction(
         self, ranges: list[pb.RangeRequest], result: Deferred[T]
     ) -> Deferred[T]:
-        """Register range reads, so that they are aborted if they delay a compaction."""
+        """
+        Track a read in progress, so that it is aborted if it holds up a compaction.
+        """
         revisions = [request.revision for request in ranges if request.revision > 0]
         oldest = min([*revisions, self._store.revision])
         return self._pinned.track(result, oldest, rpc_errors.COMPACTED)
@@ -289,7 +291,11 @@ class Keys:
         permit: ProposalPermit | None = None,
         audit_record: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
-        """Propose a request, and return a Deferred that fires with ``done(result)``."""
+        """
+        Propose a request to Raft, and pass its applied result to ``done``.
+
+        :returns: a Deferred that fires with the return value of ``done``.
+        """
         proposal = _Proposal(self._quota, cost, done, permit, audit_record)
         self._submit_proposal(
             proposal, tag, caller, _encode_without_unknown_fields(request)
@@ -300,8 +306,7 @@ class Keys:
         self, proposal: _Proposal, tag: bytes, caller: Caller, request: bytes
     ) -> None:
         """
-        Propose an encoded request. ``proposal`` is notified in a later reactor
-        iteration.
+        Submit an encoded request to Raft. ``proposal`` receives the outcome later.
 
         :raises RequestRejected: the request is too large, exceeds the quota, or cannot
             be proposed.
@@ -557,7 +562,9 @@ class Keys:
         range_steps: Iterator[_RangeSteps],
         copied_max: int,
     ) -> Generator[None, None, Encoded]:
-        """Encode a ResponseOp."""
+        """
+        Encode the result of one transaction operation as a ``ResponseOp`` message.
+        """
         if isinstance(result, PutResult):
             before = [] if result.previous is None else [result.previous]
             response = yield from repeated_field_response(
@@ -627,7 +634,7 @@ class _Proposal(PendingResponse):
         self._done: Final = done
         self._permit: Final = permit
         self._audit_record: Final = audit_record
-        # Set while a large response is being encoded.
+        # The pending result while a large response is being encoded; otherwise None.
         self._rendering: Deferred[Encoded] | None = None
 
     def proposal_applied(self, applied: AppliedResult) -> None:
@@ -644,8 +651,8 @@ class _Proposal(PendingResponse):
         except Exception as error:  # noqa: BLE001 -- the listener logs it
             self._fail(listener, error)
             return
-        # Test for bytes first: that is the common case, and testing for a Deferred is
-        # slow.
+        # Check for an already encoded response first, because it is the common case and
+        # the check for a Deferred is slower.
         if isinstance(response, bytes) or not isinstance(response, Deferred):
             listener[0](response)
         else:
@@ -660,7 +667,9 @@ class _Proposal(PendingResponse):
 
     def _release_reservations(self) -> ResponseCallbacks | None:
         """
-        Release the reserved quota and Raft log budget. Return any response callbacks.
+        Release the proposal's storage quota and its apply-time permit.
+
+        :returns: the response callbacks, or None if the client is no longer waiting.
         """
         self._quota.release(self.cost)
         if self._permit is not None:
@@ -684,7 +693,9 @@ class _Proposal(PendingResponse):
 
 def _encode_without_unknown_fields(request: pb.Message) -> bytes:
     """
-    Encode a request without its unknown fields, which a newer member might interpret.
+    Encode a request for the Raft log, dropping unknown protobuf fields.
+
+    A member running a newer release might otherwise act on them.
     """
     request.DiscardUnknownFields()
     return request.SerializeToString()

@@ -19,11 +19,12 @@ Maximum number of leases in one RPC. The leader handles them in a few millisecon
 """
 
 BUSY_COUNT: Final = 10_000
-"""Queue length at which backpressure is applied to keep-alive streams."""
+"""Number of queued lease requests at which keep-alive streams are slowed down."""
 
 WAITING_MAX: Final = 250_000
 """
-Queue length at which requests are rejected; more than all streams can have pending.
+Number of queued lease requests at which new ones are rejected. Keep-alive streams are
+slowed down long before they can reach it.
 """
 
 _NUMBER_BYTES: Final = 8
@@ -87,7 +88,7 @@ class LeaseRequestBatcher:
     @property
     def is_busy(self) -> bool:
         """
-        True if the queue is so long that clients with a pending request should wait.
+        True if the queue is long, so each client should have only one request in it.
         """
         return len(self._waiting) >= BUSY_COUNT
 

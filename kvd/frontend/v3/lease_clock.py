@@ -32,17 +32,19 @@ from kvd.store.mvcc.leases import Lease
 
 _log: Final = Logger(__name__)
 NOT_FOUND: Final = 0
-"""The result of renewing a lease that does not exist."""
+"""Returned instead of a TTL when renewing a lease that does not exist."""
 
 RETRY_LATER: Final = -1
 """
-The result of a renewal that must be retried shortly. The lease has expired and its keys
-are about to be deleted; or a grant or revocation of it has not been applied here yet;
-or it still has a checkpoint, from which another leader would expire it too early.
+Returned for a lease renewal that must be retried shortly.
+
+This happens in three cases: the lease has expired and its keys are about to be deleted;
+its grant or revocation has not been applied on this member yet; or its TTL checkpoint
+has not been cleared yet, so a new leader would expire it too early.
 """
 
 UNKNOWN: Final = -1
-"""The remaining time of a lease that does not exist."""
+"""Returned instead of the remaining TTL for a lease that does not exist."""
 
 TICK_SECONDS: Final = 0.1
 TICKS_PER_SECOND: Final = 10
@@ -57,15 +59,18 @@ Maximum number of leases revoked in ten consecutive ticks, the same limit as etc
 REVOKE_RETRY_SECONDS: Final = 3.0
 PAUSE_THRESHOLD_SECONDS: Final = 1.5
 """
-A longer gap between timer ticks means that the process was paused. That time is not
-deducted from lease TTLs.
+If two timer ticks are further apart than this, the process is assumed to have been
+paused. The pause is not deducted from lease TTLs.
 """
 
 DEADLINE_BATCH_MAX: Final = 1000
 """Number of lease deadlines that a new leader computes per tick, in a few ms."""
 
 SPREAD_THRESHOLD: Final = 1000
-"""With at least this many leases, a new leader spreads their deadlines over time."""
+"""
+A new leader with at least this many leases staggers their deadlines, so that they do
+not all expire at once.
+"""
 
 CHECKPOINT_SECONDS: Final = 300.0
 """
@@ -78,7 +83,7 @@ CHECKPOINTS_MAX: Final = 1000
 """Maximum number of leases in one checkpoint entry."""
 
 TICKS_PER_CHECKPOINT: Final = 5
-"""Minimum number of ticks between two checkpoint entries."""
+"""Minimum number of timer ticks between two Raft entries with lease checkpoints."""
 
 
 class LeaseClock:
@@ -116,7 +121,8 @@ class LeaseClock:
         self._arrivals: list[float] = []
         self._is_checking = False
         self._freed: list[LeaseDeadlines] = []
-        # The lease deadlines at the end of the term, kept for the next leader.
+        # After this member stops leading, the lease deadlines that the next leader may
+        # fetch.
         self._final: FormerLeaderDeadlines | None = None
         # The previous leader's ID, or 0 if no lease deadlines can be fetched from it.
         self._former_leader = 0
@@ -130,10 +136,10 @@ class LeaseClock:
         self._unscheduled: Iterator[int] | None = None
         self._spread: DeadlineSpreader | None = None
         self._revoking: set[int] = set()
-        # Revocations in each of the most recent ticks, ending with the current tick.
+        # The number of leases revoked in each recent timer tick, for rate limiting.
         self._revoked = deque([0], TICKS_PER_SECOND)
         self._checkpoint_at = 0.0
-        # The position in the deadline index at which the next batch of checkpoints
+        # A cursor into the sorted lease deadlines, where the next batch of checkpoints
         # starts.
         self._cursor = 0
         self._unapplied = UnappliedLeases(self._member, self._machine)
@@ -231,8 +237,8 @@ class LeaseClock:
         self, lease_ids: Sequence[int], index: int
     ) -> Deferred[AppliedResult] | Deferred[int] | None:
         """
-        Clear the leases' TTL checkpoints, and wait for their Raft entries to be
-        applied.
+        Clear the TTL checkpoints of these leases, and wait for their unapplied Raft
+        entries.
 
         Only entries up to ``index`` are waited for.
 
@@ -286,8 +292,8 @@ class LeaseClock:
 
     def _is_still_leader(self) -> bool:
         """
-        Return whether this member is the leader in the term that the deadlines belong
-        to.
+        Return whether this member still leads in the term when it computed the
+        deadlines.
         """
         member = self._member
         return self._term != 0 and member.is_leader and member.term == self._term
@@ -324,7 +330,8 @@ class LeaseClock:
                 self._term, self._deadlines, self._unapplied, self._now
             )
         else:
-            # After an outage, clients need a full TTL to find the next leader.
+            # Discard the lease deadlines, so that leases restart at their full TTL.
+            # Clients need that time to find the next leader after an outage.
             self._freed.append(self._deadlines)
         self._term = 0
         self._machine.lease_changes = None
@@ -347,7 +354,11 @@ class LeaseClock:
 
     async def _adopt_former_leader_deadlines(self, lease_ids: list[int]) -> None:
         """
-        Fetch the leases' remaining TTLs from the former leader, to replace full TTLs.
+        Ask the former leader for the leases' remaining TTLs, and use those as
+        deadlines.
+
+        Otherwise, every lease would restart at its full TTL after a leadership
+        transfer.
         """
         term, inheriting = self._term, self._inheriting
         inheriting.update(lease_ids)
@@ -497,15 +508,16 @@ class LeaseClock:
             self._revoke_expired()
             self._checkpoint_next_leases()
         except (PeerError, Unavailable):
-            # Leadership was lost or is in doubt. If this member is still the leader,
-            # the next tick checks again.
+            # This member could not confirm that it is the leader, so expire nothing
+            # now. The next timer tick tries again.
             pass
         finally:
             self._is_checking = False
 
     def _revoke_expired(self) -> None:
         now, due = self._now(), self._expired_leases(REVOKES_MAX)
-        # A second revocation could hit a new lease that is granted with the same ID.
+        # Do not revoke a lease twice: its ID could be reused by a new lease before the
+        # second revocation is applied.
         expired = [id_ for id_ in due if not self._unapplied.is_being_revoked(id_)]
         bodies = [
             encode_internal_request(
@@ -540,7 +552,8 @@ class LeaseClock:
             self._cursor = LeaseDeadlines.cursor_at(now + CHECKPOINT_SECONDS)
         page, cursor = self._deadlines.list_page(self._cursor, CHECKPOINTS_MAX)
         leases, last_index = self._machine.leases, self._member.last_index
-        # After an unapplied revocation or grant, the ID may belong to a newer lease.
+        # Skip leases with an unapplied grant or revocation, because their IDs may be
+        # reused by new leases.
         left = {
             lease_id: min(ceil(end - now), leases[lease_id].ttl)
             for lease_id, end in page

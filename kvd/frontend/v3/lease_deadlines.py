@@ -8,13 +8,13 @@ from typing import Final
 from kvd.base.sorted_map import SortedMap
 
 EXPIRIES_PER_SECOND_MAX: Final = 750
-"""Maximum number of lease deadlines that a new leader schedules in any one second."""
+"""Maximum number of leases that a new leader schedules to expire in the same second."""
 
 _ID_BITS: Final = 64
 _ID_MASK: Final = (1 << _ID_BITS) - 1
 _NEGATIVE: Final = 1 << (_ID_BITS - 1)
-# Number of SortedMap runs (sublists) that are freed in one step. Each run holds about
-# 700 leases.
+# Number of the sorted index's internal sublists, of about 700 leases each, that are
+# freed in one batch.
 _RUNS_FREED: Final = 10
 # The deadlines are sharded, because resizing a dict with a million entries would block
 # the reactor for too long.
@@ -60,7 +60,7 @@ class LeaseDeadlines:
         return None if sort_key is None else (sort_key >> _ID_BITS) / 1000
 
     def set(self, lease_id: int, seconds: float) -> None:
-        """Set or move a deadline."""
+        """Set a lease's deadline, replacing any earlier one."""
         sort_keys = self._shards[lease_id % _SHARDS]
         before = sort_keys.get(lease_id)
         if before is not None:
@@ -89,7 +89,9 @@ class LeaseDeadlines:
 
     @staticmethod
     def cursor_at(seconds: float) -> int:
-        """Return a cursor for :meth:`list_page` that starts at the given time."""
+        """
+        Return a cursor from which :meth:`list_page` lists deadlines from this time on.
+        """
         return int(seconds * 1000) << _ID_BITS
 
     def list_page(self, cursor: int, limit: int) -> tuple[list[tuple[int, float]], int]:
@@ -133,12 +135,14 @@ class DeadlineSpreader:
 
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}
-        # Maps each second that has reached its limit of deadlines to a later second
-        # that may still have capacity.
+        # Maps each second in which no more leases may expire to a later second to try
+        # instead.
         self._later: dict[int, int] = {}
 
     def assign_deadline(self, deadline: float) -> float:
-        """Reserve and return the first free time slot at or after a deadline."""
+        """
+        Return a lease's deadline, postponed if too many leases expire in that second.
+        """
         second = int(deadline)
         later, passed = self._later, []
         while second in later:

@@ -70,7 +70,8 @@ class Leases:
         self.headers = context.headers
         self.retry_seconds_max = context.member.request_timeout_seconds
         self._clock = context.clock
-        # The minimum TTL is long enough for a lease to survive an election.
+        # Enforce a minimum TTL that is long enough for a lease to survive a leader
+        # election.
         self._ttl_min = ceil(1.5 * context.config.election_timeout / 1000)
         self.grace_seconds = min(context.config.election_timeout / 1000, 1.0)
         self._failed_keep_alives = 0
@@ -84,13 +85,15 @@ class Leases:
         self._ttl_queries = LeaseRequestBatcher(context, "lease-remaining")
 
     def start(self) -> None:
-        """Register the leader's request handlers and start the lease clock."""
+        """
+        Register the handlers for requests to the leader, and start expiring leases.
+        """
         self.renewals.register_leader_handler(self.clock.renew)
         self._ttl_queries.register_leader_handler(self.clock.remaining_ttls)
         self.clock.start()
 
     def stop(self) -> None:
-        """Stop the lease clock."""
+        """Stop expiring leases."""
         self.clock.stop()
 
     def seconds_left(self, lease_id: int) -> Deferred[int]:
@@ -219,7 +222,7 @@ class _KeepAlive:
 
 class KeepAliveStream:
     """
-    The ``RequestStream`` of a LeaseKeepAlive call.
+    Handles the renewal requests of one LeaseKeepAlive call.
 
     Requests are forwarded as they arrive, and responses are sent in request order.
     While the renewal queue is busy, each stream may have only one request in it, so
@@ -334,7 +337,7 @@ class KeepAliveStream:
 def _ttl_response_with_keys(
     prefix: bytes, keys: SortedMap[bytes, None]
 ) -> Generator[None, None, Encoded]:
-    """Add the keys of a lease to the other fields of a LeaseTimeToLiveResponse."""
+    """Encode a LeaseTimeToLiveResponse from its other fields and the lease's keys."""
     return repeated_field_response(
         prefix, b"\x2a", list(chain.from_iterable(keys.runs()))
     )

@@ -48,7 +48,7 @@ class AutoReleasedMemory:
 
 class LongResponses:
     """
-    Builds responses that retain a list of records until they have been sent.
+    Builds large responses, and counts their memory until they have been sent.
 
     The records are shared with the store, but a list may hold a million references.
     """
@@ -80,7 +80,8 @@ class LongResponses:
         if size <= SMALL_BYTES:
             result = self._run_incrementally(begin, track)
             if isinstance(result, Deferred):
-                # Thousands of small responses can be paused at the same time.
+                # Reserve memory even for a small response that has yielded, because
+                # thousands of them can be in progress at once.
                 error = unsendable_response_error(written or 0, SHED_ERROR)
                 return self._reserve_until(size, result, error)
             return result
@@ -96,7 +97,7 @@ class LongResponses:
         written: int | None = None,
     ) -> Deferred[tuple[T, AutoReleasedMemory]]:
         """
-        Like :meth:`build`, but for a result of any type.
+        Run a long computation within the client's memory budget, like :meth:`build`.
 
         The Deferred fires with the result and a :class:`AutoReleasedMemory`, which the
         caller must keep for as long as it keeps the result.
@@ -145,8 +146,8 @@ class LongResponses:
     def _pair_result_with_memory(
         self, memory: MemoryReservation, result: T
     ) -> tuple[T, AutoReleasedMemory]:
-        # The response is built, so there is no work left to cancel. Its memory is now
-        # freed by canceling the stream that sends it.
+        # The response is complete, so there is no computation left to cancel. From now
+        # on, its memory can be reclaimed only by canceling the stream that sends it.
         memory.cancel = None
         return result, AutoReleasedMemory(memory, self._clock)
 
@@ -200,5 +201,7 @@ def attach_memory(result: tuple[Encoded, AutoReleasedMemory]) -> Encoded:
 def _iter_chunks_then_release_memory(
     chunks: Iterator[bytes], _memory: AutoReleasedMemory
 ) -> Iterator[bytes]:
-    """Yield a response's chunks, and retain its memory until they are dropped."""
+    """
+    Yield a response's chunks, keeping its memory reserved while this generator lives.
+    """
     yield from chunks

@@ -48,9 +48,8 @@ class Maintenance:
     def __attrs_post_init__(self) -> None:
         # Only one hash is computed at a time, because each one scans all keys.
         self._hashes = DeferredLock()
-        # One lock per client. Each client then has at most one request waiting for the
-        # shared hash lock, so clients take turns. An entry lasts while a request uses
-        # its lock.
+        # One lock per client, taken before the shared hash lock. Each client thus has
+        # at most one hash request queued, and cannot starve the others.
         self._hashes_of: WeakValueDictionary[Principal, DeferredLock] = (
             WeakValueDictionary()
         )
@@ -123,9 +122,9 @@ class Maintenance:
         flow = scheduler.current_flow
         own_hashes = self._hashes_of.setdefault(flow.principal, DeferredLock())
         async with own_hashes, self._hashes:
-            # Always compute the hash in a separately scheduled task, even if the
-            # request is invalid and fails at once. Otherwise, each release of a lock
-            # would run the next waiting request recursively.
+            # Queue the hash computation as a task instead of starting it here.
+            # Otherwise, a run of invalid requests that fail at once would recurse
+            # through the lock's waiters.
             return await scheduler.queue_generator(
                 self._compute_hash_response(max(request.revision, 0)), flow
             )

@@ -22,7 +22,8 @@ from kvd.store.mvcc.messages import Message
 # The number of bytes of a large value that are base64-encoded in one step.
 _BASE64_BYTES: Final = STEP_BYTES // 4 * 3
 
-_Write: TypeAlias = Callable[[Any], str]  # renders a field value of any type
+# A function that renders one field value as JSON.
+_Write: TypeAlias = Callable[[Any], str]
 
 
 def message_json(message: Message) -> str:
@@ -102,7 +103,7 @@ def _iter_value_json(write: _Write, value: object) -> Iterator[str]:
         yield write(value)
 
 
-# Protobuf does not provide a type for this argument.
+# The protobuf library has no type annotation for descriptors.
 def _may_be_large_message(message: Any) -> bool:  # noqa: ANN401
     """
     Return whether a message should be rendered incrementally.
@@ -113,7 +114,7 @@ def _may_be_large_message(message: Any) -> bool:  # noqa: ANN401
     return _has_submessages(message.DESCRIPTOR) or message.ByteSize() > STEP_BYTES
 
 
-# Protobuf does not provide a type for this argument.
+# The protobuf library has no type annotation for descriptors.
 @cache
 def _has_submessages(descriptor: Any) -> bool:  # noqa: ANN401
     return any(field.message_type for field in descriptor.fields)
@@ -138,14 +139,14 @@ _WRITERS: Final[dict[int, _Write]] = {
 }
 
 
-# Protobuf does not provide a type for this argument.
+# The protobuf library has no type annotation for descriptors.
 @cache
 def _json_format_of_field(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401
     """
     Return a field's JSON key prefix, its render function, and whether it is repeated.
     """
     write = _WRITERS.get(field.type)
-    if write is None:  # only enum fields have no predefined writer
+    if write is None:  # All field types except enums have a predefined JSON writer.
         names = {
             number: f'"{value.name}"'
             for number, value in field.enum_type.values_by_number.items()

@@ -62,8 +62,7 @@ class RevisionPinningReads:
         self._clock = clock
         # The storage quota in bytes, or a negative number if there is no quota.
         self._quota_bytes = config.quota_backend_bytes or DEFAULT_BYTES
-        # The reads in flight. Their results are typed as Any because they are not used
-        # here.
+        # The reads in flight, keyed by their Deferred results.
         self._reads: dict[Deferred[Any], _RevisionPinningRead] = {}
         self._timer: IDelayedCall | None = None
 
@@ -75,7 +74,7 @@ class RevisionPinningReads:
         grace_seconds: float = GRACE_SECONDS,
     ) -> Deferred[T]:
         """
-        Track a read until its result fires.
+        Track a read, so that it can be aborted if it keeps compacted history in memory.
 
         :param result: canceling it must release the revision.
         :param revision: the oldest revision that the read needs.
@@ -98,7 +97,7 @@ class RevisionPinningReads:
 
     def track_export(self, finished: Deferred[None]) -> Deferred[None]:
         """
-        Track a copy of the whole store, which may take long, until ``finished`` fires.
+        Track a snapshot export of the whole store until ``finished`` fires.
 
         It is aborted only if the history that it retains threatens the quota.
         """

@@ -110,7 +110,8 @@ class Quota:
 
     def _on_alarm_proposed(self, _: object) -> None:
         """
-        Allow the next request over quota to retry, in case raising the alarm failed.
+        Let a later request propose the NOSPACE alarm again, in case this proposal
+        failed.
         """
         self._is_raising = False
 

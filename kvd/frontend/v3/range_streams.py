@@ -47,7 +47,7 @@ def validate_stream_request(request: RangeRequest) -> None:
 @attrs.define(eq=False, slots=False)
 class RangeStream(IncrementalResponseStream):
     """
-    Sends the records of one range in chunks.
+    Streams the result of one range request as a series of responses (chunks).
 
     :param find: evaluates the range. It returns the header for the last chunk, the
         records, and the memory that retains them.
@@ -60,7 +60,9 @@ class RangeStream(IncrementalResponseStream):
     _chunk_bytes: int
 
     def prepare_responses(self, request: RangeRequest) -> Deferred[Iterator[None]]:
-        """Validate the range request, and return the steps that stream its result."""
+        """
+        Validate and evaluate the range request, and return a generator that sends it.
+        """
         validate_stream_request(request)
         return self._find(request).addCallback(partial(self._send_chunks, request))
 

@@ -30,18 +30,18 @@ class ServiceClient:
         self._clock: Final = clock
 
     async def range(self, caller: Caller, request: pb.RangeRequest) -> pb.RangeResponse:
-        """Read keys."""
+        """Read a range of keys through the KV service."""
         return await self._call("KV/Range", caller, request, pb.RangeResponse)
 
     async def delete(
         self, caller: Caller, request: pb.DeleteRangeRequest
     ) -> pb.DeleteRangeResponse:
-        """Delete keys."""
+        """Delete a range of keys through the KV service."""
         kind = pb.DeleteRangeResponse
         return await self._call("KV/DeleteRange", caller, request, kind)
 
     async def txn(self, caller: Caller, request: pb.TxnRequest) -> pb.TxnResponse:
-        """Execute a transaction."""
+        """Execute a transaction through the KV service."""
         return await self._call("KV/Txn", caller, request, pb.TxnResponse)
 
     async def grant_lease(self, caller: Caller, ttl: int) -> int:
@@ -151,7 +151,8 @@ class WatchEvents:
 
 
 def _fire_unless_canceled(waiting: Deferred[None]) -> None:
-    if not waiting.called:  # a canceled Deferred has already been called
+    # A Deferred that was canceled has already fired, and must not fire again.
+    if not waiting.called:
         waiting.callback(None)
 
 

@@ -19,8 +19,8 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _REVISIONS: Final = 1 << 63
 _CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
-# Claims that the library must not verify: the expiry is checked by our own clock, and
-# the other claims mean nothing to etcd.
+# Disable the JWT library's claim checks. kvd checks the expiry against its own clock,
+# and etcd ignores the other standard claims.
 _UNCHECKED: Final = {
     f"verify_{claim}": False
     for claim in ("exp", "iat", "nbf", "aud", "iss", "sub", "jti")
@@ -52,7 +52,8 @@ class SignedTokens:
         self._failure: Final = jwt.PyJWTError
         self._private = _read_key(settings.method, settings.private_key)
         public = _read_key(settings.method, settings.public_key) or self._private
-        # A private key includes its public key. The secret of an HS method does not.
+        # Derive the verification key from a private key. An HMAC secret is used as it
+        # is.
         self._public = public.public_key() if hasattr(public, "public_key") else public
         if self._private is not None:
             self._check_signing_keys()
@@ -118,7 +119,7 @@ class SignedTokens:
 
 # The key type depends on the algorithm.
 def _read_key(method: str, path: str) -> Any:  # noqa: ANN401
-    """Load a key. As in etcd, a certificate stands for its public key."""
+    """Load a JWT signing key from a file. For a certificate, use its public key."""
     import jwt  # noqa: PLC0415 -- only needed for signed tokens
 
     if not path:

@@ -22,8 +22,8 @@ Maximum number of tokens. The least recently used are evicted, and their clients
 authenticate again.
 """
 
-# Number of read index requests per token TTL, by which this member confirms that it has
-# applied all committed entries.
+# How many times per token TTL this member sends a Raft ReadIndex request, to confirm
+# that it is not lagging behind the leader.
 _FRESHNESS_CHECKS_PER_TTL: Final = 3
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _SECRET_LETTERS: Final = 16
@@ -51,8 +51,8 @@ class SimpleTokens:
         # Each token with its user and the time of its last use; the least recently used
         # first.
         self._tokens: OrderedDict[str, tuple[Principal, float]] = OrderedDict()
-        # Times of the last request for a read index, and of the last one that
-        # succeeded: all that was committed before ``_current_at`` has been applied.
+        # When the last ReadIndex request was sent, and when the last successful one was
+        # sent. All entries committed before the latter have been applied.
         self._requested_at = self._current_at = -inf
         self._context.store.token_issued = self._store_token
 

@@ -42,7 +42,7 @@ class SnapshotStream(IncrementalResponseStream):
     # The timer that aborts a slow snapshot, or None if none is in progress.
     _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
 
-    # The request has no fields.
+    # The request is ignored, because SnapshotRequest has no fields.
     def prepare_responses(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002
         """Start the export and its timeout, and return a generator that sends it."""
         file = self._database()
@@ -64,7 +64,8 @@ class SnapshotStream(IncrementalResponseStream):
 
     def _send_file(self, file: BoltFile) -> Iterator[None]:
         """
-        Send one batch of database pages per step, split into equal-sized messages.
+        Send the database file in equal-sized messages, yielding after each batch of
+        pages.
 
         The last message of the file may be shorter.
         """

@@ -9,13 +9,13 @@ from kvd.replica.node.node import Node
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 
-# The first byte of a kvdpb.Request with lease_grant, lease_revoke or lease_checkpoint.
+# The protobuf tags that start a Raft entry for a lease grant, revocation or checkpoint.
 _LEASE_REQUEST_TAGS: Final = b"\x2a\x32\x3a"
 
 
 class _LeaseChange:
     """
-    The part of one log entry that concerns one lease.
+    An unapplied grant, revocation or checkpoint of one lease.
 
     :ivar checkpoint: the remaining TTL in seconds that the entry records (0 clears the
         checkpoint), or None if the entry is a grant or a revocation.
@@ -33,9 +33,9 @@ class UnappliedLeases:
     """
     Scans the leader's unapplied log entries for the leases that they affect.
 
-    The applied state of every other lease is current however far apply lags, so the
-    leader can renew and expire those leases without waiting. An instance is valid for
-    one term as leader, during which the log only grows.
+    The leader can renew and expire all other leases without waiting for the state
+    machine to catch up. An instance is valid for one term as leader, during which the
+    log only grows.
     """
 
     def __init__(self, member: Node, machine: V3) -> None:
@@ -44,7 +44,8 @@ class UnappliedLeases:
         self._scanned_index = 0
         # The unapplied changes of each lease ID, in log order.
         self._changes: dict[int, deque[_LeaseChange]] = {}
-        self._order: deque[tuple[int, int]] = deque()  # (index, lease ID), in log order
+        # (Raft index, lease ID) of each unapplied change, in log order
+        self._order: deque[tuple[int, int]] = deque()
 
     def __len__(self) -> int:
         return len(self._order)

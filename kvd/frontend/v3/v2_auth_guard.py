@@ -111,8 +111,9 @@ class V2AuthGuard:
         self, caller: Caller, request: AuthenticateRequest, handler: UnaryHandler
     ) -> Deferred[Encoded]:
         """
-        Return a v2 root user's Basic credentials as a token, which every member
-        accepts.
+        Authenticate a v2 root user, and return its Basic credentials as the v3 token.
+
+        Every member can verify such a token, since it holds the name and password.
         """
         name_and_password = f"{request.name}:{request.password}".encode()
         credentials = b"Basic " + b64encode(name_and_password)

@@ -75,8 +75,7 @@ class WaitQueue:
 
     async def wait(self, entry: QueueEntry) -> pb.ResponseHeader:
         """
-        Wait until an entry is first in the queue. On failure or cancellation, delete
-        it.
+        Wait until an entry is first in the queue. Delete the entry if the wait fails.
 
         :raises RequestRejected: the entry's key was deleted because its lease ended.
         """
@@ -102,8 +101,10 @@ class WaitQueue:
         self, entry: QueueEntry
     ) -> pb.WatchCreateRequest | None:
         """
-        Return a watch request for the deletion of the preceding key, or None if there
-        is none.
+        Build a watch request for the deletion of the key ahead of this one in the
+        queue.
+
+        Return None if no key is ahead of it.
         """
         request = first_key_request(self._name)
         request.sort_order = pb.RangeRequest.DESCEND
@@ -153,7 +154,7 @@ def first_key_request(name: bytes) -> pb.RangeRequest:
 
 def queue_range_end(name: bytes) -> bytes:
     """Return the exclusive end of the key range of a queue."""
-    return name + b"0"  # the character after the slash
+    return name + b"0"  # ``0`` is the byte that follows ``/``
 
 
 def _on_leave_failed(failure: Failure) -> None:

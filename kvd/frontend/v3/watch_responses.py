@@ -1,8 +1,8 @@
 """
 Encodes watch events, in one response or in fragments if the client requests them.
 
-An ``events`` field is the store's encoded change with a short prefix, so it needs
-little encoding. Responses with many events are encoded lazily as the client reads them.
+The store keeps each change already encoded, so an event only needs a short prefix.
+Responses with many events are encoded lazily as the client reads them.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class _ResponseSplitter:
         self.parts: list[tuple[int, int, int, bool]] = []
         self._fragment_bytes_max = fragment_bytes_max
         self._count = 0  # number of events added so far
-        # Number of the first event of the unfinished response, and that response's
+        # The index of the first event in the response being built, and that response's
         # size.
         self._first = self._size = 0
         # The revision whose events are being added, and the event count and response

@@ -52,12 +52,14 @@ SHORT_CHANGES: Final = 2_000
 
 SHORT_BYTES: Final = 64 << 10
 """
-Maximum size of the changes that are encoded in one step. Each watcher gets a copy.
+Maximum total size of the changes that are encoded as watch events without yielding to
+the reactor.
 """
 
 PREVIOUS_COST_BYTES: Final = 128
 """
-The CPU time to encode an event with ``prev_kv``, in bytes for ``has_time_left``.
+The CPU cost of looking up an event's ``prev_kv``, expressed as the equivalent number of
+bytes to encode, which is the unit of ``Scheduler.has_time_left``.
 """
 
 PROGRESS_SECONDS: Final = 0.01
@@ -80,7 +82,11 @@ _TOO_MANY: Final = "etcdserver: too many watchers"
 
 
 class _EncodedEvents:
-    """Changes, their ``events`` fields, and the start of the history at that time."""
+    """
+    A cached list of changes and their encoding as watch events.
+
+    :ivar first_revision: the store's oldest revision when they were encoded.
+    """
 
     def __init__(self) -> None:
         self.changes: list[bytes] = []
@@ -118,8 +124,8 @@ class Watches:
         # oldest first.
         self._last_sent: dict[_OpenWatcher, float] = {}
         self._notify_timer: IDelayedCall | None = None
-        # The latest result of encode_events(), without and with ``prev_kv``. The next
-        # watcher often needs the same events.
+        # The most recently encoded events, cached because the next watcher often needs
+        # the same ones. There is one entry without ``prev_kv`` and one with it.
         self._last_encoded = _EncodedEvents()
         self._last_encoded_with_previous = _EncodedEvents()
 
@@ -165,13 +171,13 @@ class Watches:
 
     def encode_events(self, changes: list[bytes], *, previous: bool) -> bytes | None:
         """
-        Encode changes as ``events`` fields, or return None if they are too large for
-        one step.
+        Encode changes as watch events, or return None if that would block the reactor.
 
         :param previous: whether to include ``prev_kv``.
         """
         last = self._last_encoded_with_previous if previous else self._last_encoded
-        # A compaction may have removed a previous record since it was encoded.
+        # Do not reuse the cached events after a compaction, which may have removed the
+        # ``prev_kv`` values in them.
         first_revision = self.store.oldest_watchable_revision if previous else 0
         if changes == last.changes and first_revision == last.first_revision:
             return last.events
@@ -268,7 +274,9 @@ class Watches:
 
 @attrs.define(eq=False, slots=False)
 class WatchCall:
-    """The ``RequestStream`` of one Watch call, which owns that call's watchers."""
+    """
+    Handles the requests of one Watch call, and owns the watchers that they create.
+    """
 
     service: Watches
     outlet: ResponseOutlet
@@ -284,9 +292,8 @@ class WatchCall:
         self._next_id = 0
         self._cancelled_at = float("-inf")
         self._owes_progress = False
-        # Watchers that must still be checked for being up to date before a progress
-        # request is answered; empty means all of them. The list is reset if a watcher
-        # falls behind.
+        # A progress request is answered only once every watcher is up to date. These
+        # are the watchers left to check; if the list is empty, the check starts over.
         self._unconfirmed: list[_OpenWatcher] = []
         # Fires when the client reads responses again, so that its next request can be
         # handled.
@@ -298,7 +305,9 @@ class WatchCall:
 
     def on_request(self, request: WatchRequest) -> Deferred[None] | None:
         """
-        Handle a watch request. No more are read while the client is not reading.
+        Handle a request to create or cancel a watcher, or to report progress.
+
+        Further requests are delayed while the client is not reading its responses.
         """
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
@@ -389,7 +398,9 @@ class WatchCall:
         self, request: WatchCreateRequest, key_range: Interval
     ) -> str:
         """
-        Return why a watcher cannot be created, or reserve capacity and return ``""``.
+        Reserve capacity for a new watcher, or return the reason why it is rejected.
+
+        The result is empty on success.
         """
         rejection = self.service.authorization.permission_error_for(
             self.caller, request
@@ -435,7 +446,7 @@ class WatchCall:
         :returns: the work done, as a number of watchers checked.
         """
         service = self.service
-        if self.outlet.is_blocked:  # respond once the client reads again
+        if self.outlet.is_blocked:  # the client is not reading, so respond later
             self._owes_progress = True
             return 1
         if service.clock.seconds() - self._cancelled_at < PROGRESS_SECONDS:
@@ -514,7 +525,7 @@ class _OpenWatcher:
         self._service = call.service
         self._previous = request.prev_kv
         self._bytes_max = call.service.response_bytes_max if request.fragment else inf
-        # Kinds of changes that the client has filtered out. False: puts; True:
+        # The event types that the client has filtered out: False for puts, True for
         # deletions.
         self._unwanted = frozenset([bool(change) for change in request.filters])
         self._wants_progress = request.progress_notify
@@ -557,7 +568,7 @@ class _OpenWatcher:
         Cancel the watcher, and notify the client that its next revision was compacted.
         """
         self.end()
-        # Clients restart their watch from this revision.
+        # Report the compact revision, from which the client can restart its watch.
         first = self._service.store.oldest_watchable_revision
         response = WatchResponse(
             watch_id=self.watch_id, canceled=True, compact_revision=first

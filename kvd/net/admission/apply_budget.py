@@ -1,4 +1,6 @@
-"""Limits how long expensive Raft entries can delay other clients' writes."""
+"""
+Limits how long Raft entries that are slow to apply can delay other clients' writes.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +13,11 @@ from kvd.net.admission.principals import Flow, Principal
 from kvd.net.admission.scheduler import Scheduler
 
 APPLY_BUDGET_SECONDS: Final = 0.01
-"""Maximum total expected apply time of the unapplied expensive Raft entries."""
+"""Limit on the total expected apply time of the slow Raft entries in flight."""
 
 _ENTRIES_MAX: Final = 16
-# A client's estimated apply time is multiplied by this factor after each of its Raft
-# entries, so that old measurements fade.
+# Decay factor for the estimate of how long a client's Raft entries take to apply. It is
+# applied after each entry, so that old measurements fade.
 _DECAY: Final = 0.9
 
 
@@ -37,8 +39,8 @@ class ApplyTimeBudget:
     ) -> None:
         self.scheduler: Final = scheduler
         self._report: Final = report
-        # Maps the permit (ticket) of each expensive Raft entry in flight to the entry's
-        # expected apply time.
+        # The expected apply time of each slow Raft entry in flight, keyed by its
+        # permit.
         self._admitted: dict[ProposalPermit, float] = {}
         self._waiting: dict[Principal, dict[ProposalPermit, None]] = {}
 
@@ -47,7 +49,7 @@ class ApplyTimeBudget:
         Wait until the current connection may propose an expensive Raft entry.
 
         :param least_seconds: a lower bound for the entry's apply time, if one is known.
-        :returns: a Deferred that fires with a ticket, which must be released when the
+        :returns: a Deferred that fires with a permit, which must be released when the
             entry has been applied or has failed. Canceling the Deferred leaves the
             queue.
         """
@@ -75,9 +77,9 @@ class ApplyTimeBudget:
                 return
             self._waiting[principal] = self._waiting.pop(principal)
             self._dequeue_permit(permit)
-            # Wake the admitted request from the background task queue. Its own
-            # connection's queue may be long, and other clients' expensive entries would
-            # have to wait meanwhile.
+            # Notify the waiting request from a background task. Its own connection may
+            # have a long task queue, and the unused permit would block other clients
+            # meanwhile.
             self.scheduler.queue_task(permit.notify_granted, self.scheduler.background)
 
     def _try_grant_permit(self, permit: ProposalPermit) -> bool:
@@ -114,9 +116,7 @@ class ProposalPermit:
         self._budget.release(self)
 
     def notify_granted(self) -> None:
-        """
-        Tell the waiting request that it may propose its Raft entry, unless canceled.
-        """
+        """Notify the waiting request that it may now submit its proposal to Raft."""
         if not self.admitted.called:
             scheduler = self._budget.scheduler
             previous = scheduler.switch_flow(self.flow)

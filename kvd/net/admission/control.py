@@ -42,7 +42,9 @@ _MESSAGES: Final = {
     "shed": "shedding requests of {principal}, the largest user of client-memory-bytes",
 }
 EVENTS: Final = tuple(_MESSAGES)
-"""The kinds of throttling and cancellation events that are counted and logged."""
+"""
+The ways in which admission control can limit a client. Each is counted and logged.
+"""
 
 
 class AdmissionControl:
@@ -104,7 +106,8 @@ class AdmissionControl:
         is_auth_enabled: bool = False,
     ) -> Flow:
         """
-        Create the :class:`Flow` that tracks a new connection's CPU time and memory.
+        Start tracking a new connection's CPU time and memory, and return its
+        :class:`Flow`.
 
         :param names: the names in the client's verified certificate.
         :param is_auth_enabled: whether authentication is enabled. A client without a

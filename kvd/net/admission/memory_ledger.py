@@ -41,8 +41,8 @@ BACKLOG_BYTES_MAX: Final = 8 << 20
 
 SCARCE_BACKLOG_BYTES_MAX: Final = 64 << 10
 """
-The lower limit on a connection's unsent response bytes that applies while more than
-half of the memory budget is in use.
+A stricter limit on a connection's unsent response bytes, which applies while more than
+half of the client memory budget is in use.
 """
 
 SCARCE_PROGRESS_SECONDS: Final = 5.0
@@ -58,7 +58,7 @@ _Request: TypeAlias = tuple[int, Task]
 _Queue: TypeAlias = tuple[Principal, bool]
 
 _SWEEP_SECONDS: Final = 1.0
-# The most time to spend on canceling memory reservations in one reactor iteration.
+# Maximum time per reactor iteration to spend on canceling requests to free memory.
 _CANCEL_SECONDS: Final = 0.005
 # To count as making progress, a client must transfer 1/128 of the memory that is held
 # for it, or _PROGRESS_BYTES_MAX if that is less. Otherwise, sending or reading a byte
@@ -141,7 +141,8 @@ class MemoryReservation:
 
     def start_stall_timer(self) -> None:
         """
-        Start timing how long the client stalls, unless that is already being timed.
+        Start the timeout for a client that is not sending or reading, unless it is
+        running.
         """
         if self.progress_at is None:
             self._ledger.start_stall_timer(self)
@@ -213,8 +214,7 @@ class MemoryLedger:
         # Pending requests for memory, grouped by client and kind, and then by
         # connection. The connections in a group are served round-robin.
         self._waiting: dict[_Queue, dict[Flow, dict[MemoryReservation, _Request]]] = {}
-        # Maps each reservation that has requested memory to the wait queue that it
-        # used.
+        # Maps each memory reservation to the queue in which it last requested memory.
         self._requesters: dict[MemoryReservation, _Queue] = {}
         self._granted_counts: dict[_Queue, int] = {}
         # Memory reservations whose client has yet to send or read data, longest wait
@@ -222,7 +222,7 @@ class MemoryLedger:
         self._watched: dict[MemoryReservation, None] = {}
         self._sweep_call: IDelayedCall | None = None
         self._is_shedding = False
-        self._released_bytes = 0  # bytes released since the last gc run
+        self._released_bytes = 0  # bytes released since the last garbage collection
 
     @property
     def used_bytes(self) -> int:
@@ -242,11 +242,14 @@ class MemoryLedger:
         is_backlog: bool = False,
         is_response: bool = False,
     ) -> MemoryReservation:
-        """Create a memory :class:`MemoryReservation` of zero bytes for a connection."""
+        """Create an empty :class:`MemoryReservation` for a connection."""
         return MemoryReservation(self, flow, cancel, is_backlog, is_response)
 
     def resize(self, reservation: MemoryReservation, size: int) -> None:
-        """Set a reservation's size, and start freeing memory if over budget."""
+        """
+        Change how much memory is reserved, and cancel requests if the budget is
+        exceeded.
+        """
         flow, change = reservation.flow, size - reservation.size
         if not reservation.size:
             self._by_flow.setdefault(flow, {})[reservation] = None
@@ -323,7 +326,7 @@ class MemoryLedger:
 
     def _may_reserve(self, queue: _Queue, flow: Flow, size: int) -> bool:
         """
-        Return whether a connection's client may reserve ``size`` more bytes.
+        Return whether a connection's client may reserve ``size`` more bytes of memory.
 
         A request always fits if no other request from its queue holds memory. A waiting
         request therefore never depends on other clients, and a release in its own queue
@@ -370,7 +373,9 @@ class MemoryLedger:
     # -- Progress ----------------------------------------------------------------------
 
     def start_stall_timer(self, reservation: MemoryReservation) -> None:
-        """Start or restart timing how long a reservation's client stalls."""
+        """
+        Start or restart the timeout for a client that must send or read more data.
+        """
         self._watched.pop(reservation, None)
         self._watched[reservation] = None
         reservation.progress_at = self._clock.seconds()
@@ -383,7 +388,7 @@ class MemoryLedger:
             )
 
     def stop_stall_timer(self, reservation: MemoryReservation) -> None:
-        """Stop timing how long a reservation's client stalls."""
+        """Cancel the timeout for a client that had to send or read more data."""
         del self._watched[reservation]
         reservation.progress_at = None
 
@@ -403,7 +408,7 @@ class MemoryLedger:
 
     def _stalled_reservations(self, now: float) -> list[MemoryReservation]:
         """
-        List the reservations whose clients may have stalled too long, oldest first.
+        List the memory reservations of clients that may have stalled, oldest first.
         """
         seconds = self._progress_seconds
         if self._waiting or self.is_memory_scarce:
@@ -417,10 +422,11 @@ class MemoryLedger:
 
     def _has_stalled_too_long(self, reservation: MemoryReservation, now: float) -> bool:
         """
-        Return whether a reservation's client has stalled for too long.
+        Return whether a client has neither sent nor read enough data for too long.
 
-        A pending request for memory shortens the allowed time only for the same client.
-        Otherwise, any client could have all slow readers canceled.
+        The timeout is shorter if the same client is waiting for more memory. Other
+        clients'
+        waits do not shorten it, or any client could get all slow readers canceled.
         """
         since = reservation.progress_at
         if since is None:

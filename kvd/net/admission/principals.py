@@ -21,7 +21,7 @@ from ipaddress import IPv6Address, IPv6Network
 from typing import Final, TypeAlias
 
 Task: TypeAlias = Callable[[], object]
-"""A unit of work that is short enough to run without interruption."""
+"""A function that the scheduler runs for a client. It must return quickly."""
 
 
 class FairShareNode:
@@ -82,9 +82,9 @@ class Principal(FairShareNode):
     @property
     def memory_limit_owner(self) -> FairShareNode:
         """
-        The client or group whose memory limit applies to this client.
+        The node whose memory limit this client counts against.
 
-        That is the client itself, or the group of all unauthenticated clients.
+        Unauthenticated clients share one limit; any other client has its own.
         """
         parent = self.parent
         return self if parent is None or parent.parent is None else parent
@@ -116,7 +116,7 @@ class Principal(FairShareNode):
 
 class Flow(FairShareNode):
     """
-    The queued work and resource use of a connection, or of a connectionless request.
+    Tracks one client connection's queued work, CPU time and memory use.
 
     A flow counts CPU time and requests itself, so that an uncontended request does not
     have to update its ancestors in the fair-share tree.

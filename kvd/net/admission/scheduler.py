@@ -41,26 +41,30 @@ A write takes two iterations, so another busy client delays it by about twice th
 
 TURN_SECONDS: Final = 0.001
 """
-The CPU time after which a task should yield if other clients are waiting.
-
-A request waits for about one such turn of each busy client.
+The CPU time after which a task should yield if other clients are waiting. Each busy
+client delays another client's request by about this much.
 """
 
 STEP_BYTES: Final = 32 << 10
-"""The most text that one task should parse or render; it takes about a millisecond."""
+"""
+Maximum bytes of text that one task should parse or render, about a millisecond's work.
+"""
 
 SHORT_BYTES: Final = 1 << 10
-"""Texts up to this size are rendered at once, which is cheaper than queuing a task."""
+"""
+Responses up to this size are rendered immediately, which is cheaper than queuing a
+task.
+"""
 
-# The most past CPU time that counts against a client or connection. Without a limit, a
-# client that was busy while the member was otherwise idle would starve once a second
-# client appears.
+# Upper limit on the past CPU time that lowers a client's priority. Without it, a client
+# that was busy while the member was otherwise idle would starve once a second client
+# appears.
 _DEBT_SECONDS_MAX: Final = 0.1
 # Each queued task counts as using at least this much CPU time, so that a time slice
 # ends even if the clock does not advance.
 _TASK_SECONDS_MIN: Final = 0.000_01
-# The most generator steps that run() executes before queuing the rest. Most responses
-# need no more.
+# Maximum number of generator steps that run_generator() executes immediately before it
+# queues the rest. Most responses need no more.
 _STEPS_AT_ONCE: Final = 5
 
 
@@ -101,7 +105,8 @@ class Scheduler:
         self.waited_seconds = 0.0
         self.timing: RequestTiming | None = None
         self._left_seconds = QUANTUM_SECONDS
-        # How many times the reactor had read input when the current time slice started.
+        # The reactor's count of socket reads when the current time slice started. A
+        # change means that a new reactor iteration has begun.
         self._read_count = 0
         self._background_until = 0.0
         self._is_scheduled = False
@@ -141,7 +146,7 @@ class Scheduler:
 
     def switch_flow(self, flow: Flow | None, used_seconds: float = 0.0) -> Flow | None:
         """
-        Record the running connection's CPU time, and start timing another (``flow``).
+        Charge CPU time to another connection (``flow``) from now on.
 
         :param used_seconds: CPU time that was already spent for ``flow`` outside the
             clients' time slice.
@@ -163,7 +168,8 @@ class Scheduler:
 
     def try_start_timing(self, flow: Flow) -> bool:
         """
-        Start timing a connection's work, or return False if that work must be queued.
+        Start measuring a connection's CPU time, or return False if its work must be
+        queued.
 
         It must be queued if another connection is running. :meth:`stop_timing` stops
         the timing. This combines :meth:`can_run_now` and :meth:`switch_flow` for the
@@ -319,8 +325,8 @@ class Scheduler:
         while share.parent is not None and not share.is_queued:
             parent = share.parent
             floor = parent.floor_seconds
-            # Advance an idle client's or connection's fair-queuing clock, so that being
-            # idle earns it no extra CPU time.
+            # Advance the virtual time of a client or connection that was idle, so that
+            # it cannot save up CPU time by idling.
             seconds = min(max(share.virtual_seconds, floor), floor + _DEBT_SECONDS_MAX)
             share.virtual_seconds, share.is_queued = seconds, True
             self._sequence += 1
@@ -330,8 +336,8 @@ class Scheduler:
     def _schedule_time_slice(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            # Run the queued tasks as if they were socket input, so that all client
-            # writes among them are batched into one WAL write.
+            # Run the queued tasks in one batch, as the reactor does for socket reads,
+            # so that all client writes among them share one WAL write.
             self._clock.callLater(0, self._after_reading.read, self._run_time_slice)
 
     def _run_time_slice(self) -> None:
@@ -380,7 +386,7 @@ class Scheduler:
 
 
 def _advance_virtual_time(flow: Flow, seconds: float) -> None:
-    """Add CPU time to the fair-queuing clocks of a connection and its ancestors."""
+    """Add used CPU time to the virtual times of a connection and its ancestors."""
     share: FairShareNode | None = flow
     while share is not None:
         share.virtual_seconds += seconds * share.price

@@ -9,7 +9,7 @@ class SharedLimit:
     """
     A resource limit that clients share, such as the maximum number of watchers.
 
-    A client address may hold at most as much of the resource as remains unused.
+    No client address may hold more than the unused amount, so one cannot take it all.
 
     :ivar used: the amount that all clients together are using.
     """

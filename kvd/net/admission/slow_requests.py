@@ -49,7 +49,7 @@ class SlowRequestLog:
         describe_keys: Callable[[], str],
     ) -> None:
         """
-        Record a request that has just ended after ``seconds``.
+        Count a slow request that took ``seconds``, and log it unless rate-limited.
 
         :param describe_keys: called only if a line is logged. See :func:`quote_key`.
         """

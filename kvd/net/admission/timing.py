@@ -1,4 +1,4 @@
-"""Records where the time of one client request goes."""
+"""Measures how long a client request spends queued, replicating and executing."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _NEVER: Final = -1.0
 
 class RequestTiming:
     """
-    The milestones of a request, from clock readings that are taken anyway. ::
+    Timestamps of one request's progress, for the slow-request log.
 
         started_at ---------- submitted_at ------------- confirmed_at ---------- end
                      queued                 replicating                executing,

@@ -37,8 +37,8 @@ WAITING_FRAMES_MAX: Final = 10_000
 """Maximum number of control frames to queue for a client that is not reading."""
 
 _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
-# The memory of open streams counts against the client's memory budget in multiples of
-# this size, so that a connection with few streams never has to update its count.
+# Stream memory is reported to the client's memory budget in steps of this size, so that
+# a connection with few streams rarely has to update it.
 _CHARGE_BYTES: Final = 64 << 10
 
 
@@ -62,7 +62,8 @@ def _drain_stream(stream: Stream) -> None:
 
 class Http2Connection:
     """
-    An HTTP/2 connection, which links the frame layer to a transport and a port.
+    One client's HTTP/2 connection, which connects the frame layer to a Twisted
+    transport.
 
     It is also its transport's push producer. ::
 
@@ -115,17 +116,18 @@ class Http2Connection:
         self._keepalive_call: IDelayedCall | None = None
         self._closing = False
         self._draining = False
-        self._written_bytes = 0  # the size of the latest write
+        self._written_bytes = 0  # bytes in the most recent write to the transport
 
-        # The PING acknowledgment count at which a draining connection sends its final
-        # GOAWAY, or 0 if it is not waiting for one.
+        # During a graceful shutdown, the final GOAWAY is sent once this many PINGs have
+        # been acknowledged. 0 if no acknowledgment is awaited.
         self._pongs_awaited = 0
         self._is_flush_due = False  # a flush is scheduled for this reactor iteration
         self._is_resuming = False  # more output is scheduled for a later iteration
         self._is_paused = False  # reading from the transport is paused
         # Streams whose bodies were incomplete when the body timeout last expired.
         self._overdue_streams: set[Stream] = set()
-        # The number of complete frames received when the request timeout started.
+        # The count of complete frames when the request timeout started, to detect a
+        # stalled frame.
         self._completed = 0
 
     # -- Called by the transport -------------------------------------------------------
@@ -199,7 +201,9 @@ class Http2Connection:
     # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """Do nothing, because ``HttpPort`` itself resumes waiting HTTP/2 requests."""
+        """
+        Do nothing: this hook resumes HTTP/1 connections, and HTTP/2 does not need it.
+        """
 
     def _process_buffered_input(self) -> None:
         if not self._closing:
@@ -210,7 +214,9 @@ class Http2Connection:
         self.flush()
 
     def time_out(self) -> None:
-        """End overdue requests, a stalled connection, or a close that is too slow."""
+        """
+        Handle an expired timeout: cancel overdue requests, or close the connection.
+        """
         arriving = list(self._layer.bodies.incomplete)
         if self._closing:
             self._transport.abortConnection()
@@ -223,8 +229,8 @@ class Http2Connection:
             self._layer.send_goaway(final=True)
             self._close(linger=True)
         elif not (arriving or self._layer.has_partial_frame):
-            # No request is incomplete anymore: the stalled ones were already canceled
-            # to free their memory.
+            # The stalled requests were already canceled to free their memory, so none
+            # is left to time out.
             self._update_timeout()
         else:
             late = self._overdue_streams.intersection(arriving)
@@ -362,8 +368,8 @@ class Http2Connection:
         """
         Flush now if no stream is open, and otherwise later in this iteration.
 
-        Deferring the flush batches the output when one event notifies thousands of
-        watchers on a stream.
+        Deferring the flush combines many small writes when one event notifies thousands
+        of watchers on a stream.
         """
         if not self._layer.streams:
             self.flush()

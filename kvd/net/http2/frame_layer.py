@@ -26,11 +26,11 @@ OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 
 _HEADER_BLOCK_BYTES_MAX: Final = 32 << 10
 _RECEIVE_WINDOW: Final = 4 << 20  # the connection-level flow-control window
-# A reset or rejected stream counts as this many frames against the rate limit for
-# frames without request data.
+# Resetting or rejecting a stream counts as this many frames against the control frame
+# rate limit.
 _RESET_COST: Final = 2
-# A SETTINGS or CONTINUATION frame counts as this many frames against the rate limit for
-# frames without request data.
+# A SETTINGS or CONTINUATION frame counts as this many frames against the control frame
+# rate limit.
 _SETTINGS_COST: Final = 10
 
 
@@ -288,8 +288,8 @@ class FrameLayer(FrameSender):
         self.streams[stream_id] = stream
         self.stream_bytes += stream.size
         if len(self.streams) == self._streams_max:
-            # Report that max-concurrent-streams is reached. A client that respects the
-            # limit now delays its requests without telling the server.
+            # Record that the client has reached max-concurrent-streams. It will now
+            # queue further requests on its side, where the server cannot see them.
             self._report(self.flow.principal, "stream-limited")
         if flags & frames.END_STREAM:
             if stream.left > 0:

@@ -28,10 +28,11 @@ BATCH_BYTES: Final = 64 << 10
 """Maximum amount of queued stream data to send in one write."""
 
 _ABANDONED_MAX: Final = 1024
-# Maximum amount of data per write that is sent directly instead of through the
-# per-stream queues.
+# Up to this many bytes per write skip the round-robin stream queues and are sent
+# immediately.
 _BURST_BYTES: Final = 256 << 10
-_CREDIT_BYTES: Final = 8 << 10  # the minimum increment of a non-urgent WINDOW_UPDATE
+# WINDOW_UPDATE frames are normally batched up to this increment
+_CREDIT_BYTES: Final = 8 << 10
 
 # Number of reset streams that may remain in a send queue before they are purged from
 # it.
@@ -68,8 +69,8 @@ class FrameSender:
         self._first_rejected_id = WINDOW_MAX
         self._send_window = WINDOW_BYTES
         self._output: list[bytes] = []
-        # The stream ID of the last DATA frame in the output if more data can still be
-        # appended to it, otherwise 0. That frame's header is written once its length is
+        # The stream whose DATA frame is last in the output and can still be extended,
+        # or 0 if there is none. That frame's header is written once its length is
         # known.
         self._growing_id = 0
         # Where the unfinished DATA frame starts and ends in the output list.
@@ -80,13 +81,18 @@ class FrameSender:
         # IDs of streams that the server closed first. Frames still in transit for them
         # are not an error.
         self._abandoned: dict[int, None] = {}
-        self._is_busy = False  # the caller will collect the output, so skip flush
+        # True while frames are being processed in a batch, whose output is flushed
+        # afterward.
+        self._is_busy = False
         self.is_blocked = False
         self.stream_bytes = 0
         self.responses_sent = 0
 
     def _request_flush(self, more: bool = False) -> None:
-        """Request a flush, unless more output follows or the caller will flush."""
+        """
+        Ask the connection to write the buffered frames, unless more are about to
+        follow.
+        """
         if not (more or self._is_busy):
             self._flush()
 
@@ -273,7 +279,7 @@ class FrameSender:
 
     @property
     def has_queued_data(self) -> bool:
-        """Whether :meth:`send_queued_data` has anything to do."""
+        """Whether any stream has queued data that can be sent."""
         return bool(self._scheduled) and self._send_window > 0 and not self.is_blocked
 
     @property
@@ -284,7 +290,7 @@ class FrameSender:
         return len(self._output)
 
     def take_output(self) -> bytes:
-        """Return the frames that are ready to be written."""
+        """Remove and return the buffered frames, for writing to the transport."""
         self._burst_bytes = _BURST_BYTES
         self._finish_data_frame()
         output = self._output
@@ -294,7 +300,9 @@ class FrameSender:
         return output[0] if len(output) == 1 else b"".join(output)
 
     def send_queued_data(self) -> None:
-        """Add one frame per ready stream to the output, round-robin, up to a batch."""
+        """
+        Move queued stream data to the output, round-robin, up to the per-write limit.
+        """
         was_busy, self._is_busy = self._is_busy, True
         left = BATCH_BYTES
         scheduled = self._scheduled

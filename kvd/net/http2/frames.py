@@ -70,24 +70,24 @@ def goaway(last_id: int, code: int, debug_data: bytes = b"") -> bytes:
 
 
 def rst_stream(stream_id: int, code: int) -> bytes:
-    """Encode RST_STREAM."""
+    """Encode an RST_STREAM frame, which aborts a stream with an error code."""
     return frame(RST_STREAM, 0, stream_id, code.to_bytes(4))
 
 
 def window_update(stream_id: int, size: int) -> bytes:
-    """Encode WINDOW_UPDATE."""
+    """Encode a WINDOW_UPDATE frame, which grows a flow-control window."""
     return frame(WINDOW_UPDATE, 0, stream_id, size.to_bytes(4))
 
 
 def settings(values: dict[int, int]) -> bytes:
-    """Encode SETTINGS."""
+    """Encode a SETTINGS frame."""
     content = b"".join([SETTING.pack(name, value) for name, value in values.items()])
     return frame(SETTINGS, 0, 0, content)
 
 
 class HeaderFrame:
     """
-    A pre-encoded HEADERS frame that many streams can send, lacking only the ID.
+    A pre-encoded HEADERS frame that any stream can send by inserting its stream ID.
 
     :ivar start: the bytes before the stream ID. ``block`` follows the ID.
     """

@@ -48,7 +48,7 @@ class HeaderReader:
         self._decoder = HeaderDecoder(HEADER_LIST_BYTES_MAX)
         self.timeout = b""
         self._cache: dict[bytes, tuple[RequestHeaders, bytes]] = {}
-        # HPACK table version that the cache is valid for
+        # the HPACK dynamic table's change count when the cache was filled
         self._cache_table_version = 0
         self._cache_ignoring_timeout: dict[tuple[Field, ...], RequestHeaders] = {}
 
@@ -99,7 +99,10 @@ class HeaderReader:
         return headers
 
     def _cached_headers_ignoring_timeout(self, fields: list[Field]) -> RequestHeaders:
-        """Reuse cached headers that differ only in ``grpc-timeout``, else parse."""
+        """
+        Return cached headers that match except for ``grpc-timeout``, or else parse
+        them.
+        """
         rest = tuple([field for field in fields if field[0] != TIMEOUT])
         known = self._cache_ignoring_timeout.get(rest)
         if known is not None and len(rest) == len(fields) - 1:

@@ -20,8 +20,8 @@ from kvd.net.http2.stream import Stream, StreamReceiver
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
-# Header fields that are dropped when an HTTP/2 request is converted to HTTP/1, whose
-# validation has its own rules for them. Host is taken from :authority.
+# Header fields that are dropped when an HTTP/2 request is converted to HTTP/1 form. The
+# Host field is rebuilt from :authority.
 _HTTP1_ONLY_FIELDS: Final = frozenset((b"host", b"content-length", b"expect"))
 # Connection-specific header fields, which HTTP/2 forbids (RFC 9113 8.2.2).
 _CONNECTION_FIELDS: Final = frozenset((b"connection", b"transfer-encoding"))
@@ -31,14 +31,14 @@ _CREDENTIALS: Final = b"authorization"
 # Memory for a request body without a declared length is reserved in increments of this
 # size.
 _UNKNOWN_BYTES: Final = 64 << 10
-# The most memory that a paused response producer is assumed to hold on its own. The
-# rest of its data is shared with the key-value store.
+# Maximum memory that is reserved for a paused streaming response. Any further unsent
+# data is assumed to be shared with the key-value store.
 _PRODUCER_BYTES_MAX: Final = 64 << 10
 
 
 class HttpRequests(StreamReceiver):
     """
-    Receives the streams of one connection that are addressed to HTTP routes.
+    Handles the plain HTTP (non-gRPC) requests of one HTTP/2 connection.
 
     :ivar secure: true if the connection uses TLS.
     """
@@ -64,10 +64,10 @@ class _HttpRequest(StreamReceiver):
         self._owner = owner
         self._body = bytearray()
         self._body_max = 0
-        self._producer_bytes = 0  # reserved until the stream ends
+        self._producer_bytes = 0  # memory reserved for a paused streaming response
         self._blocked_at: float | None = None
-        # Reserves the response producer's memory beyond _PRODUCER_BYTES_MAX, once the
-        # client has stopped reading for a while.
+        # Memory reserved for all remaining unsent data, once the client has stopped
+        # reading for a while.
         self._backlog_memory: MemoryReservation | None = None
         self._call: Call | None = None
         self._bodiless = stream.headers.method == b"HEAD"
@@ -110,7 +110,10 @@ class _HttpRequest(StreamReceiver):
         )
 
     def cancel_to_free_memory(self, stream: Stream) -> None:
-        """Respond with status 429, unless the request has already started."""
+        """
+        Reject the request with status 429 to free memory, unless it has already
+        started.
+        """
         if self._call is not None and self._call.has_started:
             super().cancel_to_free_memory(stream)
             return
@@ -278,8 +281,8 @@ def _http1_fields(request_headers: RequestHeaders) -> list[tuple[bytes, bytes]]:
     ]
     for name, value in request_headers.fields:
         if name == _CREDENTIALS:
-            # Capitalize the name, because the shared HTTP/1 header cache only
-            # recognizes and omits credentials with this spelling.
+            # Capitalize the field name, because the HTTP/1 header cache recognizes
+            # credentials only in that spelling, and must not store them.
             fields.append((b"Authorization", value))
         elif name not in _HTTP1_ONLY_FIELDS:
             fields.append((name, value))

@@ -17,7 +17,7 @@ from kvd.net.http2.stream import Stream
 
 class RequestBodies:
     """
-    The request bodies of one connection, from their first frame until their response.
+    Tracks the memory of one connection's request bodies until they have been handled.
 
     :ivar incomplete: the streams whose bodies are still arriving, oldest first.
     """
@@ -77,7 +77,8 @@ class RequestBodies:
 
     def reserve_extra_memory(self, stream: Stream, size: int) -> MemoryReservation:
         """
-        Reserve extra memory for a stream, until the caller closes the reservation.
+        Reserve extra memory for a stream. The caller must close the returned
+        reservation.
         """
         memory = self._ledger.reserve(self._flow, stream.cancel)
         memory.resize(size)

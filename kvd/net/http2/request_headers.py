@@ -10,8 +10,7 @@ from kvd.net.http2.header_decoder import FIELD_OVERHEAD_BYTES, Field
 if TYPE_CHECKING:
     from kvd.net.http2.stream import StreamReceiver
 
-# A valid field name: a lowercase token (RFC 9113 8.2.1). RFC 9110's stricter rule
-# applies as well, because the HTTP/1 validation would enforce it.
+# A valid header field name: a lowercase token (RFC 9113 8.2.1, RFC 9110 5.1).
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
 # These characters are forbidden in header values, because they could inject lines when
 # the headers are converted to HTTP/1.

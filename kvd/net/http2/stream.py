@@ -19,8 +19,7 @@ BLOCKED_BYTES: Final = 64 << 10
 
 # Maximum number of chunks to take from a response iterator to fill one DATA frame.
 _CHUNKS_PER_FRAME_MAX: Final = 256
-# A lazily produced response counts as at least this many bytes against the client's
-# memory budget.
+# Minimum memory that a lazily generated response is assumed to use, in bytes.
 _CHUNK_BYTES: Final = 64 << 10
 
 
@@ -117,7 +116,7 @@ class Stream:
         self.request_memory: MemoryReservation | None = None
         self.response_memory: MemoryReservation | None = None
         self.was_blocked = False
-        self._data = b""  # the chunk being sent
+        self._data = b""  # the chunk of response data that is being sent
         self._at = 0
         self._held_now = 0  # bytes of memory held for the chunk being sent
         self._queue: deque[bytes | Iterator[bytes]] | None = None
@@ -127,7 +126,7 @@ class Stream:
         """
         Whether this stream or its connection has too much unsent data.
 
-        Reading a true value also arranges for the receiver to be resumed later.
+        As a side effect, a blocked stream's receiver is scheduled to be resumed later.
         """
         if self.unsent_bytes < BLOCKED_BYTES and not self.layer.flow.is_full:
             return False
@@ -139,8 +138,8 @@ class Stream:
     def cancel(self, is_shed: bool) -> None:
         """End the stream to free memory, or because its client has stalled."""
         if self.unsent_bytes:
-            # gRPC clients report ENHANCE_YOUR_CALM as RESOURCE_EXHAUSTED, which would
-            # wrongly tell the sender of a write that it was not applied.
+            # Do not reset the stream with ENHANCE_YOUR_CALM. gRPC clients report that
+            # as RESOURCE_EXHAUSTED, which wrongly implies that a write was not applied.
             is_calm = is_shed and self.headers.is_read_only
             code = frames.ENHANCE_YOUR_CALM if is_calm else frames.INTERNAL_ERROR
             self.layer.reset(self, code)
