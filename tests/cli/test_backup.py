@@ -41,8 +41,8 @@ class BackupRunner:
         return status
 
     def backup(self, *arguments, data="d", to="b", **others):
-        folders = ("--data-dir", self.path(data), "--backup-dir", self.path(to))
-        return self.run(*folders, *arguments, **others)
+        directories = ("--data-dir", self.path(data), "--backup-dir", self.path(to))
+        return self.run(*directories, *arguments, **others)
 
 
 @pytest.fixture
@@ -274,10 +274,10 @@ def test_sigterm_removes_partial_backup(shell, running_member):
 
 
 def test_backup_error_names_no_flag_if_its_path_is_outside_all_given_directories():
-    folders = {"data-dir": "/d", "backup-dir": "/b"}
+    directories = {"data-dir": "/d", "backup-dir": "/b"}
     error = backup.StorageError("odd", path="/elsewhere")
-    assert backup.describe_error(error, folders) == "/elsewhere: odd"
-    assert backup.describe_error(backup.StorageError("odd"), folders) == "odd"
+    assert backup.describe_error(error, directories) == "/elsewhere: odd"
+    assert backup.describe_error(backup.StorageError("odd"), directories) == "odd"
 
 
 def test_kvd_command_dispatches_to_backup(monkeypatch, capsys):

@@ -49,7 +49,7 @@ class AttackConnection:
             pass
         return received
 
-    def answer(self) -> str:
+    def read_response(self) -> str:
         """Receive an HTTP response, and check that its status is acceptable."""
         received = self.hear()
         for status in map(int, _STATUS.findall(received)):
@@ -65,7 +65,7 @@ class AttackConnection:
 def random_bytes(visit: AttackConnection) -> str:
     visit.say(visit.random.randbytes(visit.random.randrange(1, 5000)))
     visit.socket.shutdown(socket.SHUT_WR)
-    return visit.answer()
+    return visit.read_response()
 
 
 def request_smuggling(visit: AttackConnection) -> str:
@@ -86,7 +86,7 @@ def request_smuggling(visit: AttackConnection) -> str:
         LINE, FORM, head, b"\r\n", b"0\r\n\r\nDELETE /v2/keys/kept HTTP/1.1\r\n\r\n"
     )
     visit.socket.shutdown(socket.SHUT_WR)
-    return visit.answer()
+    return visit.read_response()
 
 
 def malformed_target(visit: AttackConnection) -> str:
@@ -109,7 +109,7 @@ def malformed_target(visit: AttackConnection) -> str:
     visit.say(
         method, b" ", target, b" HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"
     )
-    return visit.answer()
+    return visit.read_response()
 
 
 def endless_headers(visit: AttackConnection) -> str:
@@ -119,7 +119,7 @@ def endless_headers(visit: AttackConnection) -> str:
             visit.say(b"X-%d: %s\r\n" % (number, b"y" * 90))
     except (TimeoutError, ConnectionError):
         return "cut"
-    return visit.answer()
+    return visit.read_response()
 
 
 def slow_header(visit: AttackConnection) -> str:
@@ -141,7 +141,7 @@ def slow_header(visit: AttackConnection) -> str:
 
 def truncated_body(visit: AttackConnection) -> str:
     visit.say(LINE, FORM, b"Content-Length: 1000\r\n\r\nvalue=half")
-    return visit.answer()
+    return visit.read_response()
 
 
 def large_body(visit: AttackConnection) -> str:
@@ -151,7 +151,7 @@ def large_body(visit: AttackConnection) -> str:
             visit.say(b"v" * 100_000)
     except (TimeoutError, ConnectionError):
         pass
-    return visit.answer()
+    return visit.read_response()
 
 
 def deep_json(visit: AttackConnection) -> str:
@@ -161,7 +161,7 @@ def deep_json(visit: AttackConnection) -> str:
         b"Connection: close\r\nContent-Length: %d\r\n\r\n" % len(body),
         body,
     )
-    return visit.answer()
+    return visit.read_response()
 
 
 def pipelined(visit: AttackConnection) -> str:
@@ -171,7 +171,7 @@ def pipelined(visit: AttackConnection) -> str:
             visit.say(GET * 40)
     except (TimeoutError, ConnectionError):
         return "held back"
-    return visit.answer()
+    return visit.read_response()
 
 
 def wrong_password(visit: AttackConnection) -> str:
@@ -179,7 +179,7 @@ def wrong_password(visit: AttackConnection) -> str:
         b"GET /v2/keys/ HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"
         b"Authorization: Basic %b\r\n\r\n" % visit.random.randbytes(40).hex().encode()
     )
-    return visit.answer()
+    return visit.read_response()
 
 
 # -- Attacks on the TLS port -----------------------------------------------------------

@@ -297,19 +297,19 @@ class QueueLogBuilder(LogBuilder):
             if (note.what, note.facts.get("text")) != (what, text)
         ]
 
-    def judged(self):
+    def violations(self):
         return check_queue(self.record, self.history, "/q", self.failed, 3)
 
 
 def test_checker_accepts_a_queue_whose_items_were_all_completed():
-    assert QueueLogBuilder().judged() == []
+    assert QueueLogBuilder().violations() == []
 
 
 def test_checker_accepts_an_uncompleted_queue_item_that_was_dead_lettered():
     builder = QueueLogBuilder()
     builder.forget("worked", "b")
     builder.failed["b"] = 3
-    assert builder.judged() == []
+    assert builder.violations() == []
 
 
 @pytest.mark.parametrize(
@@ -341,7 +341,7 @@ def test_checker_accepts_an_uncompleted_queue_item_that_was_dead_lettered():
 def test_violations_of_the_queue_guarantees_are_detected(breach, output):
     builder = QueueLogBuilder()
     breach(builder)
-    assert any(output in problem for problem in builder.judged())
+    assert any(output in problem for problem in builder.violations())
 
 
 def meet(

@@ -41,8 +41,8 @@ MARGIN = 2
 class Programs:
     """The example processes of one test, which are killed when it finishes."""
 
-    def __init__(self, folder):
-        self.directory = folder
+    def __init__(self, directory):
+        self.directory = directory
         self.running = {}
 
     def start(self, name, *command, **environment):
@@ -102,9 +102,9 @@ def http_get(port):
     connection = HTTPConnection(HOST, port, timeout=WAIT_TIMEOUT_SECONDS)
     with contextlib.closing(connection):
         connection.request("GET", "/")
-        answer = connection.getresponse()
-        answer.read()
-        return answer.status, dict(answer.getheaders())
+        response = connection.getresponse()
+        response.read()
+        return response.status, dict(response.getheaders())
 
 
 def test_rate_limiter_example_shares_one_limit_across_three_instances(programs):
@@ -128,9 +128,9 @@ def test_rate_limiter_example_shares_one_limit_across_three_instances(programs):
     # The first instance waits for the cluster to form.
     until(lambda: all(map(_is_listening, webs)), programs.all_said)
     with ThreadPoolExecutor(12) as visitors:
-        answers = list(visitors.map(http_get, webs * 12))
-    assert Counter(status for status, _ in answers) == {200: 7, 429: 29}
-    refused = [headers for status, headers in answers if status == 429]
+        responses = list(visitors.map(http_get, webs * 12))
+    assert Counter(status for status, _ in responses) == {200: 7, 429: 29}
+    refused = [headers for status, headers in responses if status == 429]
     assert all(0 < int(item["Retry-After"]) <= 600 for item in refused)
     # The request count survives the loss of an instance.
     programs.kill("one")

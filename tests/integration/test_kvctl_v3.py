@@ -39,9 +39,9 @@ class CommandCase(NamedTuple):
 
 @pytest.fixture(scope="module")
 def member(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("alone")
-    options = {"bcrypt-cost": 4, "audit-log": f"{folder}/audit.log"}
-    server = single_member(Implementation.KVD, folder, **options)
+    directory = tmp_path_factory.mktemp("alone")
+    options = {"bcrypt-cost": 4, "audit-log": f"{directory}/audit.log"}
+    server = single_member(Implementation.KVD, directory, **options)
     try:
         start_all([server])
         yield server

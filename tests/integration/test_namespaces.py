@@ -19,7 +19,7 @@ from tests.servers import missing_tools
 # timeout to avoid spurious elections on a busy machine.
 FILE = """\
 name: etcd-{number}
-data-dir: {folder}/data/etcd-{number}
+data-dir: {directory}/data/etcd-{number}
 listen-client-urls: http://10.10.0.{number}:2379,http://127.0.0.1:2379
 advertise-client-urls: http://10.10.0.{number}:2379,http://127.0.0.1:2379
 listen-peer-urls: http://10.10.0.{number}:2380
@@ -56,7 +56,7 @@ class Cluster:
         self.directory = directory
         for number in HOSTS:
             file = directory / f"etcd-{number}.yml"
-            file.write_text(FILE.format(number=number, folder=directory))
+            file.write_text(FILE.format(number=number, directory=directory))
 
     def start(self, number):
         file = self.directory / f"etcd-{number}.yml"

@@ -45,7 +45,7 @@ class PeerAttacker:
         return command.parseResponse(found, None)
 
 
-def folder_id(server: Server) -> int:
+def read_directory_id(server: Server) -> int:
     """Return the ID of a member's data directory, which only members know."""
     with open(f"{server.options['data-dir']}/member/folder", encoding="ascii") as file:
         return int(re.search(r"^folder (\w+)$", file.read(), re.MULTILINE)[1], 16)
@@ -81,7 +81,9 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
             assert stranger.fetch(Hello, **hello, folder=directory)["refusal"]
     # An attacker who knows the directory ID gets in, but cannot exhaust the terms.
     with PeerAttacker(first) as insider:
-        assert not insider.fetch(Hello, **hello, folder=folder_id(second))["refusal"]
+        assert not insider.fetch(Hello, **hello, folder=read_directory_id(second))[
+            "refusal"
+        ]
         vote = RequestVote(you, me, LAST_TERM, LAST_TERM, LAST_TERM, False, True)
         insider.socket.sendall(encode_batch_box(frame_message(encode_message(vote))))
         log = first.location.directory / "log"

@@ -121,7 +121,7 @@ def test_sigterm_during_a_snapshot_lets_the_snapshot_finish_before_exit(
 def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
     started, tmp_path
 ):
-    # T04: the leader transfers leadership, completes in-flight requests and exits 0.
+    # The leader transfers leadership, completes in-flight requests and exits 0.
     # Writes through other members barely pause, whereas an election would take 3 s or
     # more.
     servers = cluster(Implementation.KVD, tmp_path, 3, **{"election-timeout": 3000})

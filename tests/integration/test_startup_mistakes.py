@@ -26,7 +26,7 @@ class StartupMistake:
     """
     One startup mistake and its expected error message.
 
-    :ivar flags: the command line. ``{folder}``, ``{taken}`` (a port in use) and
+    :ivar flags: the command line. ``{dir}``, ``{taken}`` (a port in use) and
         ``{free}`` are substituted.
     :ivar line: the start of the error message.
     :ivar fix: the part of the message that gives the fix or the expected value.
@@ -44,28 +44,27 @@ class StartupMistake:
 ROWS = (
     StartupMistake(
         "no such file",
-        "--config-file {folder}/none.yml",
-        "config-file: {folder}/none.yml:",
+        "--config-file {dir}/none.yml",
+        "config-file: {dir}/none.yml:",
         "No such file or directory",
     ),
     StartupMistake(
         "a file that cannot be read",
-        "--config-file {folder}",
-        "config-file: {folder}:",
+        "--config-file {dir}",
+        "config-file: {dir}:",
         "Is a directory",
     ),
     StartupMistake(
         "a file that is something else",
-        "--config-file {folder}/binary",
-        "{folder}/binary:1:7:",
+        "--config-file {dir}/binary",
+        "{dir}/binary:1:7:",
         "expected UTF-8, found byte 0xff",
     ),
     StartupMistake(
         "an option of the file is wrong",
-        "--config-file {folder}/wrong.yml",
+        "--config-file {dir}/wrong.yml",
         "snapshot-count:",
-        'expected a whole number from 0 to 1000000000 (got "many", '
-        "{folder}/wrong.yml:2)",
+        'expected a whole number from 0 to 1000000000 (got "many", {dir}/wrong.yml:2)',
     ),
     StartupMistake(
         "a flag that does not exist",
@@ -100,19 +99,19 @@ ROWS = (
         "port",
     ),
     StartupMistake(
-        "the data folder cannot be made",
+        "the data directory cannot be made",
         "--data-dir /proc/kvd/data {ports}",
         "cannot start: data-dir",
         "/proc/kvd",
     ),
     StartupMistake(
-        "there is a file in the way of the data folder",
-        "--data-dir {folder}/binary {ports}",
+        "there is a file in the way of the data directory",
+        "--data-dir {dir}/binary {ports}",
         "cannot start: data-dir",
-        "{folder}/binary",
+        "{dir}/binary",
     ),
     StartupMistake(
-        "the log's folder cannot be made",
+        "the log's directory cannot be made",
         "--wal-dir /proc/kvd/wal --data-dir {data}/d {ports}",
         "cannot start: wal-dir",
         "/proc/kvd",
@@ -134,8 +133,8 @@ ROWS = (
     ),
     StartupMistake(
         "the log cannot be written",
-        "--log-outputs {folder}/none/log --logger zap --data-dir {data}/g {ports}",
-        "cannot start: log-outputs: cannot write to {folder}/none/log:",
+        "--log-outputs {dir}/none/log --logger zap --data-dir {data}/g {ports}",
+        "cannot start: log-outputs: cannot write to {dir}/none/log:",
         "No such file or directory; expected default, stdout, stderr or a file",
     ),
     StartupMistake(
@@ -169,7 +168,7 @@ def startup_results(tmp_path_factory):
         for row in ROWS:
             free, other = free_ports(2)
             places[row.name] = place = {
-                "folder": directory,
+                "dir": directory,
                 "taken": taken,
                 "free": free,
                 "ports": f"--listen-peer-urls http://127.0.0.1:{free} "

@@ -102,10 +102,10 @@ def test_grpc_works_over_unix_socket(server, monkeypatch):
     start_all([server])
     with grpc.insecure_channel("unix:localhost:2379") as channel:
         put = channel.unary_unary("/etcdserverpb.KV/Put")
-        answer = put(
+        response = put(
             pb.PutRequest(key=b"a").SerializeToString(), timeout=WAIT_TIMEOUT_SECONDS
         )
-    assert pb.PutResponse.FromString(answer).header.revision == 2
+    assert pb.PutResponse.FromString(response).header.revision == 2
 
 
 def test_members_replicate_over_unix_sockets_with_json_logging_enabled(tmp_path):

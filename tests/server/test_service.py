@@ -559,13 +559,13 @@ class FakeAgreement:
     """A fake ``BootstrapAgreement`` with a fixed result."""
 
     def __init__(self, response):
-        self.answer = response
+        self.response = response
 
     def __call__(self, **_asked):
         return self
 
     async def agree(self):
-        return await self.answer
+        return await self.response
 
 
 def skip_bootstrap_agreement(monkeypatch, response=None):
@@ -838,10 +838,10 @@ def test_storage_error_names_the_option_and_absolute_path_once(
 
 
 def test_permission_error_on_the_data_directory_is_reported(harness):
-    def make_folder(path):
+    def make_directory(path):
         raise PermissionError(errno.EACCES, "Permission denied", path)
 
-    harness.disk.make_directory = make_folder
+    harness.disk.make_directory = make_directory
     harness.start(attrs.evolve(CONFIG, wal_dir="/log"))
     harness.run(0.1)
     assert harness.process.output == ["prepare", 1]
@@ -1159,7 +1159,7 @@ def test_startup_exception_is_logged_with_its_traceback(harness, logged_failures
 
 
 def test_exception_in_raft_core_is_fatal(harness, monkeypatch, logged_failures):
-    """T03: the member must not keep running with partially updated state."""
+    """The member must not keep running with partially updated state."""
     harness.start()
     harness.run()
     raft = harness.service._components.node._raft
@@ -1395,7 +1395,7 @@ class Recorder:
 
 @pytest.mark.parametrize("handed", [True, False])
 def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, handed):
-    """Checks the shutdown order of T04. tests/integration tests the real transfer."""
+    """Checks only the shutdown order. tests/integration tests the real transfer."""
     service = harness.start()
     harness.run()
     parts = service._components

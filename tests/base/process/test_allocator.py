@@ -31,8 +31,8 @@ small_mib, seconds, calls = map(float, sys.argv[1].split())
 trimmer = HeapTrimmer(iter([0, seconds, 0, 0]).__next__, small_mib * (1 << 20))
 trimmer.trim_heap()
 before = resident()
-pieces = [b"x" * size for _ in range(400) for size in (50_000, 600)]
-del pieces[::2]
+blocks = [b"x" * size for _ in range(400) for size in (50_000, 600)]
+del blocks[::2]
 for _ in range(int(calls)):
     trimmer.trim_heap()
 print(resident() - before)

@@ -19,7 +19,7 @@ class Descriptors:
 
     def __init__(self, soft, hard, *, rejection=None):
         self.now = (soft, hard)
-        self.refusal = rejection
+        self.rejection = rejection
         self.limits = ResourceLimits(self.get, self.set)
 
     def get(self, number):
@@ -29,8 +29,8 @@ class Descriptors:
     def set(self, number, limits):
         assert number == resource.RLIMIT_NOFILE
         assert limits != self.now
-        if self.refusal is not None:
-            raise self.refusal
+        if self.rejection is not None:
+            raise self.rejection
         self.now = limits
 
 

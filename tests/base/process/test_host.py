@@ -187,12 +187,12 @@ def test_preparing_the_process_again_for_proxy_mode_only_raises_the_descriptor_l
 
 @pytest.mark.usefixtures("restore_process")
 def test_process_setup_completes_before_an_unwritable_log_file_is_reported():
-    def refuse(path):
+    def deny(path):
         raise PermissionError(13, "Permission denied", path)
 
     logs = Logs(
         outputs=("/var/log/kvd",),
-        available=Outputs(streams={}, open=refuse),
+        available=Outputs(streams={}, open=deny),
         publisher=LogPublisher(),
     )
     process = Standalone(FakeReactor(), logs=logs)
@@ -320,12 +320,12 @@ def test_each_young_generation_collection_scans_only_part_of_a_large_heap():
     gc.freeze()
     looked_at = []
 
-    def begins(phase, info):
+    def on_gc_phase(phase, info):
         if phase == "start" and info["generation"] < 2:
             young = range(info["generation"] + 1)
             looked_at.append(sum(len(gc.get_objects(event)) for event in young))
 
-    gc.callbacks.append(begins)
+    gc.callbacks.append(on_gc_phase)
     kept = [[number] for number in range(300_000)]
     assert len(kept) > max(looked_at) * 3
     assert len(looked_at) > 5

@@ -96,10 +96,10 @@ def test_shutdown_skips_remaining_background_imports_unless_a_request_needs_them
 
 
 def test_callers_waiting_for_imports_resume_if_the_import_thread_cannot_start():
-    def refuse(_job):
+    def fail_to_start(_job):
         raise RuntimeError("can't start new thread")
 
-    assert LateImports(call_now, run=refuse).wait().called
+    assert LateImports(call_now, run=fail_to_start).wait().called
 
 
 def test_many_callers_waiting_for_imports_resume_over_several_reactor_iterations():

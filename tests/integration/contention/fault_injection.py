@@ -73,7 +73,7 @@ class FaultInjectionRun:
             Worker(
                 name,
                 {
-                    "folder": str(directory),
+                    "directory": str(directory),
                     "roles": list(roles),
                     "seed": seed,
                     "lost_share": LOST_SHARE if seconds else 0,

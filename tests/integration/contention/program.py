@@ -87,7 +87,7 @@ class RoleContext:
         self.root = settings["root"]
         self.random = random.Random(f"{settings['seed']} {self.who} {role}")
         self.over = False
-        self._calm = Path(settings["folder"]) / CALM
+        self._calm = Path(settings["directory"]) / CALM
         self._waiting: set[Deferred] = set()
 
     @property
@@ -160,7 +160,7 @@ class StallDetector:
 
 
 def main(settings: dict) -> None:
-    history = WorkerLog(Path(settings["folder"]), settings["who"])
+    history = WorkerLog(Path(settings["directory"]), settings["who"])
     client = Client(reactor, settings["urls"], limits=LIMITS)
     rng = random.Random(f"{settings['seed']} {settings['who']} answers")
     client._transport._http = LossyHttpClient(

@@ -41,7 +41,7 @@ class Worker:
     def start(self) -> None:
         self._lives += 1
         settings = json.dumps({**self._settings, "who": self.who})
-        with open(Path(self._settings["folder"]) / f"{self.who}.log", "wb") as log:
+        with open(Path(self._settings["directory"]) / f"{self.who}.log", "wb") as log:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", PROGRAM, settings],
                 cwd=ROOT,
@@ -77,7 +77,7 @@ class Worker:
         except subprocess.TimeoutExpired:
             status = "not there yet"
         if status != 0:
-            log = Path(self._settings["folder"]) / f"{self.who}.log"
+            log = Path(self._settings["directory"]) / f"{self.who}.log"
             raise WorkerFailed(
                 f"{self.who} ended with {status}: {log.read_text()[-2000:]}"
             )

@@ -26,10 +26,10 @@ ALL = InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, LEVEL)
 QUERIES_MAX = 100
 
 
-def state_with_only_self(member_id, folder_id=UNKNOWN, level=LEVEL):
+def state_with_only_self(member_id, directory_id=UNKNOWN, level=LEVEL):
     """Return the state of a peer whose bootstrap list names only itself."""
     return BootstrapState(
-        InitialMembers({member_id: folder_id}, level), has_started=False
+        InitialMembers({member_id: directory_id}, level), has_started=False
     )
 
 
@@ -43,11 +43,11 @@ class ScriptedAgreement:
     def __init__(self, two, three):
         self.clock = Clock()
         self.responses = {2: two, 3: three}
-        self.asked = 0
+        self.query_count = 0
         self.kept = []
         self.waiting = []
         self.result = None
-        founding = BootstrapAgreement(
+        agreement = BootstrapAgreement(
             bootstrap_list=state_with_only_self(1).initial_members,
             directory_id=0xF1,
             others={2: "two at http://m2:2380", 3: "three at http://m3:2380"},
@@ -56,12 +56,12 @@ class ScriptedAgreement:
             on_waiting=self.waiting.append,
             clock=self.clock,
         )
-        self.question = Deferred.fromCoroutine(founding.agree())
-        self.question.addBoth(self.on_result)
+        self.agreeing = Deferred.fromCoroutine(agreement.agree())
+        self.agreeing.addBoth(self.on_result)
 
     def query(self, member_id):
-        self.asked += 1
-        assert self.asked < QUERIES_MAX, "queries are sent without a pause"
+        self.query_count += 1
+        assert self.query_count < QUERIES_MAX, "queries are sent without a pause"
         output = self.responses[member_id]
         if isinstance(output, list):
             output = output.pop(0) if len(output) > 1 else output[0]
@@ -78,7 +78,7 @@ class ScriptedAgreement:
 
     def run(self, seconds):
         for _ in range(int(seconds / RETRY_SECONDS)):
-            self.asked = 0
+            self.query_count = 0
             self.clock.advance(RETRY_SECONDS)
 
 
@@ -180,11 +180,11 @@ def test_bootstrap_adopts_the_new_data_directory_id_of_a_peer_with_a_replaced_di
 def test_canceling_bootstrap_cancels_all_queries_and_timers():
     never = Deferred()
     requesting = ScriptedAgreement(never, SILENT)
-    requesting.question.cancel()
+    requesting.agreeing.cancel()
     assert isinstance(requesting.result, CancelledError)
     assert never.called
     waiting = ScriptedAgreement(SILENT, SILENT)
-    waiting.question.cancel()
+    waiting.agreeing.cancel()
     assert isinstance(waiting.result, CancelledError)
     assert waiting.clock.getDelayedCalls() == []
 
@@ -260,13 +260,13 @@ class SimulatedMember:
             on_waiting=lambda _: None,
             clock=self.world.clock,
         )
-        self.question = Deferred.fromCoroutine(requesting.agree())
-        self.question.addCallbacks(self.bootstrap, self.on_rejected)
+        self.agreeing = Deferred.fromCoroutine(requesting.agree())
+        self.agreeing.addCallbacks(self.bootstrap, self.on_rejected)
 
     def stop(self):
         self.up = False
         if self.life is None:
-            self.question.cancel()
+            self.agreeing.cancel()
 
     def roll_back_disk(self):
         self.directory_id, self.kept = self.image
@@ -278,8 +278,8 @@ class SimulatedMember:
         return succeed(None)
 
     def query(self, member_id):
-        folder_id = self.notified.directory_ids[self.member_id]
-        return self.world.respond(self.member_id, folder_id, member_id)
+        directory_id = self.notified.directory_ids[self.member_id]
+        return self.world.respond(self.member_id, directory_id, member_id)
 
     def on_rejected(self, failure):
         failure.trap(DataLost, CancelledError)
@@ -306,7 +306,7 @@ class World:
         for member_id in range(1, count + 1):
             self.initial_members[member_id] = SimulatedMember(self, member_id)
 
-    def respond(self, asker, folder_id, member_id):
+    def respond(self, asker, directory_id, member_id):
         done = Deferred()
         there, back = (
             self.random.random() * 2 if self.random.random() < 0.1 else 0.001
@@ -317,7 +317,7 @@ class World:
             other = self.initial_members[member_id]
             if not other.up:
                 response = SILENT
-            elif other.life and other.kept.directory_ids.get(asker) != folder_id:
+            elif other.life and other.kept.directory_ids.get(asker) != directory_id:
                 response = LOST
             elif other.life:
                 response = state_with_list(other.kept, started=True)
@@ -427,7 +427,7 @@ def test_simulation_catches_the_bug_of_not_comparing_initial_member_lists(
     """Two members could then bootstrap with different lists and feature levels."""
     agree = BootstrapAgreement.agree
 
-    async def without_asking(self):
+    async def agree_without_queries(self):
         self._query_all_peers = partial(believes, self, self._query_all_peers)
         return await agree(self)
 
@@ -445,6 +445,6 @@ def test_simulation_catches_the_bug_of_not_comparing_initial_member_lists(
             }
         return states
 
-    monkeypatch.setattr(BootstrapAgreement, "agree", without_asking)
+    monkeypatch.setattr(BootstrapAgreement, "agree", agree_without_queries)
     _, _, differing = run_random_scenarios()
     assert differing > 0

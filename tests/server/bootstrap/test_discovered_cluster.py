@@ -53,13 +53,13 @@ def test_member_bootstraps_its_cluster_through_discovery(harness, discovery):
     harness.line(level="info", text="ready to serve")
     harness.stop()
     # A member that has data does not contact the discovery service.
-    discovery.asked.clear()
+    discovery.requests.clear()
     harness.lines.clear()
     harness.start(DISCOVERED)
     harness.run()
     harness.line(level="warn", text=f"discovery: ignoring {URL}")
     harness.line(level="info", text="ready to serve")
-    assert discovery.asked == []
+    assert discovery.requests == []
     harness.stop()
 
 
@@ -161,7 +161,7 @@ def test_joining_member_rejects_a_discovery_url(harness, discovery):
     harness.run(0.1)
     text = "discovery: discovery URL should not be set when joining existing"
     harness.line(level="critical", text=text)
-    assert discovery.asked == []
+    assert discovery.requests == []
     harness.stop()
 
 

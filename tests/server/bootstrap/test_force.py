@@ -219,10 +219,10 @@ def test_cluster_from_an_older_release_rejects_bootstrap_queries_from_peers(
     harness.disk = machine.disk
     service = harness.start(CONFIG)
     harness.run()
-    judge = service._components.transport._listener.check_hello
+    check_hello = service._components.transport._listener.check_hello
     hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.BOOTSTRAP, 0xF2)
-    assert judge(hello).rejection_code is RejectionCode.BOOTSTRAPPED
-    assert judge(attrs.evolve(hello, purpose=ConnectionPurpose.MESSAGES)) is None
+    assert check_hello(hello).rejection_code is RejectionCode.BOOTSTRAPPED
+    assert check_hello(attrs.evolve(hello, purpose=ConnectionPurpose.MESSAGES)) is None
     harness.stop()
 
 

@@ -19,8 +19,8 @@ class FakeDiscoveryService:
     """
     A fake discovery service that stores its v2 keys in a dictionary.
 
-    :ivar answers: scripted responses for the next requests. None means the real one.
-    :ivar asked: the method and path of every request.
+    :ivar scripted_responses: responses for the next requests. None means the real one.
+    :ivar requests: the method and path of every request.
     """
 
     def __init__(self, clock, size="3"):
@@ -28,8 +28,8 @@ class FakeDiscoveryService:
         self.index = 3
         self.keys = {}
         self.watches = []
-        self.answers = []
-        self.asked = []
+        self.scripted_responses = []
+        self.requests = []
         self.lost = []  # errors that replace the responses to successful writes
         if size is not None:
             self.put("_config/size", size)
@@ -62,8 +62,8 @@ class FakeDiscoveryService:
     def __call__(self, method, url, *, form="", seconds):
         parts = urlsplit(url)
         assert url.startswith(HOST), url
-        self.asked.append((method, parts.path))
-        planned = self.answers.pop(0) if self.answers else None
+        self.requests.append((method, parts.path))
+        planned = self.scripted_responses.pop(0) if self.scripted_responses else None
         if isinstance(planned, Exception):
             return fail(planned)
         if planned is not None:

@@ -27,14 +27,14 @@ class FakeResolver(ResolverBase):
         super().__init__()
         self.records = records
         self.made = []
-        self.asked = []
+        self.queries = []
 
     def __call__(self, **arguments):
         self.made.append(arguments)
         return self
 
     def _lookup(self, name, cls, kind, timeout):
-        self.asked.append((name, kind))
+        self.queries.append((name, kind))
         found = self.records.get((name.decode(), kind), DNSNameError())
         if isinstance(found, Exception):
             return fail(found)
@@ -71,11 +71,11 @@ class DnsHarness:
     def __init__(self, tmp_path, servers=()):
         (tmp_path / "hosts").write_text("10.0.0.7 here\nfd::7 here\n")
         self.clock = Clock()
-        self.answers = FakeResolver(RECORDS)
+        self.fake_resolver = FakeResolver(RECORDS)
         self.records = DnsClient(
             self.clock,
             servers,
-            resolver=self.answers,
+            resolver=self.fake_resolver,
             hosts=str(tmp_path / "hosts").encode(),
         )
 
@@ -102,7 +102,7 @@ def test_lookup_returns_ipv4_and_ipv6_addresses(tmp_path):
 def test_hosts_file_takes_precedence_over_dns(tmp_path):
     send_request = DnsHarness(tmp_path)
     assert send_request("addresses", "here") == {"10.0.0.7", "fd::7"}
-    assert send_request.answers.asked == []
+    assert send_request.fake_resolver.queries == []
 
 
 @pytest.mark.parametrize(
@@ -140,18 +140,18 @@ def test_name_server_failure_is_a_retryable_error(tmp_path, what, name, why):
 def test_name_servers_come_from_the_config_or_resolv_conf(tmp_path):
     send_request = DnsHarness(tmp_path, (("127.0.0.1", 5353),))
     send_request("targets", "s")
-    assert send_request.answers.made[0]["servers"] == [("127.0.0.1", 5353)]
-    assert send_request.answers.made[0]["resolv"] is None
+    assert send_request.fake_resolver.made[0]["servers"] == [("127.0.0.1", 5353)]
+    assert send_request.fake_resolver.made[0]["resolv"] is None
     send_request = DnsHarness(tmp_path)
     send_request("targets", "s")
-    assert send_request.answers.made[0]["servers"] == []
-    assert send_request.answers.made[0]["resolv"] == "/etc/resolv.conf"
+    assert send_request.fake_resolver.made[0]["servers"] == []
+    assert send_request.fake_resolver.made[0]["resolv"] == "/etc/resolv.conf"
 
 
 def test_dns_lookup_can_be_canceled(tmp_path):
     send_request = DnsHarness(tmp_path)
     waiting: Deferred = Deferred()
-    send_request.answers.lookupService = lambda _: waiting
+    send_request.fake_resolver.lookupService = lambda _: waiting
     looking = send_request.records.targets("s")
     found = []
     looking.addErrback(found.append)

@@ -119,7 +119,7 @@ def test_member_that_registers_just_after_the_cluster_fills_up_is_rejected(servi
     service.put("y", "y=http://10.0.0.9:2380")
     before = service.get("")
     service.put("b2", B)
-    service.answers = [None, before]  # the size, then an outdated listing
+    service.scripted_responses = [None, before]  # the size, then an outdated listing
     late = Member(service)
     assert late.failure == "discovery: cluster is full"
     assert [name for name, _ in late.result.initial_members] == ["x", "y", "b"]
@@ -137,7 +137,7 @@ def test_duplicate_member_id_is_rejected(service):
     Member(service)
     assert Member(service).failure == "discovery: found duplicate id"
     # The queried member of the discovery service does not see the registration yet.
-    service.answers = [None, service.make_response(200, {"node": {}})]
+    service.scripted_responses = [None, service.make_response(200, {"node": {}})]
     assert Member(service).failure == "discovery: found duplicate id"
 
 
@@ -190,24 +190,24 @@ def test_cluster_size_must_be_an_integer_within_bounds(size):
 
 def test_unreachable_service_is_retried_with_backoff(service, log_lines):
     # The delays match etcd's: 2, 4, ..., 256 seconds, then 256 seconds each.
-    service.answers = [Unreachable("no route")] * 10
+    service.scripted_responses = [Unreachable("no route")] * 10
     one = Member(service)
     pauses = [2, 4, 8, 16, 32, 64, 128, 256, 256, 256]
     for number, seconds in enumerate(pauses, start=1):
-        assert len(service.asked) == number
+        assert len(service.requests) == number
         assert log_lines[-1] == (
             f"cannot reach the discovery service at {URL}: no route; retrying in "
             f"{seconds} s"
         )
         one.clock.advance(seconds - 0.1)
-        assert len(service.asked) == number
+        assert len(service.requests) == number
         one.clock.advance(0.1)
     assert service.keys["a1"][0] == A
 
 
 @pytest.mark.parametrize("status", [500, 502, 503])
 def test_server_error_from_the_service_is_retried(service, log_lines, status):
-    service.answers = [service.error(300, "Raft Internal Error", status)]
+    service.scripted_responses = [service.error(300, "Raft Internal Error", status)]
     one = Member(service)
     assert log_lines == [
         (
@@ -234,7 +234,7 @@ def test_retry_after_a_lost_registration_response_works_with_a_lagging_service(s
     service.put("b2", B)
     before = service.get("")
     service.lost = [Unreachable("connection lost")]
-    service.answers = [None, None, None, None, before, None, before]
+    service.scripted_responses = [None, None, None, None, before, None, before]
     one = Member(service)
     one.clock.advance(2)
     Member(service, "c3", C)
@@ -244,10 +244,10 @@ def test_retry_after_a_lost_registration_response_works_with_a_lagging_service(s
 
 def test_member_waits_until_a_lagging_discovery_service_shows_its_registration(service):
     before = service.get("")
-    service.answers = [None, None, None, before]
+    service.scripted_responses = [None, None, None, before]
     one = Member(service)
     # one watch, then one read
-    assert service.asked[-2:] == [("GET", TOKEN_PATH), ("GET", TOKEN_PATH)]
+    assert service.requests[-2:] == [("GET", TOKEN_PATH), ("GET", TOKEN_PATH)]
     Member(service, "b2", B)
     Member(service, "c3", C)
     assert one.text == f"{A},{B},{C}"
@@ -274,9 +274,9 @@ def test_discovery_completes_after_a_peer_registration_is_removed_and_replaced(s
 
 def test_registrations_are_read_again_after_a_watch_timeout(service, log_lines):
     one = Member(service)
-    pending = len(service.asked)
+    pending = len(service.requests)
     one.pass_seconds(WATCH_SECONDS + REREAD_DELAY_SECONDS)
-    assert pending < len(service.asked) < pending + 5
+    assert pending < len(service.requests) < pending + 5
     assert sum("1 of 3" in line for line in log_lines) == 2
     Member(service, "b2", B)
     Member(service, "c3", C)
@@ -285,13 +285,13 @@ def test_registrations_are_read_again_after_a_watch_timeout(service, log_lines):
 
 def test_watch_that_returns_immediately_is_retried_after_a_delay(service):
     index_cleared = service.error(401, "The event in requested index is cleared", 400)
-    service.answers = [None] * 4
+    service.scripted_responses = [None] * 4
     for _ in range(10):
-        service.answers += [index_cleared, None, None]
+        service.scripted_responses += [index_cleared, None, None]
     one = Member(service)
-    pending = len(service.asked)
+    pending = len(service.requests)
     one.pass_seconds(5 * REREAD_DELAY_SECONDS)
-    assert len(service.asked) - pending <= 20
+    assert len(service.requests) - pending <= 20
     assert one.result is None
 
 
@@ -299,13 +299,13 @@ def test_canceling_stops_the_watch_and_further_requests(service):
     one = Member(service)
     one.joining.cancel()
     assert isinstance(one.result, CancelledError)
-    pending = len(service.asked)
+    pending = len(service.requests)
     one.pass_seconds(300)
-    assert len(service.asked) == pending
+    assert len(service.requests) == pending
 
 
 def test_canceling_discovery_cancels_the_pending_retry(service):
-    service.answers = [Unreachable("no route")]
+    service.scripted_responses = [Unreachable("no route")]
     one = Member(service)
     one.joining.cancel()
     assert isinstance(one.result, CancelledError)
@@ -329,7 +329,7 @@ def test_canceling_discovery_cancels_the_pending_retry(service):
 def test_malformed_discovery_service_response_fails_with_a_bad_endpoint_error(
     service, body, at
 ):
-    service.answers = [None] * at + [DiscoveryResponse(200, 4, body)]
+    service.scripted_responses = [None] * at + [DiscoveryResponse(200, 4, body)]
     one = Member(service)
     if at == 0 and b"nodes" in body:
         assert one.failure.startswith("discovery: size key is bad")
@@ -341,15 +341,21 @@ def test_malformed_discovery_service_response_fails_with_a_bad_endpoint_error(
 
 
 def test_etcd_error_from_the_service_is_reported_verbatim(service):
-    service.answers = [service.error(110, "The request requires user authentication")]
+    service.scripted_responses = [
+        service.error(110, "The request requires user authentication")
+    ]
     assert Member(service).failure == (
         "discovery: 110: The request requires user authentication (c) [9]"
     )
-    service.answers = [None, service.error(100)]
+    service.scripted_responses = [None, service.error(100)]
     assert Member(service).failure == "discovery: token not found"
-    service.answers = [None, None, service.error(110, "Insufficient credentials", 401)]
+    service.scripted_responses = [
+        None,
+        None,
+        service.error(110, "Insufficient credentials", 401),
+    ]
     assert "Insufficient credentials" in Member(service).failure
-    service.answers = [DiscoveryResponse(404, 0, b"404 page not found\n")]
+    service.scripted_responses = [DiscoveryResponse(404, 0, b"404 page not found\n")]
     assert Member(service).failure == (
         'discovery: bad discovery endpoint: HTTP status 404, "404 page not found"'
     )
@@ -359,7 +365,7 @@ def test_directories_and_malformed_nodes_are_not_counted_as_members(service):
     service.put("_config/size", "1")
     nodes = [7, {"key": "x", "dir": True}, {"key": 5, "value": 6, "createdIndex": "x"}]
     odd = service.make_response(200, {"node": {"nodes": nodes}})
-    service.answers = [None, odd]
+    service.scripted_responses = [None, odd]
     # The third node counts, because even an invalid registration takes a slot.
     assert Member(service).failure == "discovery: cluster is full"
 
@@ -404,7 +410,7 @@ def test_proxy_reports_discovery_errors(service):
 
 
 def test_proxy_retries_an_unreachable_service(service):
-    service.answers = [Unreachable("no route")]
+    service.scripted_responses = [Unreachable("no route")]
     looking = Member(service, "d4", D, look=True)
     service.put("_config/size", "1")
     service.put("a1", A)
@@ -421,4 +427,4 @@ def test_service_outage_during_a_watch_is_retried(service):
     assert one.result is None
     one.clock.advance(2)
     assert one.text == f"{A},{B},{C}"
-    assert [item for item, _ in service.asked].count("PUT") == 3
+    assert [item for item, _ in service.requests].count("PUT") == 3

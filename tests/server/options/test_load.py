@@ -863,7 +863,7 @@ def test_proxy_data_directory_skips_member_validation_even_without_the_proxy_opt
         environ={"KVD_CONFIG_FILE": "kvd.yml"},
         read_file=lambda _: file.encode(),
         is_new=lambda _: True,
-        is_proxy=lambda folder: folder == "default.kvd",
+        is_proxy=lambda path: path == "default.kvd",
     ).config
     assert config.proxy == "off"
 

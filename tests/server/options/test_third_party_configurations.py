@@ -308,7 +308,7 @@ CASES = (
         sets={"quota_backend_bytes": 1 << 33, "grpc_keepalive_timeout": 20_000},
     ),
     Case(
-        "founders that find each other through the v3 API",
+        "initial members that find each other through the v3 API",
         "--discovery-token=t --discovery-endpoints=http://10.0.0.1:2379",
         sets={"discovery_token": "t", "initial_cluster": ()},
     ),

@@ -29,7 +29,7 @@ class BodyReceiver:
     """Lets a fake member finish or interrupt the protocol that receives its body."""
 
     def __init__(self, protocol) -> None:
-        self.piece = protocol.dataReceived
+        self.send_chunk = protocol.dataReceived
         self._lost = protocol.connectionLost
 
     def ended(self) -> None:
@@ -55,7 +55,7 @@ class FakeSource:
             if chunk is None:
                 self.receiver.ended()
             else:
-                self.receiver.piece(chunk)
+                self.receiver.send_chunk(chunk)
 
     def pauseProducing(self) -> None:
         self.output.append("pause")
@@ -83,7 +83,7 @@ class PendingRequest:
     """A pending request from the proxy to a fake member."""
 
     url: str
-    question: UpstreamRequest
+    request: UpstreamRequest
     deferred: Deferred
     source: FakeSource = attrs.Factory(FakeSource)
     cancelled: bool = False

@@ -124,13 +124,13 @@ class RecordingOutlet:
     """A fake ``Outlet`` that records the relayed response body."""
 
     def __init__(self) -> None:
-        self.pieces: list[bytes] = []
+        self.chunks: list[bytes] = []
         self.end_seen = "open"
         self.is_blocked = False
 
     def send(self, chunk: bytes) -> None:
         assert self.end_seen == "open"
-        self.pieces.append(chunk)
+        self.chunks.append(chunk)
 
     def end(self, last: bytes = b"") -> None:
         assert self.end_seen == "open"

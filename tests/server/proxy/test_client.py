@@ -35,9 +35,9 @@ def problem(got):
     return failure.value
 
 
-def body_of(answered):
+def body_of(streamed):
     taken = RecordingOutlet()
-    answered.begin(taken)
+    streamed.begin(taken)
     return taken
 
 
@@ -66,24 +66,24 @@ def test_missing_host_header_defaults_to_the_member_address(members):
 def test_response_keeps_its_status_headers_and_body(members):
     got = results(members.send(URL, GET))
     members.last.respond(OK)
-    (answered,) = got
-    assert (answered.status, answered.phrase) == (200, b"OK")
-    assert answered.headers == b"Content-Length: 2\r\nX-Etcd-Index: 7\r\n"
-    assert answered.length == 2
-    taken = body_of(answered)
-    assert (taken.pieces, taken.end_seen) == ([b"ok"], "ended")
+    (streamed,) = got
+    assert (streamed.status, streamed.phrase) == (200, b"OK")
+    assert streamed.headers == b"Content-Length: 2\r\nX-Etcd-Index: 7\r\n"
+    assert streamed.length == 2
+    taken = body_of(streamed)
+    assert (taken.chunks, taken.end_seen) == ([b"ok"], "ended")
 
 
 def test_chunks_are_delivered_as_they_arrive(members):
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-    (answered,) = got
-    assert (answered.headers, answered.length) == (b"", None)
-    taken = body_of(answered)
+    (streamed,) = got
+    assert (streamed.headers, streamed.length) == (b"", None)
+    taken = body_of(streamed)
     members.last.respond(b"2\r\na\n\r\n")
-    assert taken.pieces == [b"a\n"]
+    assert taken.chunks == [b"a\n"]
     members.last.respond(b"2\r\nb\n\r\n0\r\n\r\n")
-    assert (taken.pieces, taken.end_seen) == ([b"a\n", b"b\n"], "ended")
+    assert (taken.chunks, taken.end_seen) == ([b"a\n", b"b\n"], "ended")
 
 
 def test_response_body_that_is_delimited_by_connection_close_is_complete(members):
@@ -91,7 +91,7 @@ def test_response_body_that_is_delimited_by_connection_close_is_complete(members
     members.last.respond(b"HTTP/1.0 200 OK\r\n\r\na")
     taken = body_of(got[0])
     members.last.disconnect()
-    assert (taken.pieces, taken.end_seen) == ([b"a"], "ended")
+    assert (taken.chunks, taken.end_seen) == ([b"a"], "ended")
 
 
 @pytest.mark.parametrize(
@@ -106,10 +106,10 @@ def test_response_body_that_is_delimited_by_connection_close_is_complete(members
 def test_response_without_a_body_finishes_immediately(members, method, head, fields):
     got = results(members.send(URL, UpstreamRequest(method=method, target=b"/")))
     members.last.respond(b"HTTP/1.1 %b\r\n\r\n" % head)
-    (answered,) = got
-    assert (answered.headers, answered.length) == (fields, 0)
-    taken = body_of(answered)
-    assert (taken.pieces, taken.end_seen) == ([], "ended")
+    (streamed,) = got
+    assert (streamed.headers, streamed.length) == (fields, 0)
+    taken = body_of(streamed)
+    assert (taken.chunks, taken.end_seen) == ([], "ended")
 
 
 def test_zero_content_length_is_preserved(members):
@@ -326,7 +326,7 @@ def test_truncated_body_from_the_member_aborts_the_forwarded_response(
     members.last.respond(b"HTTP/1.1 200 OK\r\n" + head)
     taken = body_of(got[0])
     members.last.disconnect()
-    assert taken.pieces == [b"a"]
+    assert taken.chunks == [b"a"]
     assert taken.end_seen == "broken"
     assert log_lines[-1].startswith(
         "info a member's response was interrupted: Connection was closed"
@@ -360,7 +360,7 @@ def test_stopping_a_response_body_closes_the_connection_and_delivers_no_more_dat
     source.stop()
     source.stop()
     assert members.last.end == "closed"
-    assert (taken.pieces, taken.end_seen) == ([], "open")
+    assert (taken.chunks, taken.end_seen) == ([], "open")
 
 
 def test_paused_response_body_is_not_read_from_the_member(members):

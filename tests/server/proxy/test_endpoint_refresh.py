@@ -21,7 +21,7 @@ class RefreshHarness:
         )
         self.requests = []
         self.kept = []
-        self.question = None
+        self.pending_fetch = None
         self.keeping = None
         self.refreshing = EndpointRefresher(
             clock=self.clock,
@@ -33,8 +33,8 @@ class RefreshHarness:
 
     async def fetch(self, peer_urls):
         self.requests.append(peer_urls)
-        self.question = Deferred()
-        return await self.question
+        self.pending_fetch = Deferred()
+        return await self.pending_fetch
 
     async def keep(self, peer_urls):
         self.kept.append(peer_urls)
@@ -47,10 +47,10 @@ class RefreshHarness:
         return self
 
     def respond(self, listed=LISTED):
-        self.question.callback(listed)
+        self.pending_fetch.callback(listed)
 
     def fail(self):
-        self.question.errback(PeerError("refused"))
+        self.pending_fetch.errback(PeerError("refused"))
 
     def stop(self):
         stopped = []
@@ -158,7 +158,7 @@ def test_failure_to_save_peer_urls_does_not_stop_the_refresh():
 
 def test_unexpected_exception_is_logged_and_refresh_continues(logged_failures):
     harness = RefreshHarness(interval_seconds=1.0).start()
-    harness.question.errback(ZeroDivisionError())
+    harness.pending_fetch.errback(ZeroDivisionError())
     assert harness.first == [None]
     assert logged_failures.pop().check(ZeroDivisionError)
     harness.clock.advance(1)

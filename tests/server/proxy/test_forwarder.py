@@ -21,7 +21,7 @@ def message(response):
 
 def test_request_is_forwarded_unchanged(harness):
     harness.send(f"PUT /v2/keys/a?prevExist=false\r\n{FORM}X-Mine: 1\r\n", b"value=1")
-    request = harness.upstream.last.question
+    request = harness.upstream.last.request
     assert harness.upstream.last.url == ONE
     assert request.method == b"PUT"
     assert request.target == b"/v2/keys/a?prevExist=false"
@@ -48,14 +48,14 @@ def test_request_is_forwarded_unchanged(harness):
 )
 def test_request_target_is_escaped_without_changing_its_meaning(harness, target, sent):
     harness.connect().send(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert harness.upstream.last.question.target == sent
+    assert harness.upstream.last.request.target == sent
 
 
 def test_client_host_header_is_forwarded(harness):
     harness.connect().send("GET http://other:1/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert dict(harness.upstream.last.question.fields)[b"Host"] == b"other:1"
+    assert dict(harness.upstream.last.request.fields)[b"Host"] == b"other:1"
     harness.connect().send("GET /a HTTP/1.0\r\n\r\n")
-    assert b"Host" not in dict(harness.upstream.last.question.fields)
+    assert b"Host" not in dict(harness.upstream.last.request.fields)
 
 
 @pytest.mark.parametrize("status", [200, 404, 500, 503])
@@ -96,8 +96,8 @@ def test_any_method_fails_over_after_a_connection_failure(harness, method):
     harness.upstream.last.fail(RequestNotSentError("refused"))
     harness.upstream.last.fail(RequestNotSentError("refused"))
     assert [pending.url for pending in harness.upstream.requests] == [ONE, TWO, THREE]
-    assert {pending.question for pending in harness.upstream.requests} == {
-        harness.upstream.last.question
+    assert {pending.request for pending in harness.upstream.requests} == {
+        harness.upstream.last.request
     }
     assert harness.endpoints.available() == (THREE,)
 
@@ -170,7 +170,7 @@ def test_client_half_close_cancels_a_forwarded_request_that_has_no_response_yet(
 def test_client_half_close_stops_a_partly_relayed_response(harness):
     client = harness.send("GET /a")
     source = harness.upstream.last.respond(length=9)
-    source.receiver.piece(b"half")
+    source.receiver.send_chunk(b"half")
     client.protocol.readConnectionLost()
     assert client.end == "closed"
     client.lose()
@@ -187,14 +187,14 @@ def test_request_body_is_read_completely_before_forwarding(harness):
     client.send("5\r\nvalue\r\n")
     assert not harness.upstream.requests
     client.send("2\r\n=1\r\n0\r\n\r\n")
-    request = harness.upstream.last.question
+    request = harness.upstream.last.request
     assert request.body == b"value=1"
     assert b"Transfer-Encoding" not in dict(request.fields)
 
 
 def test_body_of_a_get_request_is_forwarded(harness):
     harness.send("GET /v2/keys/a", b"abc")
-    assert harness.upstream.last.question.body == b"abc"
+    assert harness.upstream.last.request.body == b"abc"
 
 
 def test_unreadable_request_body_gives_500(harness, read):
@@ -227,7 +227,7 @@ def test_oversized_body_gives_413_and_is_not_forwarded(make_harness, read, chunk
 def test_body_exactly_at_the_limit_is_forwarded(make_harness):
     harness = make_harness(ONE, request_bytes_max=1024)
     harness.send("PUT /a", b"a" * 1024)
-    assert len(harness.upstream.last.question.body) == 1024
+    assert len(harness.upstream.last.request.body) == 1024
 
 
 def test_total_size_of_pending_request_bodies_is_limited(make_harness, read):
@@ -267,8 +267,8 @@ def test_expect_header_gets_100_continue(harness):
     )
     assert client.output == b"HTTP/1.1 100 Continue\r\n\r\n"
     client.send("abc")
-    assert harness.upstream.last.question.body == b"abc"
-    assert b"Expect" not in dict(harness.upstream.last.question.fields)
+    assert harness.upstream.last.request.body == b"abc"
+    assert b"Expect" not in dict(harness.upstream.last.request.fields)
 
 
 # -- streamed responses ----------------------------------------------------------------
@@ -283,23 +283,23 @@ def test_headers_and_chunks_are_relayed_as_they_arrive(harness):
     assert head.startswith(b"HTTP/1.1 200 OK\r\n")
     assert head.endswith(b"X-Etcd-Index: 7\r\nTransfer-Encoding: chunked\r\n\r\n")
     for _ in range(2):
-        source.receiver.piece(b'{"action":"set"}\n')
+        source.receiver.send_chunk(b'{"action":"set"}\n')
         assert client.output == b'11\r\n{"action":"set"}\n\r\n'
-    source.receiver.piece(b"")
+    source.receiver.send_chunk(b"")
     assert client.output == b""
     source.receiver.ended()
     assert client.output == b"0\r\n\r\n"
     assert client.end == "open"
     harness.upstream.requests.clear()
     client.send("GET /b HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert harness.upstream.last.question.target == b"/b"
+    assert harness.upstream.last.request.target == b"/b"
 
 
 def test_slow_client_pauses_reading_from_the_member(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.respond()
     client.wire.capacity = 0
-    source.receiver.piece(b"1\n")
+    source.receiver.send_chunk(b"1\n")
     assert source.output == ["pause"]
     client.wire.client_reads()
     assert source.output == ["pause", "resume"]
@@ -320,7 +320,7 @@ def test_client_disconnect_closes_the_watch_on_the_member(harness):
     source = harness.upstream.last.respond()
     client.lose()
     assert source.output == ["drop"]
-    source.receiver.piece(b"late\n")
+    source.receiver.send_chunk(b"late\n")
     source.receiver.ended()
     source.receiver.broken("late")
 
@@ -338,7 +338,7 @@ def test_client_half_close_ends_a_relayed_watch_cleanly(harness):
 def test_member_disconnect_during_a_watch_aborts_the_client_connection(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.respond()
-    source.receiver.piece(b"1\n")
+    source.receiver.send_chunk(b"1\n")
     assert client.output
     source.receiver.broken("reset")
     assert client.output == b""  # no final chunk, which would signal success
@@ -351,8 +351,8 @@ def test_response_with_a_known_length_is_not_chunked(harness):
         fields=((b"Content-Length", b"4"),), length=4
     )
     assert client.output.endswith(b"Content-Length: 4\r\n\r\n")
-    source.receiver.piece(b"ab")
-    source.receiver.piece(b"cd")
+    source.receiver.send_chunk(b"ab")
+    source.receiver.send_chunk(b"cd")
     source.receiver.ended()
     assert client.output == b"abcd"
     assert client.end == "open"
@@ -374,7 +374,7 @@ def test_http_1_0_body_of_unknown_length_closes_the_connection(harness):
     client = harness.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     source = harness.upstream.last.respond()
     assert client.output.startswith(b"HTTP/1.0 200 OK\r\n")
-    source.receiver.piece(b"abc")
+    source.receiver.send_chunk(b"abc")
     source.receiver.ended()
     assert client.output == b"abc"
     assert client.end == "closed"
@@ -403,8 +403,8 @@ def test_shutdown_closes_watches_and_finishes_other_responses(harness, read):
     watching, reading = harness.send(WATCH), harness.send("GET /big")
     watched = harness.upstream.requests[0].respond()
     read_from = harness.upstream.requests[1].respond()
-    watched.receiver.piece(b"1\n")
-    read_from.receiver.piece(b"1\n")
+    watched.receiver.send_chunk(b"1\n")
+    read_from.receiver.send_chunk(b"1\n")
     assert watching.output
     assert reading.output
     done = []
@@ -413,7 +413,7 @@ def test_shutdown_closes_watches_and_finishes_other_responses(harness, read):
     assert watching.end == "closed"
     assert watched.output == ["drop"]
     assert reading.end == "open"
-    read_from.receiver.piece(b"2\n")
+    read_from.receiver.send_chunk(b"2\n")
     read_from.receiver.ended()
     assert reading.output == b"2\r\n2\n\r\n0\r\n\r\n"
     assert reading.end == "closed"
@@ -427,7 +427,7 @@ def test_shutdown_closes_web_ui_event_streams(harness):
     source = harness.upstream.last.respond(
         fields=((b"Content-Type", b"text/event-stream"),)
     )
-    source.receiver.piece(b"event: figures\ndata: 1\n\n")
+    source.receiver.send_chunk(b"event: figures\ndata: 1\n\n")
     assert client.output
     harness.site.drain(5.0)
     assert client.output == b"0\r\n\r\n"
@@ -438,11 +438,11 @@ def test_shutdown_closes_web_ui_event_streams(harness):
 def test_shutdown_waits_until_a_partly_relayed_watch_event_is_complete(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.respond()
-    source.receiver.piece(b'{"action":')
+    source.receiver.send_chunk(b'{"action":')
     assert client.output
     harness.site.drain(5.0)
     assert client.output == b""
-    source.receiver.piece(b'"set"}\n')
+    source.receiver.send_chunk(b'"set"}\n')
     assert client.output == b'7\r\n"set"}\n\r\n0\r\n\r\n'
     assert source.output == ["drop"]
     assert client.end == "closed"
@@ -452,7 +452,7 @@ def test_shutdown_waits_until_a_partly_relayed_watch_event_is_complete(harness):
 
 def test_shutdown_aborts_responses_that_do_not_finish(harness):
     client = harness.send("GET /big")
-    harness.upstream.last.respond().receiver.piece(b"1")
+    harness.upstream.last.respond().receiver.send_chunk(b"1")
     harness.site.drain(5.0)
     harness.clock.advance(5)
     assert client.end == "aborted"

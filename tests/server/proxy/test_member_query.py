@@ -36,7 +36,7 @@ class QueryHarness:
         for member in self.world.members:
             member.records = records
         self.upstream = FakeUpstream()
-        self.asking = MemberQuery(
+        self.member_query = MemberQuery(
             connect=self.world.network.endpoint,
             clock=self.world.clock,
             upstream=self.upstream,
@@ -44,12 +44,12 @@ class QueryHarness:
 
     def fetch_members(self, urls=URLS):
         self.result = None
-        self.question = Deferred.fromCoroutine(self.asking.fetch_members(urls))
+        self.fetching = Deferred.fromCoroutine(self.member_query.fetch_members(urls))
 
         def ended(result):
             self.result = getattr(result, "value", result)
 
-        self.question.addBoth(ended)
+        self.fetching.addBoth(ended)
         self.world.run(0.01)
         return self
 
@@ -81,7 +81,7 @@ def test_member_list_is_fetched_from_an_etcd_peer_over_http():
     harness = QueryHarness(()).fetch_members()
     pending = harness.upstream.last
     assert pending.url == "http://m1:2380"
-    assert (pending.question.method, pending.question.target) == (b"GET", b"/members")
+    assert (pending.request.method, pending.request.target) == (b"GET", b"/members")
     pending.respond(200, ETCDS)
     assert harness.result == LISTED
 
@@ -141,9 +141,9 @@ def test_oversized_member_list_is_an_error():
     harness = QueryHarness(()).fetch_members(URLS[:1])
     source = harness.upstream.last.respond()
     for _ in range(BYTES_MAX // 65536):
-        source.receiver.piece(b" " * 65536)
+        source.receiver.send_chunk(b" " * 65536)
         assert source.output == []
-    source.receiver.piece(b" ")
+    source.receiver.send_chunk(b" ")
     assert source.output == ["drop"]
     assert "too large" in harness.problem
     source.receiver.ended()
@@ -152,14 +152,14 @@ def test_oversized_member_list_is_an_error():
 def test_truncated_member_list_is_an_error():
     harness = QueryHarness(()).fetch_members(URLS[:1])
     source = harness.upstream.last.respond()
-    source.receiver.piece(b"[")
+    source.receiver.send_chunk(b"[")
     source.receiver.broken("reset")
     assert "/members: reset" in harness.problem
 
 
 def test_each_peer_has_its_own_timeout():
     harness = QueryHarness(()).fetch_members()
-    harness.upstream.last.respond().receiver.piece(b"[")
+    harness.upstream.last.respond().receiver.send_chunk(b"[")
     harness.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
     assert len(harness.upstream.requests) == 1
     harness.world.run(0.2)
@@ -172,7 +172,7 @@ def test_each_peer_has_its_own_timeout():
 
 def test_canceling_aborts_the_query_immediately():
     harness = QueryHarness(()).fetch_members()
-    harness.question.cancel()
+    harness.fetching.cancel()
     assert isinstance(harness.result, CancelledError)
     assert harness.upstream.last.cancelled
     assert len(harness.upstream.requests) == 1

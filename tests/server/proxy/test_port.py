@@ -30,7 +30,7 @@ def test_proxy_config_endpoint_rejects_writes(harness, method):
 @pytest.mark.parametrize("path", ["/v2/config/local/proxy/", "/v2/config/local/log"])
 def test_paths_that_the_proxy_does_not_serve_itself_are_forwarded(harness, path):
     harness.send(f"GET {path}")
-    assert harness.upstream.last.question.target == path.encode()
+    assert harness.upstream.last.request.target == path.encode()
 
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/nowhere", "/v2/config/local/proxy"])
@@ -130,7 +130,7 @@ def test_cross_origin_write_requires_an_allowed_origin(make_harness):
         assert harness.fetch(f"{head}b.example\r\n").status == 403
         assert not harness.upstream.requests
         harness.send(f"{head}a.example\r\n")
-        assert harness.upstream.requests.pop().question.method == method.encode()
+        assert harness.upstream.requests.pop().request.method == method.encode()
     harness.send("GET /v2/keys/a\r\nOrigin: http://b.example\r\n")
     assert harness.upstream.requests
 
@@ -145,7 +145,7 @@ def test_web_ui_files_are_served_locally_and_its_api_is_forwarded(
     assert page["Content-Security-Policy"]
     assert not harness.upstream.requests
     harness.send("GET /ui/api/me")
-    assert harness.upstream.requests.pop().question.target == b"/ui/api/me"
+    assert harness.upstream.requests.pop().request.target == b"/ui/api/me"
     harness = make_harness(ONE, ui="off")
     harness.send(browser)
     harness.send("GET /ui/")

@@ -86,7 +86,7 @@ class ProxyMachine:
         protocol.makeConnection(transport)
         return protocol, transport
 
-    def refuse(self):
+    def refuse_connections(self):
         """Fail the latest connection attempt."""
         _, _, factory, _, _ = self.reactor.tcpClients.pop()
         factory.clientConnectionFailed(None, Failure(ConnectionDone()))
@@ -96,7 +96,7 @@ class ProxyMachine:
         """
         Respond like etcd: fail the AMP query, then send the member list over HTTP.
         """
-        self.refuse()
+        self.refuse_connections()
         protocol, transport = self.connect()
         assert transport.value().startswith(b"GET /members HTTP/1.1\r\n")
         body = json.dumps(members).encode()
@@ -168,8 +168,8 @@ def test_proxy_fetches_the_member_list_and_then_serves(harness):
 
 def test_proxy_serves_and_keeps_retrying_if_no_peer_responds(harness):
     harness.start()
-    harness.refuse()
-    harness.refuse()
+    harness.refuse_connections()
+    harness.refuse_connections()
     assert harness.served == [None]
     assert b" 503 Service Unavailable\r\n" in harness.client(GET).value()
     harness.run(1.1)
@@ -234,7 +234,7 @@ def test_metrics_report_forwarded_requests(harness):
         b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     )
     harness.client(GET.replace(b"GET", b"PUT"))
-    harness.refuse()
+    harness.refuse_connections()
     page = harness.client(GET.replace(b"/v2/keys/a", b"/metrics")).value().decode()
     for line in (
         'etcd_proxy_requests_total{method="GET"} 1.0',

@@ -27,11 +27,11 @@ class FakeConnection:
     """
     A fake socket connection with scripted responses.
 
-    :param answers: the chunks that ``recv`` returns. An exception is raised instead.
+    :param chunks: the chunks that ``recv`` returns. An exception is raised instead.
     """
 
-    def __init__(self, *answers, refused=None):
-        self.answers = list(answers)
+    def __init__(self, *chunks, refused=None):
+        self.chunks = list(chunks)
         self.refused = refused
         self.sent = []
         self.seconds = None
@@ -49,9 +49,9 @@ class FakeConnection:
         self.sent.append(data)
 
     def recv(self, _):
-        if not self.answers:
+        if not self.chunks:
             return b""
-        chunk = self.answers.pop(0)
+        chunk = self.chunks.pop(0)
         if isinstance(chunk, Exception):
             raise chunk
         return chunk
@@ -91,7 +91,7 @@ def test_benchmark_client_sends_its_next_request_only_after_the_previous_respons
     connection = FakeConnection(OK[:10], OK[10:], OK)
     result, _ = run_load(connection, requests=2)
     assert connection.sent == [encode_request(GET, HEADERS)] * 2
-    assert connection.answers == []
+    assert connection.chunks == []
     assert connection.seconds == 10
     assert (result.latencies.total(), result.errors) == (2, {})
     assert result.elapsed_seconds > 0
