@@ -194,7 +194,7 @@ class Components:
         """
         # Accessing these two cached properties creates all other components too, as
         # their dependencies.
-        _ = self.threads, self.metrics
+        _ = self.password_threads, self.metrics_port
 
     @cached_property
     def admission(self) -> AdmissionControl:
@@ -365,16 +365,16 @@ class Components:
     # -- client and operator APIs ------------------------------------------------------
 
     @cached_property
-    def threads(self) -> LowPriorityThreads:
+    def password_threads(self) -> LowPriorityThreads:
         """The thread pool that checks passwords."""
         threads_max = self.config.auth_checks_running_max
         return self.environment.threads(self.environment.reactor, threads_max)
 
     @cached_property
-    def checks(self) -> PasswordChecks:
+    def password_checks(self) -> PasswordChecks:
         """The queue of pending password checks."""
         return PasswordChecks(
-            threads=self.threads,
+            threads=self.password_threads,
             running_max=self.config.auth_checks_running_max,
             waiting_max=self.config.auth_checks_waiting_max,
         )
@@ -416,7 +416,7 @@ class Components:
             authenticate_root=lambda value, client: self.site.roots.authenticate_root(  # noqa: PLW0108
                 value, client
             ),
-            checks=self.checks,
+            checks=self.password_checks,
             secret=environment.secret,
             audit=audit,
         )
@@ -453,7 +453,7 @@ class Components:
             audit.audit_key_expiry(self.v2, self._should_audit_expiry)
         site = self.environment.client_port(
             member=self.member_context,
-            checks=self.checks,
+            checks=self.password_checks,
             make_root=self._make_root_resource,
             secret=self.environment.secret,
             rpcs=self.v3_api.rpcs,
@@ -490,7 +490,7 @@ class Components:
         )
 
     @cached_property
-    def metrics(self) -> MetricsPort:
+    def metrics_port(self) -> MetricsPort:
         """
         The HTTP server for ``listen-metrics-urls``: metrics and health checks only.
         """
@@ -514,7 +514,7 @@ class Components:
                 lease_clock=self.v3_api.leases.clock,
                 quota=self.v3_api.quota,
                 watches=self.v3_api.watches,
-                checks=self.checks,
+                checks=self.password_checks,
                 transport=self.transport,
                 storage=self.storage,
                 site=self.site,

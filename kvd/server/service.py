@@ -187,7 +187,7 @@ class KvdService(PortService):
             components.site.limit_connections(capacity.clients)
         if self._stopping:
             return
-        components.threads.start()
+        components.password_threads.start()
         if self._autopilot is not None:
             self._autopilot.start(components)
         components.transport.start()
@@ -195,8 +195,8 @@ class KvdService(PortService):
         self._bootstrap.finish()
         self._client_ports.accept(components.site)
         self.calls.connect(components.site)
-        components.metrics.start_serving()
-        self._metrics_ports.accept(components.metrics)
+        components.metrics_port.start_serving()
+        self._metrics_ports.accept(components.metrics_port)
         components.v3_api.start()
         if components.web_ui is not None:
             components.web_ui.start()
@@ -441,7 +441,7 @@ class KvdService(PortService):
             await components.site.drain(_DRAIN_SECONDS)
         await self._metrics_ports.close()
         if components is not None:
-            await components.metrics.drain(_DRAIN_SECONDS)
+            await components.metrics_port.drain(_DRAIN_SECONDS)
             if components.uploader is not None:
                 await components.uploader.stop()
             await (node_stopped or components.node.stop())
@@ -449,7 +449,7 @@ class KvdService(PortService):
         await self._bootstrap.finish()
         if components is not None:
             await components.transport.stop()
-            components.threads.stop()
+            components.password_threads.stop()
         if self._opened is not None:
             await self._opened.persistence.close()
         if self._audit_log is not None:

@@ -86,7 +86,7 @@ class V3Api:
         return Watches(self.context, self.authorization)
 
     @cached_property
-    def _garbage_collector(self) -> GarbageCollector:
+    def _mvcc_garbage_collector(self) -> GarbageCollector:
         return GarbageCollector(self.context)
 
     def kv_and_watch_rpcs(self) -> Rpcs:
@@ -176,11 +176,11 @@ class V3Api:
         self.leases.start()
         self._availability.start()
         self._auto_compaction.start()
-        self._garbage_collector.start()
+        self._mvcc_garbage_collector.start()
 
     def stop(self) -> None:
         """Stop the background tasks of the v3 API, such as lease expiry."""
-        self._garbage_collector.stop()
+        self._mvcc_garbage_collector.stop()
         self._auto_compaction.stop()
         self.watches.stop()
         self._availability.stop()

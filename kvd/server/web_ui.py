@@ -77,7 +77,7 @@ class WebUi:
         return LocalReportBuilder(self.member, self._metric_sampler, self.metrics)
 
     @cached_property
-    def _cluster_survey(self) -> ClusterSurvey:
+    def _cluster_status_poller(self) -> ClusterSurvey:
         return ClusterSurvey(
             self.member, self._local_report_builder, self._metric_sampler.rings
         )
@@ -90,7 +90,7 @@ class WebUi:
 
         keys = KeyCounter(self.member)
         return ClusterPage(
-            self.member, keys, self._local_report_builder, self._cluster_survey
+            self.member, keys, self._local_report_builder, self._cluster_status_poller
         )
 
     @cached_property
@@ -117,7 +117,7 @@ class WebUi:
         peers.
         """
         self.changes.start()
-        self._cluster_survey.start()
+        self._cluster_status_poller.start()
         self._metric_sampler.start()
 
     def stop(self) -> None:

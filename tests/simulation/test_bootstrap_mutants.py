@@ -4,7 +4,7 @@ import attrs
 
 from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.server.bootstrap import start
-from kvd.server.bootstrap.join import JoinRequest
+from kvd.server.bootstrap.join import ClusterJoiner
 from kvd.store.membership.directory_ids import InitialMembers
 from tests.simulator.member import Factories
 
@@ -32,7 +32,7 @@ def test_simulator_finds_bootstrap_entries_that_differ_between_members(monkeypat
 def test_simulator_finds_restart_of_a_joined_member_rejected_as_a_duplicate_join(
     monkeypatch,
 ):
-    find_own = JoinRequest._find_own_member
+    find_own = ClusterJoiner._find_own_member
 
     async def compare(self, facts):
         started, self._stored_identity = self._stored_identity, None
@@ -42,7 +42,7 @@ def test_simulator_finds_restart_of_a_joined_member_rejected_as_a_duplicate_join
         finally:
             self._stored_identity = started
 
-    monkeypatch.setattr(JoinRequest, "_find_own_member", compare)
+    monkeypatch.setattr(ClusterJoiner, "_find_own_member", compare)
     expect(
         "a member that had joined was refused",
         faults=("reconfigure", "replace", "while_beginning", "while_restoring"),

@@ -29,7 +29,7 @@ voters would remain.
 
 
 @attrs.frozen
-class Decision:
+class MembershipDecision:
     """
     Autopilot's next membership change and the reason for it.
 
@@ -89,7 +89,9 @@ class MembershipPolicy:
         ]
         return len(present) < self.cluster_size and not learner.is_stopping
 
-    def decisions(self, applicants: Sequence[MemberRecord]) -> Iterator[Decision]:
+    def decisions(
+        self, applicants: Sequence[MemberRecord]
+    ) -> Iterator[MembershipDecision]:
         """
         Yield the desirable membership changes, most urgent first.
 
@@ -110,7 +112,7 @@ class MembershipPolicy:
                 why = "it is stopping" if voter.is_stopping else "it is unreachable"
                 yield self._remove_or_demote(ConfigChangeKind.ADD_LEARNER, voter, why)
         for applicant in applicants:
-            yield self._decide_admission(applicant)
+            yield self._decide_join_request(applicant)
         is_steady = len(managed) == len(voters) and not any(
             map(self._is_unresponsive, voters)
         )
@@ -124,7 +126,7 @@ class MembershipPolicy:
                 why = "it has been unreachable for dead-member-timeout"
                 yield self._remove_or_demote(ConfigChangeKind.REMOVE, record, why)
 
-    def _decide_admission(self, applicant: MemberRecord) -> Decision:
+    def _decide_join_request(self, applicant: MemberRecord) -> MembershipDecision:
         """
         Decide how to admit a process that is asking to join the cluster.
 
@@ -136,13 +138,13 @@ class MembershipPolicy:
                 *applicant.peer_urls
             }:
                 if applicant.is_read_replica and not record.learner:
-                    return Decision(
+                    return MembershipDecision(
                         f"the read replica {describe_member(applicant)} cannot replace "
                         f"the voter {describe_member(record)}; give it its own name "
                         "and peer URL"
                     )
                 if not self._may_replace(record):
-                    return Decision(
+                    return MembershipDecision(
                         f"{describe_member(applicant)} cannot join until "
                         f"{describe_member(record)}, which has the same name or peer "
                         "URL, stops responding"
@@ -150,7 +152,7 @@ class MembershipPolicy:
                 why = f"{describe_member(applicant)} replaces it"
                 return self._remove_or_demote(ConfigChangeKind.REMOVE, record, why)
         role = "read replica" if applicant.is_read_replica else "learner"
-        return Decision(
+        return MembershipDecision(
             f"adding {describe_member(applicant)} as a {role}",
             ConfigChange(
                 ConfigChangeKind.ADD_LEARNER,
@@ -169,7 +171,7 @@ class MembershipPolicy:
 
     def _remove_or_demote(
         self, kind: ConfigChangeKind, record: MemberRecord, why: str
-    ) -> Decision:
+    ) -> MembershipDecision:
         """
         Decide to remove or demote a member, unless the other voters lack a quorum.
 
@@ -181,8 +183,10 @@ class MembershipPolicy:
         if sum(not self._is_unresponsive(voter) for voter in rest) < majority(
             len(rest)
         ):
-            return Decision(f"not {reason}: the other voters would have no quorum")
-        return Decision(reason, ConfigChange(kind, record.member_id))
+            return MembershipDecision(
+                f"not {reason}: the other voters would have no quorum"
+            )
+        return MembershipDecision(reason, ConfigChange(kind, record.member_id))
 
     @property
     def _voters(self) -> list[MemberRecord]:

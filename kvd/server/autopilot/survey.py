@@ -239,7 +239,9 @@ class PeerSurveyor:
     async def query_recent_callers(self) -> SurveyResult:
         """Request the status of the processes that have recently requested ours."""
         return SurveyResult(
-            _deduplicate_reports((await self._query_urls(self._caller_urls())).values())
+            _deduplicate_reports(
+                (await self._query_urls(self._recent_caller_urls())).values()
+            )
         )
 
     async def query_all_peers(self) -> SurveyResult:
@@ -251,7 +253,7 @@ class PeerSurveyor:
         except PeerError as error:
             problems.append(str(error))
         results = await self._query_urls(
-            [*urls, *self._caller_urls(), *self._voter_urls]
+            [*urls, *self._recent_caller_urls(), *self._voter_urls]
         )
         reports = _deduplicate_reports(results.values())
         self._voter_urls = [
@@ -267,7 +269,7 @@ class PeerSurveyor:
             reports, _deduplicate_reports(results[url] for url in urls), problems
         )
 
-    def _caller_urls(self) -> list[str]:
+    def _recent_caller_urls(self) -> list[str]:
         now = self._clock.seconds()
         self._callers = {url: end for url, end in self._callers.items() if end > now}
         return list(self._callers)

@@ -40,13 +40,13 @@ def describe_storage_error(config: Config, error: KvdError) -> str:
     # If data-dir and wal-dir are nested, blame the inner one for a path that is in
     # both.
     for directory, option in sorted(directories, reverse=True):
-        if _is_within(path, directory):
+        if _is_in_directory(path, directory):
             return f"{option}: {error}"
     for directory, option in directories:
-        if path and _is_within(directory, path):
+        if path and _is_in_directory(directory, path):
             return f"{option} {directory}: {error}"
     return f"data-dir {settings.data_dir}: {error}"
 
 
-def _is_within(path: str, directory: str) -> bool:
+def _is_in_directory(path: str, directory: str) -> bool:
     return path == directory or path.startswith(directory.rstrip("/") + "/")

@@ -39,7 +39,7 @@ class JoinResult:
 
 
 @attrs.define(kw_only=True, eq=False)
-class JoinRequest:
+class ClusterJoiner:
     """
     Fetches the cluster's member list from the members in ``initial-cluster``.
 

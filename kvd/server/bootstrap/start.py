@@ -42,7 +42,7 @@ from kvd.server.bootstrap.identity import (
     initial_member_identity,
     initial_member_records,
 )
-from kvd.server.bootstrap.join import JoinRequest
+from kvd.server.bootstrap.join import ClusterJoiner
 from kvd.server.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed
 from kvd.server.options.checks import bootstrap_problems
@@ -217,7 +217,7 @@ class Bootstrap:
         existing = opened.recovered.identity
         self._log.info("fetching the member list from the existing cluster")
         self._peer_ports.reject()
-        request = JoinRequest(
+        request = ClusterJoiner(
             config=self._config,
             connect=self._connect,
             lookup=partial(resolve_host, self._reactor),

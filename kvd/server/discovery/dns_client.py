@@ -65,13 +65,13 @@ class DnsClient:
     _resolver: Callable[..., ResolverBase] = OneShotResolver
     _hosts: bytes = _HOSTS
 
-    def targets(self, name: str) -> Deferred[Sequence[SrvTarget]]:
-        return Deferred.fromCoroutine(self._look_up_targets(name))
+    def look_up_srv(self, name: str) -> Deferred[Sequence[SrvTarget]]:
+        return Deferred.fromCoroutine(self._query_srv(name))
 
-    def addresses(self, host: str) -> Deferred[frozenset[str]]:
+    def look_up_addresses(self, host: str) -> Deferred[frozenset[str]]:
         return Deferred.fromCoroutine(self._resolve_host(host))
 
-    async def _look_up_targets(self, name: str) -> Sequence[SrvTarget]:
+    async def _query_srv(self, name: str) -> Sequence[SrvTarget]:
         answers = await _await_records(name, self._make_resolver().lookupService(name))
         payloads: list[Payload] = [
             record.payload for record in answers if record.type == dns.SRV
@@ -87,8 +87,8 @@ class DnsClient:
 
     async def _resolve_host(self, host: str) -> frozenset[str]:
         with suppress(LookupFailed):
-            return await _look_up_addresses(HostsResolver(self._hosts), host)
-        return await _look_up_addresses(self._make_resolver(), host)
+            return await _query_addresses(HostsResolver(self._hosts), host)
+        return await _query_addresses(self._make_resolver(), host)
 
     def _make_resolver(self) -> ResolverBase:
         """Make a resolver for one lookup, so that it sees the current resolv.conf."""
@@ -100,7 +100,7 @@ class DnsClient:
         )
 
 
-async def _look_up_addresses(resolver: ResolverBase, host: str) -> frozenset[str]:
+async def _query_addresses(resolver: ResolverBase, host: str) -> frozenset[str]:
     """Look up the IPv4 and IPv6 addresses of a host."""
     found: list[dns.RRHeader] = []
     problem: LookupFailed | Unreachable = LookupFailed(

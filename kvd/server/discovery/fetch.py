@@ -145,8 +145,10 @@ class DiscoveryHttpClient:
             collected = collect_body(response, bytes_max=BYTES_MAX)
             body = await cancellable(collected, _classify_failure)
             if not redirects or response.code not in _REDIRECT_CODES:
-                return DiscoveryResponse(response.code, _etcd_index(response), body)
-            url = urljoin(url, _header(response, b"location"))
+                return DiscoveryResponse(
+                    response.code, _parse_etcd_index(response), body
+                )
+            url = urljoin(url, _header_value(response, b"location"))
             scheme, moved = urlsplit(url).scheme, f"discovery: redirected to {url}"
             if scheme not in {"http", "https"}:
                 raise DiscoveryFailed(moved)
@@ -169,11 +171,11 @@ def _classify_failure(failure: Failure) -> Failure:
     return failure
 
 
-def _header(response: IResponse, name: bytes) -> str:
+def _header_value(response: IResponse, name: bytes) -> str:
     values: list[bytes] = response.headers.getRawHeaders(name) or [b""]
     return values[-1].decode("ascii", "backslashreplace")
 
 
-def _etcd_index(response: IResponse) -> int:
-    text = _header(response, b"x-etcd-index")
+def _parse_etcd_index(response: IResponse) -> int:
+    text = _header_value(response, b"x-etcd-index")
     return int(text) if text.isdecimal() and len(text) < 20 else 0

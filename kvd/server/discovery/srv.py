@@ -46,7 +46,7 @@ class SrvTarget:
 class DnsLookup(Protocol):
     """Looks up DNS records."""
 
-    def targets(self, name: str) -> Deferred[Sequence[SrvTarget]]:
+    def look_up_srv(self, name: str) -> Deferred[Sequence[SrvTarget]]:
         """
         Look up the SRV records of a name.
 
@@ -54,7 +54,7 @@ class DnsLookup(Protocol):
         :raises Unreachable: no name server responded.
         """
 
-    def addresses(self, host: str) -> Deferred[frozenset[str]]:
+    def look_up_addresses(self, host: str) -> Deferred[frozenset[str]]:
         """
         Look up the IP addresses of a host.
 
@@ -75,7 +75,7 @@ async def peer_urls_in_dns(records: DnsLookup, domain: str, suffix: str) -> list
     for scheme, service in _SERVICE_NAMES:
         name = f"_{service}{f'-{suffix}' if suffix else ''}._tcp.{domain}"
         with suppress(LookupFailed):
-            urls += [target.url(scheme) for target in await records.targets(name)]
+            urls += [target.url(scheme) for target in await records.look_up_srv(name)]
     if not 0 < len(urls) <= TARGETS_MAX:
         raise DiscoveryFailed(f"the SRV records of {domain} list {len(urls)} members")
     return urls
@@ -154,7 +154,9 @@ class SrvDiscovery:
             if self._suffix:
                 service += f"-{self._suffix}"  # noqa: PLW2901 -- intentional
             try:
-                targets = await self._records.targets(f"_{service}._tcp.{self._domain}")
+                targets = await self._records.look_up_srv(
+                    f"_{service}._tcp.{self._domain}"
+                )
             except LookupFailed as error:
                 problems.append(
                     f"error querying DNS SRV records for _{service}: {error}"
@@ -238,4 +240,4 @@ class SrvDiscovery:
         address = normalize_ip(host)
         if address:
             return frozenset({address})
-        return await self._records.addresses(host)
+        return await self._records.look_up_addresses(host)

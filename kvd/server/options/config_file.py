@@ -73,7 +73,7 @@ SECTIONS: Final = {
 }
 
 
-class _Mark(Protocol):
+class _YamlPosition(Protocol):
     line: int
     column: int
 
@@ -94,12 +94,12 @@ def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[
         _check_depth_and_aliases(text, path)
         root = yaml.compose(text, Loader=yaml.SafeLoader)
     except yaml.reader.ReaderError as error:
-        location = _format_position(text, error.position)
+        location = _format_text_offset(text, error.position)
         raise ConfigError(
             f"{path}{location}: this character is not allowed in YAML"
         ) from None
     except yaml.MarkedYAMLError as error:
-        location = _format_mark(error.problem_mark or error.context_mark)
+        location = _format_yaml_position(error.problem_mark or error.context_mark)
         reason = quote_for_log(error.problem or error.context or "syntax error")[1:-1]
         raise ConfigError(f"{path}{location}: not valid YAML: {reason}") from None
     # PyYAML raises a plain ValueError for some input, such as an invalid code point.
@@ -191,14 +191,16 @@ def _check_depth_and_aliases(text: str, path: str) -> None:
         elif isinstance(event, yaml.CollectionEndEvent):
             depth -= 1
         if reason:
-            raise ConfigError(f"{path}{_format_mark(event.start_mark)}: {reason}")
+            raise ConfigError(
+                f"{path}{_format_yaml_position(event.start_mark)}: {reason}"
+            )
 
 
 def _decode_utf8(data: bytes, path: str) -> str:
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        location = _format_position(
+        location = _format_text_offset(
             data[: error.start].decode("utf-8-sig"), error.start
         )
         found = f"{data[error.start]:#04x}"
@@ -207,11 +209,11 @@ def _decode_utf8(data: bytes, path: str) -> str:
         ) from None
 
 
-def _format_position(text: str, position: int) -> str:
+def _format_text_offset(text: str, position: int) -> str:
     """Return ``:line:column``, counted from 1, for an offset in the text."""
     lines = text[:position].split("\n")
     return f":{len(lines)}:{len(lines[-1]) + 1}"
 
 
-def _format_mark(mark: _Mark | None) -> str:
+def _format_yaml_position(mark: _YamlPosition | None) -> str:
     return f":{mark.line + 1}:{mark.column + 1}" if mark else ""

@@ -242,7 +242,7 @@ class _SettingsCollector:
         name = option.name
         try:
             if not given.nested and option.is_no_op_value(
-                _flag_text(option.kind, given)
+                _as_flag_value(option.kind, given)
             ):
                 return
             parse_setting(option.kind, given)
@@ -266,10 +266,10 @@ def parse_setting(kind: ValueType, given: Setting) -> object:
     """
     if given.nested:
         raise ValueError("expected a single value or a list, not a YAML mapping")
-    return kind.parse(_flag_text(kind, given))
+    return kind.parse(_as_flag_value(kind, given))
 
 
-def _flag_text(kind: ValueType, given: Setting) -> str:
+def _as_flag_value(kind: ValueType, given: Setting) -> str:
     """
     Return an option's value as it would be written in a command-line flag.
 

@@ -8,7 +8,7 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS
-from kvd.server.bootstrap.join import JoinRequest, JoinResult
+from kvd.server.bootstrap.join import ClusterJoiner, JoinResult
 from kvd.server.options.checks import bootstrap_problems
 from kvd.store.membership.feature_level import NEWEST, READ_REPLICAS
 from kvd.store.membership.members import MemberRecord
@@ -39,7 +39,7 @@ def run_join(world, config=CONFIG, stored=None, looked_up=None):
             looked_up.append(host)
         return succeed(frozenset(NAMES.get(host, ())))
 
-    joining = JoinRequest(
+    joining = ClusterJoiner(
         config=config,
         connect=world.network.endpoint,
         lookup=lookup,

@@ -87,7 +87,7 @@ class DnsHarness:
 
 def test_srv_targets_are_sorted_by_priority(tmp_path):
     send_request = DnsHarness(tmp_path)
-    assert send_request("targets", "s") == [
+    assert send_request("look_up_srv", "s") == [
         SrvTarget(1, "infra0.example.com", 2381),
         SrvTarget(5, "infra1.example.com", 2380),
     ]
@@ -95,24 +95,24 @@ def test_srv_targets_are_sorted_by_priority(tmp_path):
 
 def test_lookup_returns_ipv4_and_ipv6_addresses(tmp_path):
     send_request = DnsHarness(tmp_path)
-    assert send_request("addresses", "a") == {"10.0.0.1"}
-    assert send_request("addresses", "six") == {"fd::2"}
+    assert send_request("look_up_addresses", "a") == {"10.0.0.1"}
+    assert send_request("look_up_addresses", "six") == {"fd::2"}
 
 
 def test_hosts_file_takes_precedence_over_dns(tmp_path):
     send_request = DnsHarness(tmp_path)
-    assert send_request("addresses", "here") == {"10.0.0.7", "fd::7"}
+    assert send_request("look_up_addresses", "here") == {"10.0.0.7", "fd::7"}
     assert send_request.fake_resolver.queries == []
 
 
 @pytest.mark.parametrize(
     ("what", "name", "why"),
     [
-        ("targets", "unknown", "the name does not exist in DNS"),
-        ("targets", "nothing", "the DNS lookup found no SRV records"),
-        ("addresses", "unknown", "the name does not exist in DNS"),
-        ("addresses", "refused", "DNS lookup failed: DNSQueryRefusedError"),
-        ("addresses", "empty", "the DNS lookup found no IP address"),
+        ("look_up_srv", "unknown", "the name does not exist in DNS"),
+        ("look_up_srv", "nothing", "the DNS lookup found no SRV records"),
+        ("look_up_addresses", "unknown", "the name does not exist in DNS"),
+        ("look_up_addresses", "refused", "DNS lookup failed: DNSQueryRefusedError"),
+        ("look_up_addresses", "empty", "the DNS lookup found no IP address"),
     ],
 )
 def test_failed_lookup_reports_the_reason(tmp_path, what, name, why):
@@ -124,11 +124,11 @@ def test_failed_lookup_reports_the_reason(tmp_path, what, name, why):
 @pytest.mark.parametrize(
     ("what", "name", "why"),
     [
-        ("targets", "slow", "DNS lookup of slow failed: DNSQueryTimeoutError"),
+        ("look_up_srv", "slow", "DNS lookup of slow failed: DNSQueryTimeoutError"),
         # The response is too large for UDP, and the TCP fallback times out.
-        ("targets", "long", "DNS lookup of long failed: TCPTimedOutError"),
-        ("addresses", "broken", "DNS lookup of broken failed: DNSServerError"),
-        ("addresses", "half", "DNS lookup of half failed: DNSServerError"),
+        ("look_up_srv", "long", "DNS lookup of long failed: TCPTimedOutError"),
+        ("look_up_addresses", "broken", "DNS lookup of broken failed: DNSServerError"),
+        ("look_up_addresses", "half", "DNS lookup of half failed: DNSServerError"),
     ],
 )
 def test_name_server_failure_is_a_retryable_error(tmp_path, what, name, why):
@@ -139,11 +139,11 @@ def test_name_server_failure_is_a_retryable_error(tmp_path, what, name, why):
 
 def test_name_servers_come_from_the_config_or_resolv_conf(tmp_path):
     send_request = DnsHarness(tmp_path, (("127.0.0.1", 5353),))
-    send_request("targets", "s")
+    send_request("look_up_srv", "s")
     assert send_request.fake_resolver.made[0]["servers"] == [("127.0.0.1", 5353)]
     assert send_request.fake_resolver.made[0]["resolv"] is None
     send_request = DnsHarness(tmp_path)
-    send_request("targets", "s")
+    send_request("look_up_srv", "s")
     assert send_request.fake_resolver.made[0]["servers"] == []
     assert send_request.fake_resolver.made[0]["resolv"] == "/etc/resolv.conf"
 
@@ -152,7 +152,7 @@ def test_dns_lookup_can_be_canceled(tmp_path):
     send_request = DnsHarness(tmp_path)
     waiting: Deferred = Deferred()
     send_request.fake_resolver.lookupService = lambda _: waiting
-    looking = send_request.records.targets("s")
+    looking = send_request.records.look_up_srv("s")
     found = []
     looking.addErrback(found.append)
     looking.cancel()

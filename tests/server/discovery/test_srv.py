@@ -33,10 +33,10 @@ class FakeDns:
         self.hosts = hosts
         self.silent = set(silent)
 
-    def targets(self, name):
+    def look_up_srv(self, name):
         return self.respond(name, self.services.get(name), "is not known")
 
-    def addresses(self, host):
+    def look_up_addresses(self, host):
         found = self.hosts.get(host)
         return self.respond(host, found and frozenset(found), "is unknown")
 
@@ -236,7 +236,7 @@ def test_number_of_srv_records_is_limited():
 
 def test_too_many_srv_records_are_rejected_before_any_target_is_resolved():
     many = FakeDns({HTTP: [TWO[0]] * (TARGETS_MAX + 1)})
-    many.addresses = None
+    many.look_up_addresses = None
     assert "list 101 members" in str(run_discovery(many, look=True))
 
 

@@ -179,7 +179,7 @@ async def _run_migration(
         advance,
         context.duration_flag("quiet"),
     )
-    await move.claim_target(delete_others=context.is_set("delete-others"))
+    await move.prepare_target(delete_others=context.is_set("delete-others"))
     for api, copy in (("2", copy_v2_accounts), ("3", copy_v3_accounts)):
         if source is not target and api in stores:
             await copy(source, target)
@@ -263,7 +263,7 @@ async def _reason_to_skip_v2(source: ClusterClients, target: ClusterClients) -> 
 
 async def _is_api_served(store: Store) -> bool:
     try:
-        await store.read_marker()
+        await store.read_migration_marker()
     except RequestRejected as rejection:
         if rejection.status != HTTPStatus.NOT_FOUND:
             raise
@@ -300,7 +300,7 @@ def _print_report(context: Context, move: Migration, target: ClusterClients) -> 
             context.print_lines(
                 f"{title}: {found.count} keys changed after that and were checked again"
             )
-        for names in mover.problems:
+        for names in mover.problem_keys:
             for line in names.lines:
                 context.warn(f"kvctl: {line}")
             if names.count > len(names.lines):

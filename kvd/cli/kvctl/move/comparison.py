@@ -46,7 +46,7 @@ class WriteBatch:
             self._records[record.key] = record
             self._bytes += record.size_bytes
 
-    def take(self) -> list[tuple[Record, ...]]:
+    def drain(self) -> list[tuple[Record, ...]]:
         """
         Empty this batch, and return its changes in chunks of one transaction each.
         """

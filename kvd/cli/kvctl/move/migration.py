@@ -50,7 +50,7 @@ class Migration:
     _reported_seconds: float = attrs.field(default=0.0, init=False)
     _switched_seconds: float | None = attrs.field(default=None, init=False)
 
-    async def claim_target(self, *, delete_others: bool) -> None:
+    async def prepare_target(self, *, delete_others: bool) -> None:
         """
         Check that the target cluster may be overwritten, and mark it as being migrated
         to.
@@ -62,12 +62,12 @@ class Migration:
         :raises CommandError: if the target has keys that this migration did not write.
         """
         for migrator in self.migrators:
-            if (await migrator.source.read_marker())[1]:
+            if (await migrator.source.read_migration_marker())[1]:
                 raise CommandError(
                     "move: the source is itself the target of an unfinished move; "
                     "check that --from and --to are not swapped"
                 )
-            _, mark = await migrator.target.read_marker()
+            _, mark = await migrator.target.read_migration_marker()
             is_copy = mark == await migrator.source.cluster_id()
             # Even when resuming, do not overwrite the target if the source is empty.
             # The source may have lost its keys, leaving the target as the only copy.
@@ -81,12 +81,14 @@ class Migration:
                     "use --delete-others to replace them"
                 )
         for migrator in self.migrators:
-            await migrator.target.write_marker(await migrator.source.cluster_id())
+            await migrator.target.write_migration_marker(
+                await migrator.source.cluster_id()
+            )
             # If the marker key just written to the target appears in the source, they
             # are the same cluster. Comparing cluster IDs would not work, because
             # clusters with equal initial configurations have equal IDs.
-            if (await migrator.source.read_marker())[1]:
-                await migrator.target.write_marker("")
+            if (await migrator.source.read_migration_marker())[1]:
+                await migrator.target.write_migration_marker("")
                 raise CommandError("move: --from and --to are the same cluster")
         for migrator in self.migrators:
             await migrator.detect_import_support()
@@ -116,7 +118,7 @@ class Migration:
             await self._move_keys()
             if self.is_equal:
                 for migrator in self.migrators:
-                    await migrator.target.write_marker("")
+                    await migrator.target.write_migration_marker("")
         except FirstError as first:
             first.subFailure.raiseException()
         finally:
@@ -172,7 +174,9 @@ class Migration:
         True if the last comparison of source and target found every key copied exactly.
         """
         return not any(
-            names.count for migrator in self.migrators for names in migrator.problems
+            names.count
+            for migrator in self.migrators
+            for names in migrator.problem_keys
         )
 
     @property
@@ -228,7 +232,9 @@ class Migration:
         """
         Report progress, and start the final phase (switchover) if all stores are ready.
         """
-        is_wanted = all(it.is_preparing and it.is_ready for it in self.migrators)
+        is_wanted = all(
+            it.is_preparing and it.is_ready_for_switchover for it in self.migrators
+        )
         if is_wanted and self._switched_seconds is None:
             self._switched_seconds = self._clock.seconds()
             for line in self.warnings:

@@ -105,7 +105,7 @@ class StoreMigrator:
         they are written in the source's order (``docs/design/import.rst``).
     :ivar is_ahead: False if the target's revision has to stay below the source's.
     :ivar is_preparing: True once the switchover is requested. It starts when
-        :attr:`is_ready`.
+        :attr:`is_ready_for_switchover`.
     :ivar is_switching: True once writers have been asked to stop. The migration
         finishes when the stores are equal.
     :ivar is_in_sync: True once a poll has found that the target has all changes.
@@ -183,13 +183,13 @@ class StoreMigrator:
         return self.comparison.count, max(self.comparison.count, self.source.size)
 
     @property
-    def problems(self) -> tuple[ProblemKeys, ...]:
+    def problem_keys(self) -> tuple[ProblemKeys, ...]:
         """The keys that differ, were rejected, or may have been copied inexactly."""
         latest = self.comparison
         return latest.different, latest.rejected, self.full_comparison.lossy
 
     @property
-    def is_ready(self) -> bool:
+    def is_ready_for_switchover(self) -> bool:
         """
         True if clients can be asked to stop writing to the source now.
 
@@ -225,7 +225,7 @@ class StoreMigrator:
         if not self.is_within_one_cluster:
             mark = await self.source.cluster_id()
             position = await self._read_source_revision()
-            self.imports = await self.target.import_marker(mark, position + 1)
+            self.imports = await self.target.import_migration_marker(mark, position + 1)
 
     async def raise_revision_above_source(self, margin: int) -> None:
         """
@@ -252,7 +252,7 @@ class StoreMigrator:
         """
         mark = await self.source.cluster_id()
         if self.imports:
-            self.is_ahead = await self.target.import_marker(mark, goal)
+            self.is_ahead = await self.target.import_migration_marker(mark, goal)
             return
         progress = partial(self._set_progress_step, "raising the revision")
         padded = goal + self.target.history_length
@@ -264,7 +264,7 @@ class StoreMigrator:
             # In a v2-to-v3 migration within one cluster, use kvd's import API only if
             # dummy writes would take too long, because an import cancels all of the
             # cluster's watchers.
-            self.is_ahead = await self.target.import_marker(mark, goal)
+            self.is_ahead = await self.target.import_migration_marker(mark, goal)
 
     def _set_progress_step(self, name: str, done: int, total: int) -> None:
         self._task = name, done, total
@@ -341,7 +341,7 @@ class StoreMigrator:
             target, which would always compare equal to itself.
         """
         before = self._newest
-        position, mark = await self.source.read_marker()
+        position, mark = await self.source.read_migration_marker()
         if mark:
             raise CommandError(
                 "move: the --from URLs now point to the target; they must point to the "
@@ -406,7 +406,7 @@ class StoreMigrator:
         stale, steps = timeline.plan(is_ahead=self.is_ahead)
         await self._replay_writes(stale, steps)
         if self.comparison is self.full_comparison:
-            self._ordered_until, _ = await self.target.read_marker()
+            self._ordered_until, _ = await self.target.read_migration_marker()
             return
         # Only recently written keys were compared. If an older write had to be
         # replayed, it now has a higher revision on the target than keys that followed
@@ -571,7 +571,11 @@ class StoreMigrator:
         is_finished = self.is_switching and (
             is_still or (self._always_compares_all and position == seen_position)
         )
-        is_late = self.is_preparing and self._has_caught_up and not self.is_ready
+        is_late = (
+            self.is_preparing
+            and self._has_caught_up
+            and not self.is_ready_for_switchover
+        )
         if is_finished or is_late:
             watch.close()
 
@@ -591,7 +595,7 @@ class StoreMigrator:
                 self._written = None
 
     async def _write(self, batch: WriteBatch) -> None:
-        for records in batch.take():
+        for records in batch.drain():
             is_removed = any(record.value is None for record in records)
             if is_removed and not self._is_following:
                 # Before deleting keys from the target, check that the source's revision
@@ -630,12 +634,12 @@ async def advance_revision_with_writes(
     :returns: False, without writing, if more than :data:`PADDING_MAX` writes are
         needed.
     """
-    position, _ = await target.read_marker()
+    position, _ = await target.read_migration_marker()
     total = goal - position
     if total > PADDING_MAX:
         return False
     for done in range(0, total, _PADDING_STEP):
         progress(done, total)
         writes = range(min(_PADDING_STEP, total - done))
-        await run_concurrently(writes, lambda _: target.write_marker(mark))
+        await run_concurrently(writes, lambda _: target.write_migration_marker(mark))
     return True

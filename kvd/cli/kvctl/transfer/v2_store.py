@@ -80,7 +80,7 @@ class V2Store:
     async def cluster_id(self) -> str:
         return (await self._clients.send(self._clients.v2.get, "/")).cluster_id
 
-    async def read_marker(self) -> tuple[int, str]:
+    async def read_migration_marker(self) -> tuple[int, str]:
         """
         Return the current index, and the value of the migration's marker key or "".
 
@@ -92,7 +92,7 @@ class V2Store:
             return absent.index, ""
         return found.etcd_index, found.node.value or ""
 
-    async def write_marker(self, cluster_id: str) -> None:
+    async def write_migration_marker(self, cluster_id: str) -> None:
         """
         Mark this cluster as the target of an unfinished migration from ``cluster_id``.
 
@@ -103,7 +103,7 @@ class V2Store:
         else:
             await self._delete_key(_MARKER)
 
-    async def import_marker(self, cluster_id: str, index: int) -> bool:
+    async def import_migration_marker(self, cluster_id: str, index: int) -> bool:
         """
         Write the key that marks a migration's target, with the given etcd index.
 

@@ -167,7 +167,7 @@ class V3Store:
         found = await self._clients.call("cluster/member/list")
         return f"{int(found['header']['cluster_id']):x}"
 
-    async def read_marker(self) -> tuple[int, str]:
+    async def read_migration_marker(self) -> tuple[int, str]:
         """
         Return the current revision, and the value of the migration's marker key or "".
 
@@ -176,7 +176,7 @@ class V3Store:
         found = await self._clients.send(self._clients.v3.range, self._marker_key)
         return found.revision, found.kvs[0].text if found.kvs else ""
 
-    async def write_marker(self, cluster_id: str) -> None:
+    async def write_migration_marker(self, cluster_id: str) -> None:
         """
         Mark this cluster as the target of an unfinished migration from ``cluster_id``.
 
@@ -186,7 +186,7 @@ class V3Store:
         then = [Put(key, cluster_id) if cluster_id else Delete(key)]
         await self._clients.send(client.txn, then=then, idempotent=True)
 
-    async def import_marker(self, cluster_id: str, revision: int) -> bool:
+    async def import_migration_marker(self, cluster_id: str, revision: int) -> bool:
         """
         Write the key that marks a migration's target, with the given revision.
 
@@ -198,7 +198,7 @@ class V3Store:
 
     async def compact(self) -> None:
         """Compact the history up to the current revision."""
-        revision, _ = await self.read_marker()
+        revision, _ = await self.read_migration_marker()
         with suppress(Compacted):
             await self._clients.send(self._clients.v3.compact, revision)
 
@@ -206,7 +206,7 @@ class V3Store:
         return False
 
     async def count(self) -> int:
-        _, mark = await self.read_marker()
+        _, mark = await self.read_migration_marker()
         keys = prefix(self._first)
         found = await self._clients.send(self._clients.v3.range, keys, limit=1)
         return found.count - (bool(mark) and not self._first)

@@ -60,12 +60,12 @@ def test_write_batch_keeps_the_newest_change_per_key_and_fits_the_request_limits
         changes = (Record(b"a", b"%d" % number), Record(b"b", None))
         assert batch.has_capacity(changes)
         batch.add(changes)
-    assert batch.take() == [(Record(b"a", b"499"), Record(b"b", None))]
+    assert batch.drain() == [(Record(b"a", b"499"), Record(b"b", None))]
     batch.add(tuple(Record(b"%d" % number, b"") for number in range(127)))
     assert batch.has_capacity((Record(b"a", b""),))
     assert not batch.has_capacity((Record(b"a", b""), Record(b"b", b"")))
     assert not batch.has_capacity((Record(b"a", b"x" * (1 << 20)),))
-    assert [len(item) for item in batch.take()] == [127]
+    assert [len(item) for item in batch.drain()] == [127]
     batch.add(tuple(Record(b"%d" % number, None) for number in range(300)))
-    assert [len(item) for item in batch.take()] == [128, 128, 44]
-    assert batch.take() == []
+    assert [len(item) for item in batch.drain()] == [128, 128, 44]
+    assert batch.drain() == []

@@ -76,7 +76,7 @@ def test_writes_during_migration_reach_the_target(clusters):
     put_all(source, {"/kept": "1", "/removed": "1"})
     source.result_of(source.v2.set("/removed/a", "1"))
     move = clusters.move(2, 3, when_equal=False)
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: all(item.is_in_sync for item in move.migrators))
     source.result_of(source.v3.txn(then=[Put("/new", "2"), Delete("/removed")]))
@@ -105,7 +105,7 @@ def test_lease_copied_to_the_target_keeps_its_id_and_lives_as_long_as_on_the_sou
     lease = source.result_of(source.v3.lease(3))
     source.result_of(source.v3.put("/session", "ann", lease=lease))
     move = clusters.move(3, when_equal=False)
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 9)
@@ -120,7 +120,7 @@ def test_lease_copied_to_the_target_keeps_its_id_and_lives_as_long_as_on_the_sou
 def start_and_sync(clusters, *apis):
     """Start a migration and wait until it is in sync. Return it and its result list."""
     move = clusters.move(*apis, when_equal=False)
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: all(item.is_in_sync for item in move.migrators))
     return move, results
@@ -166,7 +166,7 @@ def test_resumed_migration_applies_deletes_made_while_interrupted(
     source.result_of(source.v2.set("/removed", "1"))
     source.result_of(source.v2.set("/kept", "1"))
     first = clusters.move(2, 3, when_equal=False)
-    clusters.finish(clusters.start(first.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(first.prepare_target(delete_others=False)))
     running = Deferred.fromCoroutine(first.run())
     results = []
     running.addBoth(results.append)
@@ -188,7 +188,7 @@ def test_resumed_migration_renews_leases_of_already_copied_keys(clusters):
     source.result_of(source.v3.put("/session", "ann", lease=lease))
     clusters.run_migration(clusters.move(3))
     move = clusters.move(3, when_equal=False)
-    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=True)))
     results = clusters.start(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 12)
@@ -328,7 +328,7 @@ def test_switchover_waits_until_the_source_has_had_no_writes_for_the_quiet_perio
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(2, 3, quiet=4)
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     for number in range(4):
         before = source.member.seconds
@@ -344,7 +344,7 @@ def test_explicit_delete_of_a_leased_key_on_the_source_delays_the_switchover(clu
     for number in range(5):
         source.result_of(source.side.call("kv/put", key=b"/%d" % number, lease=1))
     move = clusters.move(3, quiet=4)
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     for number in range(4):
         before = source.member.seconds
@@ -361,7 +361,7 @@ def test_leased_keys_are_copied_again_if_their_lease_is_lost_only_on_the_target(
     lease = source.result_of(source.v3.lease(6))
     source.result_of(source.v3.put("/session", "ann", lease=lease))
     move = clusters.move(3, quiet=9)
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 4)
@@ -374,7 +374,7 @@ def test_writes_outside_the_migrated_prefix_do_not_delay_the_switchover(clusters
     source = clusters.source
     source.result_of(source.v2.set("/app/a", "1"))
     move = clusters.move("/app", quiet=2)
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: source.result_of(source.v2.set("/other", "1")) and results)
     assert move.is_equal
@@ -420,7 +420,7 @@ def test_expiring_leases_do_not_delay_the_switchover(clusters, apis, few_keys):
         source.result_of(source.side.call("kv/put", key=b"/%d" % ttl, lease=ttl))
     move = clusters.move(*apis, when_equal=False, quiet=2)
     move.migrators[0].small_store_keys = few_keys
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: "/12" not in source.tree())
     slow_down_reads(move.migrators[0].source, source.side.v3.clock, 0.04)
@@ -440,7 +440,7 @@ def test_copied_ttl_is_reduced_by_the_time_spent_reading_the_source(clusters):
         source.result_of(source.v2.set(f"/{number:03}", "1", ttl=600))
     move = clusters.move(2, when_equal=False)
     slow_down_reads(move.migrators[0].source, source.side.v3.clock, 0.03)
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: move.migrators[0].is_in_sync)
     left = [item.result_of(item.v2.get("/299")).node.ttl for item in (source, target)]
@@ -497,7 +497,7 @@ class SourceLosingData(V3Store):
     async def records(self, only=None):
         async for item in super().records(only):
             if item.key == b"/5":
-                self.read_marker = self._read_reset_marker
+                self.read_migration_marker = self._read_reset_marker
                 return
             yield item
 
@@ -542,7 +542,7 @@ def test_target_that_lags_behind_the_source_is_not_reported_as_in_sync(clusters)
     only.source = SourceWithSilentWatch(
         source.side, LeaseMirror(source.side, clusters.target.side)
     )
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     running = Deferred.fromCoroutine(move.run())
     clusters.until(lambda: only.comparison.count)
     put_all(source, {"/a": "2"})
@@ -559,13 +559,13 @@ def test_memory_for_tracking_keys_written_during_migration_is_limited(clusters):
     move = clusters.move(3, when_equal=False)
     (only,) = move.migrators
     only.small_store_keys, only.tracked_bytes_max = 3, 1000
-    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=True)))
     results = clusters.start(move.run())
-    clusters.until(lambda: only.is_ready)
+    clusters.until(lambda: only.is_ready_for_switchover)
     for key, is_ready in (("/x" * 300, True), ("/x" * 300, True), ("/y" * 300, False)):
         put_all(source, {key: "1"})
         clusters.until(lambda key=key: key in target.values_by_key())
-        assert only.is_ready == is_ready
+        assert only.is_ready_for_switchover == is_ready
     switch_over(clusters, move, results)
 
 
@@ -606,7 +606,7 @@ def test_v2_to_v3_migration_copies_tree_and_follows_changes(clusters):
     clock = source.side.v3.clock
     one = StoreMigrator(V2AsV3Store(source.side, "/app"), store, clock)
     move = Migration([one], leases, clock, clusters.messages.append)
-    results = clusters.start(move.claim_target(delete_others=False))
+    results = clusters.start(move.prepare_target(delete_others=False))
     clusters.finish(results)
     results = clusters.start(move.run())
     clusters.until(lambda: one.is_in_sync)
@@ -632,10 +632,12 @@ def test_final_comparison_of_large_store_reads_only_changed_keys(
     move = clusters.move(3, when_equal=False)
     (only,) = move.migrators
     only.small_store_keys = 3
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: only.is_in_sync)
-    assert not only.is_ready  # the initial copy wrote too many keys to track
+    assert (
+        not only.is_ready_for_switchover
+    )  # the initial copy wrote too many keys to track
     move.request_switchover()
     clusters.until(lambda: only.is_switching)
     source.result_of(source.v3.txn(then=[Put("/1", "2"), Delete("/2")]))
@@ -664,9 +666,9 @@ def test_key_expiry_during_the_switchover_does_not_force_comparing_all_keys(clus
     move = clusters.move(3, when_equal=False)
     (only,) = move.migrators
     only.small_store_keys = 3
-    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=True)))
     results = clusters.start(move.run())
-    clusters.until(lambda: only.is_ready)
+    clusters.until(lambda: only.is_ready_for_switchover)
     only.target = LateExpiryTarget(target.side, LeaseMirror(source.side, target.side))
     switch_over(clusters, move, results)
     assert only.target.counts > 1
@@ -681,11 +683,11 @@ class LateWriteSource(V3Store):
     def watch(self, after):
         return WriteOnCloseWatch(super().watch(after), self)
 
-    async def read_marker(self):
+    async def read_migration_marker(self):
         if self.late_write is not None:
             write, self.late_write = self.late_write, None
             await write()
-        return await super().read_marker()
+        return await super().read_migration_marker()
 
 
 class WriteOnCloseWatch:
@@ -712,9 +714,9 @@ def test_source_write_just_before_the_final_comparison_still_reaches_the_target(
     (only,) = move.migrators
     only.small_store_keys = 3
     only.source = LateWriteSource(source.side, LeaseMirror(source.side, target.side))
-    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=True)))
     results = clusters.start(move.run())
-    clusters.until(lambda: only.is_ready)
+    clusters.until(lambda: only.is_ready_for_switchover)
     complete = only.full_comparison
     switch_over(clusters, move, results)
     assert "/5" not in target.values_by_key()
@@ -736,7 +738,7 @@ def test_key_whose_lease_just_expired_does_not_count_as_a_cluster_difference(clu
     move = clusters.move(3)
     (only,) = move.migrators
     only.target = V3Store(target.side, ExpiredLeases(source.side, target.side))
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: only.is_switching)
     before = source.member.seconds
@@ -755,7 +757,7 @@ def test_key_deleted_on_the_target_during_the_switchover_is_copied_again(
     move = clusters.move(3)
     (only,) = move.migrators
     only.small_store_keys = 3
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: only.is_switching)
     target.result_of(target.v3.delete("/5"))
@@ -778,7 +780,7 @@ def test_progress_bar_shows_compared_keys_then_replication_lag(clusters):
     move = clusters.move(
         2, 3, when_equal=False, advance=lambda *notified: shown.append(notified)
     )
-    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     fill("ACTIVATE")
     results = clusters.start(move.run())
     clusters.until(lambda: (129, 200) in [notified[:2] for notified in shown])

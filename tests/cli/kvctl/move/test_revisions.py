@@ -34,7 +34,7 @@ class WithoutImport:
     __slots__ = ()
     history_length = 0  # saves 1,000 writes
 
-    async def import_marker(self, cluster_id, position):
+    async def import_migration_marker(self, cluster_id, position):
         return False
 
 
@@ -59,7 +59,7 @@ def make_migration(clusters, api, imports, **options):
 
 
 def start(clusters, move):
-    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    clusters.finish(clusters.start(move.prepare_target(delete_others=True)))
     return clusters.start(move.run())
 
 
@@ -98,8 +98,8 @@ def position(cluster, api):
 def jump_to_revision(cluster, api, revision):
     side = cluster.side
     store = V2Store(side) if api == 2 else V3Store(side, LeaseMirror(side, side))
-    assert cluster.result_of(store.import_marker("jump", revision))
-    cluster.result_of(store.write_marker(""))
+    assert cluster.result_of(store.import_migration_marker("jump", revision))
+    cluster.result_of(store.write_migration_marker(""))
 
 
 def assert_preserved(clusters, api, imports, is_ahead=True):
@@ -181,7 +181,7 @@ def delay_writes(store, clock, seconds):
         return call
 
     kind = type(store)
-    names = "write", "import_records", "write_marker"
+    names = "write", "import_records", "write_migration_marker"
     methods = {name: delayed(getattr(kind, name)) for name in names}
     store.__class__ = type("Delayed", (kind,), {"__slots__": (), **methods})
 
@@ -260,7 +260,7 @@ def test_resumed_migration_updates_the_revisions_of_keys_whose_value_is_unchange
     for key in KEYS:
         source.result_of(put(key, "1"))
     first = make_migration(clusters, api, imports, when_equal=False)
-    clusters.finish(clusters.start(first.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(first.prepare_target(delete_others=False)))
     running = Deferred.fromCoroutine(first.run())
     clusters.until(lambda: first.migrators[0].is_in_sync)
     running.addErrback(lambda _: None).cancel()
@@ -294,7 +294,10 @@ def test_watcher_that_resumes_on_the_target_gets_a_compacted_error(
     if not imports:
         (migrator,) = move.migrators
         kind = type(migrator.target)
-        members = {"__slots__": (), "import_marker": WithoutImport.import_marker}
+        members = {
+            "__slots__": (),
+            "import_migration_marker": WithoutImport.import_migration_marker,
+        }
         migrator.target.__class__ = type("WithFullHistory", (kind,), members)
     clusters.run_migration(move)
     at_the_switch = position(source, api)

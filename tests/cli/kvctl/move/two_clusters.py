@@ -110,6 +110,8 @@ class TwoClusters:
 
     def run_migration(self, move, **claim):
         """Run a migration to completion."""
-        self.finish(self.start(move.claim_target(**{"delete_others": False, **claim})))
+        self.finish(
+            self.start(move.prepare_target(**{"delete_others": False, **claim}))
+        )
         self.finish(self.start(move.run()))
         return move
