@@ -125,7 +125,7 @@ class Config:
     host_whitelist: tuple[str, ...] = ("*",)
     log_level: str = "info"
     debug: bool = False  # If True, log at debug level regardless of log_level.
-    # Pairs of package name and log level.
+    # Log levels for individual packages, as (package name, level) pairs.
     log_package_levels: tuple[tuple[str, str], ...] = ()
     logger: str = "capnslog"
     log_format: str = ""  # "json" or "console". If set, it overrides the logger option.
@@ -279,7 +279,9 @@ class Config:
     # matches. For example, like etcd from 3.5.28 on, kvd requires authentication for
     # the member list and the status.
     reported_etcd_version: str = "3.5.33"
-    join_as_voter: bool = False  # If False, new members start as learners.
+    # If False, added members start as learners and are promoted once they have caught
+    # up.
+    join_as_voter: bool = False
     read_replica: bool = False
     autopilot: bool = False
     # The number of voters that autopilot maintains. 0 means the number of members in

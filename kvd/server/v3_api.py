@@ -82,7 +82,7 @@ class V3Api:
 
     @cached_property
     def watches(self) -> Watches:
-        """The Watch service."""
+        """The gRPC Watch service of the v3 API."""
         return Watches(self.context, self.authorization)
 
     @cached_property

@@ -121,6 +121,6 @@ class WebUi:
         self._metric_sampler.start()
 
     def stop(self) -> None:
-        """Stop recording changes and metrics."""
+        """Stop recording key changes and metrics for the web UI."""
         self._metric_sampler.stop()
         self.changes.stop()

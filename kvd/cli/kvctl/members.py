@@ -56,7 +56,7 @@ def new_member_environment(
 
 
 def _format_member(member: Member, *, is_leader: bool) -> str:
-    """The member's line in ``member list``."""
+    """Format one member's line in the output of ``kvctl member list``."""
     peer_urls = ",".join(member.peer_urls)
     if not member.has_started:
         return f"{member.member_id}[unstarted]: peerURLs={peer_urls}"

@@ -118,7 +118,7 @@ class RegistryV2:
         return parse_size(_string_field(_response_node(response), "value"))
 
     async def read_registrations(self) -> RegistrySnapshot:
-        """Return all registrations under the token."""
+        """Return all members' registrations under the discovery token."""
         response = await self._request("GET", "")
         if response.status != 200:
             raise _error_from_response(response, "discovery: token not found")

@@ -122,7 +122,7 @@ class UpstreamClient:
         return classify_failures(pending, self._clock, self._response_timeout_seconds)
 
     def close(self) -> Deferred[None]:
-        """Close the idle connections."""
+        """Close the pooled connections to members that are not in use."""
         closing = self._pool.closeCachedConnections()
         return cast("Deferred[None]", closing.addCallback(lambda _: None))
 
@@ -130,7 +130,7 @@ class UpstreamClient:
 @implementer(IAgentEndpointFactory)
 @attrs.define(eq=False)
 class _EndpointFactory:
-    """Makes endpoints for the URLs of members."""
+    """Creates the Twisted client endpoint for a member's URL."""
 
     _connect: Callable[[str], IStreamClientEndpoint]
     _prepare: Callable[[object], None]

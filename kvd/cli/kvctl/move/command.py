@@ -1,6 +1,6 @@
 """``kvctl move``: parses the flags, runs the migration in a reactor, and reports."""
 
-# Twisted's Failure has no type annotations.
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.client.v3 import Watch as V3Watch
 
 POLL_SECONDS: Final = 0.3
-"""Interval between polls of the source's revision."""
+"""How often the migration reads the source cluster's current revision."""
 SMALL_STORE_KEYS: Final = 10_000
 TRACKED_BYTES_MAX: Final = 16 << 20
 _ATTEMPTS_MAX: Final = 3

@@ -6,7 +6,7 @@ including Unix sockets, ``--debug`` and SRV discovery. Requests block, so no rea
 needed, and concurrency comes from threads.
 """
 
-# Twisted's Failure has no type annotations.
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
