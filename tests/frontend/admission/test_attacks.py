@@ -270,11 +270,11 @@ def test_working_memory_of_paused_sorts_counts_against_the_memory_budget(
 def test_streams_of_a_lost_connection_count_against_the_budget_until_they_are_gone(
     start_member,
 ):
-    """Most of them complete by themselves before it is their turn to be dropped."""
+    """Most of them end with an error before it is their turn to be dropped."""
     member = start_member()
     client = member.connect("client")
     for _ in range(200):
-        client.start("Put", pb.PutRequest(key=b"a"))
+        client.start("Put", pb.PutRequest(key=b"a", lease=404))
     client.exchange()
     scheduler = member.admission.scheduler
     cleanups = []
