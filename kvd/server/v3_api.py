@@ -148,7 +148,9 @@ class V3Api:
         stored = {**self.kv_and_watch_rpcs(), **leases}
         # The Lock and Election services access keys with their caller's permissions.
         internal_rpcs = self._with_audit(self.authorization.wrap_rpcs(stored))
-        client = ServiceClient(internal_rpcs, self.context.clock)
+        client = ServiceClient(
+            internal_rpcs, self.context.clock, self.context.long_responses
+        )
         maintenance = Maintenance(self.context, self._export_database)
         services: Rpcs = {
             **stored,

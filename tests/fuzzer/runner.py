@@ -36,6 +36,7 @@ STORE = {"a": (4000, 8), "b": (200, 2 << 10), "c": (8, 200 << 10), "d": (1, 1 <<
 """The number and value size of the keys with each prefix, in the v2 and v3 stores."""
 
 _CONNECTION_BYTES = 64 << 10  # what a connection may use outside the budget
+_CLIENT_STREAM_BYTES = 220  # what the attacker itself needs for each open stream
 _OBJECT_BYTES = 64  # the typical size of a block of Python's small-object allocator
 _STORED_BYTES_PER_WAL_BYTE = 200  # deep v2 paths create a directory with two bytes
 _SENT_BYTES_MAX = 64 << 20
@@ -221,7 +222,15 @@ class Run:
         sockets = self._member.epoll.sockets.values()
         allowed = sum([item.kernel_bytes for item in sockets])
         allowed += _CONNECTION_BYTES * sum([not item.is_closed for item in sockets])
-        self._samples.append((heap_bytes() - allowed, self._ledger.used_bytes))
+        self._samples.append(
+            (self._member_heap_bytes() - allowed, self._ledger.used_bytes)
+        )
+
+    def _member_heap_bytes(self) -> int:
+        """Return the memory in use, less that of the attacker's own open streams."""
+        clients = [it for it in self._clients.values() if isinstance(it, Http2Client)]
+        streams = sum([len(client.streams) for client in clients])
+        return heap_bytes() - streams * _CLIENT_STREAM_BYTES
 
     def measure(self) -> Outcome:
         """
@@ -238,7 +247,7 @@ class Run:
             gc.collect()
             self._run(400.0)
         gc.collect()
-        floor = max(before, heap_bytes())
+        floor = max(before, self._member_heap_bytes())
         retained = max([heap - floor for heap, _ in self._samples] + [0])
         sent_bytes = self.sent_bytes
         self._clients.clear()

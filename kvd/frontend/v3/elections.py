@@ -44,6 +44,9 @@ class Elections:
 
     async def campaign(self, caller: Caller, request: pb.CampaignRequest) -> Encoded:
         """Join an election, and respond once the client has become its leader."""
+        return await self._client.run(request, self._campaign(caller, request))
+
+    async def _campaign(self, caller: Caller, request: pb.CampaignRequest) -> Encoded:
         queue = WaitQueue(self._client, caller, request.name)
         entry = await queue.join(lease=request.lease, value=request.value)
         leader = pb.LeaderKey(
@@ -127,7 +130,7 @@ class _ObserveStream:
     # -- RequestStream -----------------------------------------------------------------
 
     def on_request(self, request: pb.LeaderRequest) -> Deferred[None] | None:
-        self._running = Deferred.fromCoroutine(self._stream_leaders(request.name))
+        self._running = self._client.run(request, self._stream_leaders(request.name))
         self._running.addErrback(self._on_failure)
         return None
 

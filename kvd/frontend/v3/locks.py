@@ -18,6 +18,9 @@ class Locks:
 
     async def lock(self, caller: Caller, request: pb.LockRequest) -> Encoded:
         """Wait for a lock, and respond once the client holds it."""
+        return await self._client.run(request, self._lock(caller, request))
+
+    async def _lock(self, caller: Caller, request: pb.LockRequest) -> Encoded:
         queue = WaitQueue(self._client, caller, request.name)
         entry = await queue.join(lease=request.lease, value=b"")
         header = await queue.wait(entry)

@@ -83,7 +83,7 @@ class LongResponses:
                 # Reserve memory even for a small response that has yielded, because
                 # thousands of them can be in progress at once.
                 error = unsendable_response_error(written or 0, SHED_ERROR)
-                return self._reserve_until(size, result, error)
+                return self.reserve_or_abort(size, result, error)
             return result
         return self.evaluate_within_budget(size, begin, track, written).addCallback(
             attach_memory
@@ -133,11 +133,12 @@ class LongResponses:
         """
         if size <= SMALL_BYTES:
             return result
-        return self._reserve_until(size, result, SHED_ERROR)
+        return self.reserve_or_abort(size, result, SHED_ERROR)
 
-    def _reserve_until(
+    def reserve_or_abort(
         self, size: int, result: Deferred[T], error: Rejection
     ) -> Deferred[T]:
+        """Like :meth:`reserve_memory_until`, for any size and with a given error."""
         memory = self._ledger.reserve(self._scheduler.current_flow, None)
         memory.resize(size)
         _abort_on_memory_pressure(memory, result, error)

@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Final, TypeVar
+from collections.abc import Coroutine
+from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, join_chunks
+from kvd.frontend.v3.long_responses import LongResponses
+from kvd.net.admission.control import SHED
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import STOPPED, Rejection, RequestRejected, Status
 
 T = TypeVar("T", bound=pb.Message)
+R = TypeVar("R")
+
+# The memory of a paused Lock or Election call. Its name and value are copied into the
+# keys, comparisons and ranges of the requests that it makes.
+_COROUTINE_BYTES: Final = 4 << 10
+_REQUEST_COPIES: Final = 5
+# Not RESOURCE_EXHAUSTED, because the call may already have written a key.
+_SHED: Final = Rejection(Status.UNKNOWN, SHED)
 
 
 class ServiceClient:
@@ -25,9 +36,23 @@ class ServiceClient:
         later.
     """
 
-    def __init__(self, rpcs: Rpcs, clock: IReactorTime) -> None:
+    def __init__(
+        self, rpcs: Rpcs, clock: IReactorTime, responses: LongResponses
+    ) -> None:
         self._rpcs: Final = rpcs
         self._clock: Final = clock
+        self._responses: Final = responses
+
+    def run(self, request: pb.Message, call: Coroutine[Any, Any, R]) -> Deferred[R]:
+        """
+        Run a coroutine that serves a request, within its client's memory budget.
+
+        :raises RequestRejected: via the Deferred, if it is canceled to free memory.
+        """
+        size = _COROUTINE_BYTES + _REQUEST_COPIES * request.ByteSize()
+        return self._responses.reserve_or_abort(
+            size, Deferred.fromCoroutine(call), _SHED
+        )
 
     async def range(self, caller: Caller, request: pb.RangeRequest) -> pb.RangeResponse:
         """Read a range of keys through the KV service."""

@@ -57,6 +57,7 @@ class WaitQueue:
         key = b"%b/%x" % (self._name, lease)
         put = pb.PutRequest(key=key, value=value, lease=lease)
         first = pb.RequestOp(request_range=first_key_request(self._name))
+        first.request_range.keys_only = True
         response = await self._client.txn(
             self._caller,
             pb.TxnRequest(
@@ -71,7 +72,10 @@ class WaitQueue:
             revision, value = own.create_revision, own.value
         owner = response.responses[1].response_range.kvs[0]
         is_first = owner.create_revision == revision
-        return QueueEntry(key, revision, lease, value, response.header, is_first)
+        # Copy the header, which would otherwise keep the whole response in memory.
+        header = pb.ResponseHeader()
+        header.CopyFrom(response.header)
+        return QueueEntry(key, revision, lease, value, header, is_first)
 
     async def wait(self, entry: QueueEntry) -> pb.ResponseHeader:
         """

@@ -25,7 +25,7 @@ from tests.server.test_service import CONFIG, MemberHarness
 
 KIB, MIB = 1 << 10, 1 << 20
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
-_PATHS = {path.rpartition("/")[2]: path for path in pb.METHODS if "etcd" in path}
+_PATHS = {path.rpartition("/")[2]: path for path in pb.METHODS if "health" not in path}
 _ITERATIONS_MAX = 100_000
 
 

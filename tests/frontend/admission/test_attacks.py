@@ -10,6 +10,7 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import Status
 from tests.client_port import Client
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB
+from tests.fuzzer.runner import heap_bytes
 
 HOLDS = pb.Compare(**EVERYTHING, target="VERSION", result="GREATER")
 
@@ -286,3 +287,30 @@ def test_streams_of_a_lost_connection_count_against_the_budget_until_they_are_go
     while cleanups:
         cleanups.pop()()
     assert member.ledger.used_bytes == 0
+
+
+@pytest.mark.parametrize("method", ["Lock", "Campaign", "Observe"])
+def test_waiting_lock_or_election_call_counts_its_copies_of_the_request(
+    start_member, method
+):
+    member = start_member()
+    name = bytes(10 * KIB)
+    member.call("Lock", pb.LockRequest(name=name + b"x" * (method == "Observe")))
+    call = member.connect("attacker").start(method, pb.LockRequest(name=name))
+    member.settle()
+    assert member.ledger.used_bytes > 5 * len(name)
+    member.shed_everything()
+    member.settle()
+    assert "client-memory-bytes" in call.fields["grpc-message"]
+    assert member.ledger.used_bytes == 0
+
+
+def test_candidates_do_not_each_keep_a_copy_of_the_leaders_value(start_member):
+    member = start_member()
+    member.call("Campaign", pb.CampaignRequest(name=b"a", value=bytes(MIB)))
+    attacker = member.connect("attacker")
+    before = heap_bytes()
+    for _ in range(30):
+        attacker.start("Campaign", pb.CampaignRequest(name=b"a"))
+    member.settle()
+    assert heap_bytes() - before < 10 * MIB

@@ -65,7 +65,9 @@ class Cluster(ServiceHarness):
             **build_rpc_table("etcdserverpb.Watch", watches),
         }
         protect = self.authorization.wrap_rpcs
-        locks = Locks(ServiceClient(protect(stored), self.clock))
+        locks = Locks(
+            ServiceClient(protect(stored), self.clock, self.context.long_responses)
+        )
         self.rpcs = protect(
             {
                 **stored,

@@ -4,11 +4,15 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
+from kvd.base.after_reading import AfterReading
+from kvd.config import Config
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.elections import Elections
 from kvd.frontend.v3.locks import Locks
+from kvd.frontend.v3.long_responses import LongResponses
 from kvd.frontend.v3.service_client import ServiceClient
+from kvd.net.admission.control import AdmissionControl
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import (
     ELECTION_NO_KEY,
@@ -30,7 +34,9 @@ class LockHarness:
     def __init__(self):
         self.store = FakeStore()
         self.clock = Clock()
-        client = ServiceClient(self.store.rpcs, self.clock)
+        admission = AdmissionControl(self.clock, AfterReading(self.clock), Config())
+        responses = LongResponses(admission, self.clock)
+        client = ServiceClient(self.store.rpcs, self.clock, responses)
         self.rpcs = {
             **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
             **coroutine_rpcs("v3electionpb.Election", Elections(client)),
