@@ -109,6 +109,7 @@ class Run:
         self._encoder = Encoder()
         self._requests: list[Requests] = []  # kept, so that their memory cancels out
         self._clients: dict[tuple[int, bool, int], Http1Client | Http2Client] = {}
+        self._http2_clients: list[Http2Client] = []  # including the replaced ones
         self._reading: dict[tuple[int, int], dict] = {}  # the latest ``read`` steps
         self._probe = Socket(member, "10.9.9.9")
         self._probed_at: float | None = None
@@ -162,6 +163,8 @@ class Run:
             socket = Socket(self._member, f"10.1.0.{number % self._case['addresses']}")
             client = (Http2Client if is_http2 else Http1Client)(socket)
             self._clients[lane, is_http2, number] = client
+            if is_http2:
+                self._http2_clients.append(client)
             if (lane, number) in self._reading:
                 client.take_step(self._reading[lane, number], None)
         return client
@@ -228,8 +231,7 @@ class Run:
 
     def _member_heap_bytes(self) -> int:
         """Return the memory in use, less that of the attacker's own open streams."""
-        clients = [it for it in self._clients.values() if isinstance(it, Http2Client)]
-        streams = sum([len(client.streams) for client in clients])
+        streams = sum([len(client.streams) for client in self._http2_clients])
         return heap_bytes() - streams * _CLIENT_STREAM_BYTES
 
     def measure(self) -> Outcome:
@@ -251,6 +253,7 @@ class Run:
         retained = max([heap - floor for heap, _ in self._samples] + [0])
         sent_bytes = self.sent_bytes
         self._clients.clear()
+        self._http2_clients.clear()
         self._requests.clear()
         self._member.epoll.sockets.clear()
         gc.collect()
