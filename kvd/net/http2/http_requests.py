@@ -34,6 +34,8 @@ _UNKNOWN_BYTES: Final = 64 << 10
 # Maximum memory that is reserved for a paused streaming response. Any further unsent
 # data is assumed to be shared with the key-value store.
 _PRODUCER_BYTES_MAX: Final = 64 << 10
+# The memory of a request that is being served, in addition to that of its stream.
+_CALL_BYTES: Final = 6 << 10
 
 
 class HttpRequests(StreamReceiver):
@@ -143,6 +145,7 @@ class _HttpRequest(StreamReceiver):
             call.cancel()
 
     def _submit_request(self) -> None:
+        self._stream.layer.count_stream_memory(self._stream, _CALL_BYTES)
         self._call = Call(self._build_request(), self)
         self._owner.server.submit(self._call)
 

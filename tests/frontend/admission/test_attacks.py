@@ -3,6 +3,7 @@
 import tracemalloc
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from kvd.net.admission.memory_ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
 from kvd.net.http2 import frames
@@ -11,6 +12,7 @@ from kvd.store.mvcc.rpc_errors import Status
 from tests.client_port import Client
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB
 from tests.fuzzer.runner import heap_bytes
+from tests.net.http2.client import Http2Client
 
 HOLDS = pb.Compare(**EVERYTHING, target="VERSION", result="GREATER")
 
@@ -314,3 +316,14 @@ def test_candidates_do_not_each_keep_a_copy_of_the_leaders_value(start_member):
         attacker.start("Campaign", pb.CampaignRequest(name=b"a"))
     member.settle()
     assert heap_bytes() - before < 10 * MIB
+
+
+def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
+    start_member,
+):
+    member = start_member()
+    member.components.node.read_index = Deferred  # Linearizable reads wait forever.
+    client = Http2Client(member)
+    for _ in range(100):
+        client.fetch("POST", "/v3/kv/range", b'{"key":"YQ=="}')
+    assert member.ledger.used_bytes > 100 * 8 * KIB
