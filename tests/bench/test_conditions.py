@@ -14,7 +14,7 @@ from conditions import (
     use_build,
 )
 
-TURNS = """\
+ITERATION_METRICS = """\
 kvd_event_loop_iteration_seconds_bucket{le="0.05"} %d
 kvd_event_loop_iteration_seconds_bucket{le="0.1"} %d
 kvd_event_loop_iteration_seconds_bucket{le="+Inf"} %d
@@ -80,10 +80,11 @@ def test_benchmark_imports_kvd_from_the_given_build_directory(
 def test_longest_reactor_iteration_is_derived_from_the_change_in_histogram_buckets(
     now, longest
 ) -> None:
-    before = iteration_counts((TURNS % (7, 10, 10)).encode())
+    before = iteration_counts((ITERATION_METRICS % (7, 10, 10)).encode())
     assert longest_iteration(before) == 0.1
     assert (
-        longest_iteration(iteration_counts((TURNS % now).encode()) - before) == longest
+        longest_iteration(iteration_counts((ITERATION_METRICS % now).encode()) - before)
+        == longest
     )
 
 

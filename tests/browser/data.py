@@ -12,7 +12,7 @@ from kvd.testing.servers import FORM
 from tests.polling import until
 from tests.servers import HOST, Server
 
-ANSWER_SECONDS = 30
+RESPONSE_SECONDS = 30
 
 
 def write(
@@ -23,7 +23,7 @@ def write(
     headers: Mapping[str, str] = FORM,
 ) -> None:
     """Send a write, and wait for its success; the machine may be busy."""
-    connection = HTTPConnection(HOST, server.port, timeout=ANSWER_SECONDS)
+    connection = HTTPConnection(HOST, server.port, timeout=RESPONSE_SECONDS)
     try:
         connection.request(method, target, body, headers)
         response = connection.getresponse()

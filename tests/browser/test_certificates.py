@@ -22,9 +22,9 @@ def start(files, tmp_path):
     """Return a function that starts a TLS member, optionally requiring client certs."""
     started = []
 
-    def start(*, asks: bool) -> tuple:
+    def start(*, requires_certificate: bool) -> tuple:
         (member,) = tls_cluster(tmp_path, files, 1)
-        if not asks:
+        if not requires_certificate:
             member.options["client-transport-security"] = {
                 "cert-file": files.file("server.pem"),
                 "key-file": files.file("server.key"),
@@ -39,7 +39,7 @@ def start(files, tmp_path):
 
 
 def test_live_updates_work_over_http2(visit, start):
-    member, url = start(asks=False)
+    member, url = start(requires_certificate=False)
     page = visit(url, "#/keys/web/title", ignore_https_errors=True).page
     expect(page.locator("#keys .lines")).to_have_text("Orders")
     put(member, "/web/title", "Our orders")
@@ -51,7 +51,7 @@ def test_live_updates_work_over_http2(visit, start):
 
 
 def test_client_certificate_identifies_the_user(visit, start, files):
-    member, url = start(asks=True)
+    member, url = start(requires_certificate=True)
     for user in ("root", "anna"):
         body = json.dumps({"user": user, "password": "x"})
         write(member, "PUT", f"/v2/auth/users/{user}", body)

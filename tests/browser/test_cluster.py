@@ -91,8 +91,8 @@ def test_restarted_member_shows_its_earlier_downtime_as_recorded_by_its_peers(
         "aria-label",
         re.compile("(follower|leader) .* unreachable .* follower"),
     )
-    story = own.get_by_label("Warnings and cluster events")
-    expect(story).to_contain_text(f"{member.name} became unreachable")
+    event_list = own.get_by_label("Warnings and cluster events")
+    expect(event_list).to_contain_text(f"{member.name} became unreachable")
 
 
 def test_member_started_without_a_quorum_shows_the_cluster_status(visit, members):

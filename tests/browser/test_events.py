@@ -13,7 +13,7 @@ from tests.servers import HOST
 
 MEMORY_BYTES = 1 << 16  # the smallest allowed value
 UNSEEN = 130  # enough to overflow the history, which evicts every 64 changes
-TURN_TAB = """(hidden) => {
+SET_TAB_HIDDEN = """(hidden) => {
     Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
     document.dispatchEvent(new Event("visibilitychange"));
 }"""
@@ -120,10 +120,10 @@ def test_event_log_says_when_changes_were_missed_while_the_tab_was_hidden(
     put(forgetful, "/seen", "2")
     expect(rows(page).first).to_contain_text("/seen")
     with page.expect_event("requestfailed", lambda one: "api/stream" in one.url):
-        page.evaluate(TURN_TAB, True)
+        page.evaluate(SET_TAB_HIDDEN, True)
     for number in range(UNSEEN):
         put(forgetful, "/unseen", f"{number}" * 2000)
-    page.evaluate(TURN_TAB, False)
+    page.evaluate(SET_TAB_HIDDEN, False)
     expect(page.locator("#events")).to_contain_text("changes were missed here")
 
 

@@ -44,7 +44,7 @@ def write_evenly(port: int, paths: list[str], seconds: float) -> int:
         socket.create_connection((HOST, port)) as connection,
         ThreadPoolExecutor(1) as reader,
     ):
-        index = reader.submit(_read_answers, connection, len(paths))
+        index = reader.submit(_read_responses, connection, len(paths))
         for number, path in enumerate(paths):
             line = f"PUT /v2/keys{path} {HEAD}Content-Length: 7\r\n\r\nvalue=x"
             connection.sendall(line.encode())
@@ -53,7 +53,7 @@ def write_evenly(port: int, paths: list[str], seconds: float) -> int:
         return index.result()
 
 
-def _read_answers(connection: socket.socket, count: int) -> int:
+def _read_responses(connection: socket.socket, count: int) -> int:
     for line in connection.makefile("rb"):
         name, _, value = line.partition(b": ")
         count -= name == b"X-Etcd-Index"

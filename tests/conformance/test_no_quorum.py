@@ -19,7 +19,7 @@ pytestmark = pytest.mark.oracle
 
 ELECTION_MS = 500
 TIMEOUT_SECONDS = 5.0 + 2 * ELECTION_MS / 1000
-ANSWERED = (
+SERVED_WITHOUT_QUORUM = (
     "GET /v2/keys/a",
     "GET /v2/keys/no",
     "HEAD /v2/keys/a",
@@ -170,12 +170,12 @@ def test_statistics_count_writes_on_all_members_and_reads_only_on_the_serving_on
             ]
         )
     assert rises[0] == rises[1]
-    asked_rise, *other_rises = rises[1]
+    queried_rise, *other_rises = rises[1]
     local = {"getsSuccess": 1, "getsFail": 17}
-    assert {name: asked_rise[name] for name in local} == local
+    assert {name: queried_rise[name] for name in local} == local
     for rise in other_rises:
-        assert rise == {**asked_rise, **dict.fromkeys(local, 0)}
-    assert all(value for name, value in asked_rise.items() if name != "watchers")
+        assert rise == {**queried_rise, **dict.fromkeys(local, 0)}
+    assert all(value for name, value in queried_rise.items() if name != "watchers")
 
 
 def test_watcher_statistics_count_only_the_watchers_of_the_queried_member(
@@ -265,7 +265,7 @@ def test_member_without_quorum_responds_like_etcd(failing) -> None:
         ]
         for which in (0, 1):
             _check_statistics_without_a_leader(failing[which][last[which]])
-        for step in ANSWERED:
+        for step in SERVED_WITHOUT_QUORUM:
             oracle, subject = (_timed_step(side(which), step) for which in (0, 1))
             assert _normalize_listing(oracle[0]) == _normalize_listing(subject[0]), step
         for step, (first, second) in zip(BLOCKED, waiting, strict=True):

@@ -15,7 +15,7 @@ ORIGINS = "http://a.example:8080,https://b.example:8443"
 HOSTS = "server,127.0.0.1,good.example,2001:db8::1"
 
 
-def ask(
+def raw_request(
     target: bytes, *headers: bytes, method: bytes = b"GET", host: bytes = b"server"
 ) -> RawStep:
     head = b"".join(header + b"\r\n" for header in headers)
@@ -26,14 +26,14 @@ def ask(
 def from_(
     origin: bytes, target: bytes = b"/version", method: bytes = b"GET"
 ) -> RawStep:
-    return ask(target, b"Origin: " + origin, method=method)
+    return raw_request(target, b"Origin: " + origin, method=method)
 
 
 A, B = b"http://a.example:8080", b"https://b.example:8443"
 
 CORS = [
     row("an origin of the list is echoed", from_(A), from_(B)),
-    row("a request without an origin gets no CORS headers", ask(b"/version")),
+    row("a request without an origin gets no CORS headers", raw_request(b"/version")),
     row(
         "an unlisted origin gets no CORS headers",
         from_(b"http://c.example"),
@@ -47,8 +47,8 @@ CORS = [
     ),
     row(
         "the first of two origins is used",
-        ask(b"/version", b"Origin: " + A, b"Origin: http://c.example"),
-        ask(b"/version", b"Origin: http://c.example", b"Origin: " + A),
+        raw_request(b"/version", b"Origin: " + A, b"Origin: http://c.example"),
+        raw_request(b"/version", b"Origin: http://c.example", b"Origin: " + A),
     ),
     row(
         "errors and redirects also have CORS headers",
@@ -65,7 +65,7 @@ CORS = [
         "OPTIONS is always served, with CORS headers for listed origins",
         from_(A, b"/v2/keys", b"OPTIONS"),
         from_(b"http://c.example", b"/v2/keys", b"OPTIONS"),
-        ask(b"/v2/keys", method=b"OPTIONS"),
+        raw_request(b"/v2/keys", method=b"OPTIONS"),
         from_(A, b"*", b"OPTIONS"),
     ),
     row(
@@ -82,39 +82,39 @@ CORS = [
 ALLOWED = [
     row(
         "a whitelisted host is served on any port",
-        ask(b"/version", host=b"good.example"),
-        ask(b"/version", host=b"good.example:80"),
-        ask(b"/version", host=b"good.example:"),
-        ask(b"/version", host=b"[2001:db8::1]:80"),
+        raw_request(b"/version", host=b"good.example"),
+        raw_request(b"/version", host=b"good.example:80"),
+        raw_request(b"/version", host=b"good.example:"),
+        raw_request(b"/version", host=b"[2001:db8::1]:80"),
     ),
     row(
         "an absolute target's host counts",
-        ask(b"http://good.example/version", host=b"bad.example"),
+        raw_request(b"http://good.example/version", host=b"bad.example"),
     ),
 ]
 
 MISDIRECTED = [
     row(sentence, request, deviation="the text of 421 is kvd's own")
     for sentence, request in (
-        ("another host is misdirected", ask(b"/version", host=b"bad.example")),
+        ("another host is misdirected", raw_request(b"/version", host=b"bad.example")),
         (
             "another host with a port is misdirected",
-            ask(b"/v2/keys", host=b"bad.example:2379"),
+            raw_request(b"/v2/keys", host=b"bad.example:2379"),
         ),
-        ("no host is misdirected", ask(b"/version", host=b"")),
-        ("case counts in hosts", ask(b"/version", host=b"GOOD.example")),
-        ("a dot at the end counts", ask(b"/version", host=b"good.example.")),
+        ("no host is misdirected", raw_request(b"/version", host=b"")),
+        ("case counts in hosts", raw_request(b"/version", host=b"GOOD.example")),
+        ("a dot at the end counts", raw_request(b"/version", host=b"good.example.")),
         (
             "the wrong host of an absolute target is misdirected",
-            ask(b"http://bad.example/version", host=b"good.example"),
+            raw_request(b"http://bad.example/version", host=b"good.example"),
         ),
         (
             "a host is looked at before options",
-            ask(b"/v2/keys", method=b"OPTIONS", host=b"bad.example"),
+            raw_request(b"/v2/keys", method=b"OPTIONS", host=b"bad.example"),
         ),
         (
             "a host is looked at before the path",
-            ask(b"//nowhere", host=b"bad.example"),
+            raw_request(b"//nowhere", host=b"bad.example"),
         ),
         (
             "an old client without a host is misdirected",
@@ -122,7 +122,7 @@ MISDIRECTED = [
         ),
         (
             "no origin helps another host",
-            ask(b"/version", b"Origin: " + A, host=b"bad.example"),
+            raw_request(b"/version", b"Origin: " + A, host=b"bad.example"),
         ),
     )
 ]
@@ -130,7 +130,7 @@ MISDIRECTED = [
 
 BY_DEFAULT = row(
     "cross-origin reads need the cors option",
-    ask(b"/version"),
+    raw_request(b"/version"),
     from_(A, b"/v2/keys"),
     from_(A, b"/v2/keys", b"OPTIONS"),
     deviation="etcd allows all origins by default",

@@ -143,10 +143,10 @@ class ExpiringServer(ComparedServer):
     def __init__(self, pauses: list[float]) -> None:
         super().__init__(port=0)
         self._pauses = pauses
-        self.asked: list[str] = []
+        self.requests_seen: list[str] = []
 
     def step(self, step: Step) -> NormalizedResponse:
-        self.asked.append(str(step))
+        self.requests_seen.append(str(step))
         if "PUT" in str(step) or not self._pauses:
             return NormalizedResponse("set")
         pause = self._pauses.pop()
@@ -171,4 +171,4 @@ def test_comparison_with_etcd_is_retried_if_a_key_expired_because_it_ran_too_slo
     oracle, subject = ExpiringServer([0.0, 0.0]), ExpiringServer([0.0, 0.6])
     row = Row("a key is there", (f"PUT $/a value=1&ttl={ttl}", "GET $/a"))
     assert difference in ServerPair(oracle, subject).difference(row)
-    assert len(subject.asked) == 2 * attempts
+    assert len(subject.requests_seen) == 2 * attempts

@@ -134,11 +134,11 @@ RANGES = [
     ),
     row_with_sample_keys(
         "every retained revision",
-        lambda at: [get("\0", "\0", revision=at + each) for each in range(10)],
+        lambda at: [get("\0", "\0", revision=at + number) for number in range(10)],
     ),
     row_with_sample_keys(
         "compacted and future revisions",
-        lambda at: [get("a", revision=each) for each in (1, at - 1, at + 10, -5)],
+        lambda at: [get("a", revision=number) for number in (1, at - 1, at + 10, -5)],
     ),
     row(
         "an unknown sort order",

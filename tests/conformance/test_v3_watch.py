@@ -228,7 +228,7 @@ ROWS = [
     row(
         "one response without fragments, up to 2 MiB",
         lambda at: [
-            *[put("a", str(each) * 400_000) for each in range(5)],
+            *[put("a", str(number) * 400_000) for number in range(5)],
             watch("a", start_revision=at + 1),
             ExpectResponses(2),
         ],
@@ -236,7 +236,7 @@ ROWS = [
     row(
         "fragments",
         lambda at: [
-            *[put("a", str(each) * 430_000) for each in range(5)],
+            *[put("a", str(number) * 430_000) for number in range(5)],
             watch("a", start_revision=at + 1, fragment=True),
             ExpectResponses(3),
             put("a"),

@@ -179,7 +179,7 @@ PATHS = [
     row("an empty query is no query", "GET /version?", "GET $/no?"),
 ]
 
-REFUSALS = [
+REJECTIONS = [
     row(
         "a bad escape in the path returns 400",
         RawStep(get(b"/v2/keys/%zz")),
@@ -594,7 +594,7 @@ CORS = [
     ),
 ]
 
-ROWS = [*CONNECTIONS, *PATHS, *REFUSALS, *BODIES, *CORS]
+ROWS = [*CONNECTIONS, *PATHS, *REJECTIONS, *BODIES, *CORS]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))

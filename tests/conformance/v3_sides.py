@@ -18,7 +18,7 @@ import grpc
 from kvd.store.mvcc import messages as pb
 from tests.polling import WAIT_TIMEOUT_SECONDS
 
-ANSWER_SECONDS: Final = 10.0
+RESPONSE_SECONDS: Final = 10.0
 QUIET_SECONDS: Final = 0.15
 LARGEST: Final = -1  # no limit
 _PATHS: Final = {
@@ -98,7 +98,7 @@ class WatchStream:
     def send(self, request: Any) -> None:
         self._requests.put(request)
 
-    def next(self, seconds: float = ANSWER_SECONDS) -> str:
+    def next(self, seconds: float = RESPONSE_SECONDS) -> str:
         """Return the next response as text, or a note that none arrived."""
         try:
             response = self._responses.get(timeout=seconds)
@@ -113,7 +113,7 @@ class WatchStream:
         events: list[str] = []
         while True:
             try:
-                response = self._responses.get(timeout=ANSWER_SECONDS)
+                response = self._responses.get(timeout=RESPONSE_SECONDS)
             except queue.Empty:
                 return "\n".join([*events, "nothing"])
             if isinstance(response, grpc.RpcError) or not response.events:

@@ -58,7 +58,7 @@ class FreshInstallReader(DocsRunner):
         self.waiting = []
         self.environment = dict(os.environ)
         self._logs = count()
-        self._log_folder = logs
+        self._log_directory = logs
         self.terminal = Terminal(root, self.environment, self._log(), self.shell())
 
     def shell(self) -> list[str]:
@@ -81,7 +81,7 @@ class FreshInstallReader(DocsRunner):
         return running
 
     def _log(self) -> Path:
-        return self._log_folder / f"log{next(self._logs)}"
+        return self._log_directory / f"log{next(self._logs)}"
 
 
 def run(*command: object) -> None:

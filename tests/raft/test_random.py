@@ -32,7 +32,7 @@ class RandomFaultRun:
         self.context = 0
         self.value = 0
         # context -> (member, highest committed index at the time of the read)
-        self.asked = {}
+        self.pending_reads = {}
         for member in self.network:
             member.saves_at_once = self.random.random() < 0.5
         rng = self.random
@@ -123,7 +123,7 @@ class RandomFaultRun:
             self.context += 1
             known = max(self.network.committed, default=0)
             if member.read(self.context):
-                self.asked[self.context] = (member, known)
+                self.pending_reads[self.context] = (member, known)
 
     def change(self, member):
         if member.up and member.raft.role is Role.LEADER:
@@ -141,10 +141,10 @@ class RandomFaultRun:
         """
         Check that each confirmed read covers all entries applied before it started.
         """
-        for context, (member, known) in list(self.asked.items()):
+        for context, (member, known) in list(self.pending_reads.items()):
             if context in member.reads:
                 assert member.reads[context] >= known, f"a stale read: {context}"
-                del self.asked[context]
+                del self.pending_reads[context]
 
     def heal_and_converge(self):
         """Heal all faults, and check that a leader is elected and all logs converge."""

@@ -281,7 +281,7 @@ def test_process_pause_at_any_step_of_a_read_never_yields_stale_data(
                 network.hand_over(network.inflight.pop(0))
         held = [m for m in network.inflight if paused in {m.to, m.sender}]
         network.inflight = [m for m in network.inflight if m not in held]
-        answered_before = dict(network[reader].reads)
+        reads_before = dict(network[reader].reads)
         pause(network, paused)
         # The delayed messages finally arrive, and then time passes.
         network[reader].read(8)
@@ -295,7 +295,7 @@ def test_process_pause_at_any_step_of_a_read_never_yields_stale_data(
         assert late.get(8, committed) >= index_of_concurrent_write(network), (
             "a stale read"
         )
-        if 7 not in answered_before and 7 in late:
+        if 7 not in reads_before and 7 in late:
             assert late[7] >= 4
 
 

@@ -49,7 +49,7 @@ def test_simulator_finds_restart_of_a_joined_member_rejected_as_a_duplicate_join
     )
 
 
-class _CopiedFolder:
+class _ClonedDataDir:
     """A buggy persistence that keeps the directory ID of a cloned machine image."""
 
     def __init__(self, inner):
@@ -73,7 +73,7 @@ class _CopiedFolder:
 def test_simulator_catches_initial_members_that_share_a_cloned_data_directory_id():
     expect(
         "takes part again, and has forgotten all|election safety",
-        factories=Factories(persistence=_CopiedFolder),
+        factories=Factories(persistence=_ClonedDataDir),
         faults=("lost_disk", "power_cut"),
         cloned=True,
     )

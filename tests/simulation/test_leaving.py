@@ -45,7 +45,7 @@ class RemovalScenario:
         for machine in world.cluster.machines.values():
             machine.disk.job_seconds, machine.disk.sync_seconds = random.choice(DISKS)
         self.victim = random.choice([leader, leader, leader, *others]).machine
-        self.asked = random.choice([leader, *others])
+        self.requester = random.choice([leader, *others])
 
     def switch_off(self, machine):
         """Stop a machine, and prevent its automatic restart."""
@@ -70,10 +70,10 @@ class RemovalScenario:
                 self.world.timeline.after(0, then)
 
         def begin():
-            requested = self.asked.node.reconfigure(change)
+            requested = self.requester.node.reconfigure(change)
             requested.addErrback(lambda failure: failure.value).addCallback(responded)
 
-        self.asked.process.after(0, begin)
+        self.requester.process.after(0, begin)
 
     def becomes_available(self):
         """Return True if a leader that can commit a write emerges soon."""
@@ -136,7 +136,7 @@ def survives_faults_during_removal(seed, members, **how):
     for _ in range(random.choice((1, 1, 2))):
         scenario.world.run(random.random() * 4 * slow)
         machine = random.choice(
-            [scenario.victim, scenario.victim, scenario.asked.machine]
+            [scenario.victim, scenario.victim, scenario.requester.machine]
         )
         strike(random, cluster, machine)
     return scenario.becomes_available()

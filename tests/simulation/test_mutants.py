@@ -643,12 +643,12 @@ def test_simulator_finds_bootstrap_that_proceeds_without_hearing_from_all_peers(
         silent.clear()
         return states
 
-    def may_begin(self, member_id, folder_id):
+    def may_bootstrap(self, member_id, directory_id):
         record = self._cluster.member(member_id)
         return record is None or not record.client_urls
 
     monkeypatch.setattr(BootstrapAgreement, "_query_all_peers", deaf)
-    monkeypatch.setattr(DirectoryIds, "may_peer_bootstrap", may_begin)
+    monkeypatch.setattr(DirectoryIds, "may_peer_bootstrap", may_bootstrap)
     monkeypatch.setattr(DirectoryIds, "id_of", lambda self, member_id: UNKNOWN)
     monkeypatch.setattr(
         PeerListener, "_is_directory_id_known", lambda self, hello: True
@@ -710,9 +710,9 @@ def test_simulator_finds_transport_that_cannot_respond_to_unknown_peers(monkeypa
         faults=("reconfigure", "kill"),
         tuning=NO_SNAPSHOTS,
     )
-    for story in (everybody_moves, everybody_else_is_replaced):
+    for scenario in (everybody_moves, everybody_else_is_replaced):
         with pytest.raises(AssertionError):
-            story(factories=Factories(transport=OutboundOnlyTransport))
+            scenario(factories=Factories(transport=OutboundOnlyTransport))
 
 
 def test_simulator_finds_member_that_rejects_connections_from_unknown_peers(

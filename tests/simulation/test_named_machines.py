@@ -158,7 +158,7 @@ def test_watcher_that_switches_members_during_failovers_gets_events_in_order():
         got.append(event)
         since = event.node.modified_index + 1
     world.settle()
-    events = world.cluster.chronicle.events
+    events = world.cluster.event_log.events
     start = events.index(got[0])
     assert got == events[start : start + 60]
 

@@ -345,7 +345,7 @@ def test_member_after_force_new_cluster_never_follows_a_leader_of_the_old_cluste
             world.run(0.1)
     leader = old.lead()
     leader.process.after(0, leader.node.transfer_leadership, added)
-    stranger = old.lead(among=[added])
+    old_cluster_leader = old.lead(among=[added])
     # Leave the forced member without a leader, so that it might follow another.
     new.cluster.restarts = False
     for machine in new.cluster.machines.values():
@@ -357,10 +357,10 @@ def test_member_after_force_new_cluster_never_follows_a_leader_of_the_old_cluste
         new.run(0.1)
         leaders.add(run.raft.leader)
     assert leaders == {0}
-    assert old.cluster.leader() is stranger, "its higher term has no effect"
+    assert old.cluster.leader() is old_cluster_leader, "its higher term has no effect"
     counted = {
         progress.member_id: progress.match
-        for progress in stranger.raft.status().progress
+        for progress in old_cluster_leader.raft.status().progress
     }
     assert counted[forced] == 0
 

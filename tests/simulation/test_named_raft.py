@@ -226,7 +226,7 @@ def test_forwarded_write_is_never_proposed_twice():
             leader = world.lead()
     world.run(4.0)
     world.settle()
-    values = [event.node.value for event in world.cluster.chronicle.events]
+    values = [event.node.value for event in world.cluster.event_log.events]
     assert len(values) == len(set(values))
     assert len(values) > 30
     for number, response in enumerate(results):

@@ -143,7 +143,7 @@ def test_restarting_all_members_reproduces_the_same_keys_and_events():
         world.put(leader, f"/ttl/{number}", "t", ttl=0.5 if number % 2 else 500)
     world.run(2.0)
     world.settle()
-    notified = list(world.cluster.chronicle.events)
+    notified = list(world.cluster.event_log.events)
     keys = [event.node.key for event in notified if event.action != "expire"]
     views = {key: world.value(world.lead(), key) for key in keys if key.startswith("/")}
     for _ in range(2):
@@ -153,7 +153,7 @@ def test_restarting_all_members_reproduces_the_same_keys_and_events():
         world.settle()
         # Each member has republished all events, and they were compared with the
         # history.
-        assert world.cluster.chronicle.events[: len(notified)] == notified
+        assert world.cluster.event_log.events[: len(notified)] == notified
         assert {key: world.value(leader, key) for key in views} == views
 
 

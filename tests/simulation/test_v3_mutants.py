@@ -74,11 +74,11 @@ def test_simulator_finds_compaction_that_cancels_briefly_stalled_watchers():
 
 
 def test_simulator_finds_progress_notification_sent_ahead_of_events(monkeypatch):
-    def answer_at_once(call, looks_max):
+    def respond_immediately(call, looks_max):
         call.send(WatchResponse(watch_id=watches.NO_WATCHER))
         return 1
 
-    monkeypatch.setattr(watches.WatchCall, "send_progress", answer_at_once)
+    monkeypatch.setattr(watches.WatchCall, "send_progress", respond_immediately)
     expect("was promised all", faults=("pause",), v3=True)
 
 

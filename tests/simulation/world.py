@@ -185,4 +185,4 @@ class World:
         return notified
 
     def actions(self, key):
-        return self.cluster.chronicle.actions(key)
+        return self.cluster.event_log.actions(key)

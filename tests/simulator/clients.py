@@ -352,7 +352,7 @@ class WatchingClient(WanderingClient):
         if watch.v2.is_publishing:
             return  # the watcher may be about to receive the latest event
         since = max(self.next_index, watch.since)
-        self._cluster.chronicle.check_no_event(since, watch.v2.index, who=self.name)
+        self._cluster.event_log.check_no_event(since, watch.v2.index, who=self.name)
 
     def _start_watch(self, run: CheckedRun, generation: int) -> None:
         if generation != self._generation:

@@ -87,7 +87,7 @@ class CheckedCluster(SimulatedCluster):
         self.branched: Callable[[CheckedCluster], object] | None = None
         self.leaving: Callable[[CheckedRun], object] = lambda _: None
         self.invariants = Invariants()
-        self.chronicle = EventLog()
+        self.event_log = EventLog()
         self.histories = Histories()
         self.v3_history = V3History()
         self.restarts = True
@@ -144,9 +144,9 @@ class CheckedCluster(SimulatedCluster):
         branch.invariants = invariants
         branch.upgrades = self.upgrades
         branch.histories.ttl_keys.update(self.histories.ttl_keys)
-        tell, self.branched = self.branched, None
-        if tell is not None:
-            tell(branch)
+        callback, self.branched = self.branched, None
+        if callback is not None:
+            callback(branch)
         return branch
 
     def start_forced(self, machine: OperatedMachine) -> None:
@@ -269,7 +269,7 @@ class CheckedCluster(SimulatedCluster):
 
     def assembled(self, run: CheckedRun) -> None:
         name = f"member {run.member_id}, run {run.number}"
-        self.chronicle.follow(run.v2, name)
+        self.event_log.follow(run.v2, name)
         self.v3_history.follow(run.v3, name)
 
     def crashed(self, run: CheckedRun) -> None:

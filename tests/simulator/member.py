@@ -209,7 +209,7 @@ class CheckedRun(Run):
         self.invariants.logs[self.member_id].recovered(
             found.hard_state, found.snapshot, found.entries
         )
-        self._read_folder = opened.persistence.directory_identity
+        self._read_directory_identity = opened.persistence.directory_identity
         opened = super().opened(opened)
         return attrs.evolve(
             opened, persistence=ObservedPersistence(opened.persistence, self)
@@ -228,8 +228,8 @@ class CheckedRun(Run):
         )
         started = await self._beginning.run(opened, read_seconds=0.0)
         self.known_at_join = {record.member_id for record in started[1].remotes}
-        self._folder = await self._read_folder()
-        self.directory_id = self._folder.directory_id
+        self._directory_identity = await self._read_directory_identity()
+        self.directory_id = self._directory_identity.directory_id
         return started
 
     def applier(self, machines: list[StateMachine]) -> ObservedApplier:
@@ -248,7 +248,7 @@ class CheckedRun(Run):
             identity.member_id, identity.cluster_id, self.directory_id
         )
         self._directories = DirectoryIds(
-            initial_members=self._folder.initial_members,
+            initial_members=self._directory_identity.initial_members,
             has_started=True,
             own_id=identity.member_id,
             cluster=self.cluster,

@@ -245,7 +245,7 @@ class SimulatedTransport:
             pair=(self._member_id, member_id),
         )
         rpc_request.start(kind, body)
-        return rpc_request.answer
+        return rpc_request.response
 
     def _send(self, message: Message) -> None:
         network = self._network

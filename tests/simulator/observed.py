@@ -112,13 +112,13 @@ class ObservedPersistence:
     ) -> None:
         run = self._run
 
-        def judged(failure: Failure | None) -> None:
+        def on_saved(failure: Failure | None) -> None:
             if failure is None:
                 run.invariants.saved(run.member_id)
             saved(failure)
 
         run.invariants.saving(run.member_id, hard_state, entries, snapshot)
-        self._inner.save_with_callback(judged, hard_state, entries, snapshot)
+        self._inner.save_with_callback(on_saved, hard_state, entries, snapshot)
 
     def save(
         self,

@@ -213,8 +213,8 @@ class Operator:
         The forced member is removed from its ``initial-cluster``
         (``docs/recovery.rst``, Split brain).
         """
-        heard_of = run.known_at_join & self._cluster.machines.keys()
-        if heard_of != {forced.member_id} or _has_data(run):
+        known = run.known_at_join & self._cluster.machines.keys()
+        if known != {forced.member_id} or _has_data(run):
             return
         others = tuple(
             (name, urls)

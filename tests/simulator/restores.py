@@ -54,7 +54,7 @@ class ReconnectingClient(WanderingClient):
         next_index, next_revision = self._positions()
         self._resume_v2(run, next_index)
         self._resume_v3(run, next_revision)
-        index = max(self._old.chronicle.indexes, default=0)
+        index = max(self._old.event_log.indexes, default=0)
         if run.v2.index < index:
             raise Violated(f"restore: v2 token {run.v2.index + 1} follows {index}")
         revision = self._old.v3_history.last
@@ -74,7 +74,7 @@ class ReconnectingClient(WanderingClient):
                 raise
             return
         seen, kept = (
-            [e for e in cluster.chronicle.events if e.node.modified_index < since]
+            [e for e in cluster.event_log.events if e.node.modified_index < since]
             for cluster in (self._old, self._cluster)
         )
         if seen != kept:

@@ -23,7 +23,7 @@ class SimulatedRpc:
     Links delay and drop both directions like Raft messages. A lost packet or a stopped
     peer breaks the connection, which the caller notices after a timeout.
 
-    :ivar answer: fires with the response in the caller's process.
+    :ivar response: fires with the response in the caller's process.
     """
 
     def __init__(
@@ -40,7 +40,7 @@ class SimulatedRpc:
         self._there = network.link(*pair)
         self._back = network.link(*reversed(pair))
         self._is_lost = self._is_finished = False
-        self.answer: Deferred[bytes] = Deferred()
+        self.response: Deferred[bytes] = Deferred()
 
     def start(self, kind: bytes, body: bytes) -> None:
         """Send the request over the link."""
@@ -86,9 +86,9 @@ class SimulatedRpc:
             return
         self._is_finished = True
         if isinstance(result, bytes):
-            self.answer.callback(result)
+            self.response.callback(result)
         else:
             why = "the connection was lost"
             if result is not None:
                 why = result.getErrorMessage()
-            self.answer.errback(PeerError(why))
+            self.response.errback(PeerError(why))

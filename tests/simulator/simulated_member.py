@@ -387,5 +387,5 @@ class Run:
             self.ready = False
             self._network.left(self.member_id)
             self.machine.run = None
-            for tell in self.ended:
-                tell()
+            for callback in self.ended:
+                callback()

@@ -56,7 +56,7 @@ class Stream:
         if not ok and not self._writing:
             self._abort()
         sender = self._transport
-        sender.process.run(self._tell, ok)
+        sender.process.run(self._report_result, ok)
 
     def _abort(self) -> None:
         """Discard the receiver's partial snapshot. Must not run during a write."""
@@ -64,7 +64,7 @@ class Stream:
             self._target.process.run(self._writer.abort)
             self._writer = None
 
-    def _tell(self, ok: bool) -> None:
+    def _report_result(self, ok: bool) -> None:
         self._transport.owner.events.snapshot_sent(self._message.to, ok=ok)
 
     def _failed(self, failure: Failure) -> None:

@@ -10,13 +10,13 @@ from tests.simulator.invariants import Violated
 
 
 @pytest.fixture
-def chronicle():
+def event_log():
     return EventLog()
 
 
-def member(chronicle, name):
+def member(event_log, name):
     v2 = V2()
-    chronicle.follow(v2, name)
+    event_log.follow(v2, name)
     return v2
 
 
@@ -26,24 +26,24 @@ def do(v2, op, path, value="", **fields):
     v2.publish()
 
 
-def test_event_checker_accepts_members_that_emit_identical_watch_events(chronicle):
-    one, two = member(chronicle, "one"), member(chronicle, "two")
+def test_event_checker_accepts_members_that_emit_identical_watch_events(event_log):
+    one, two = member(event_log, "one"), member(event_log, "two")
     for v2 in (one, two):
         do(v2, Op.SET, "/k", "a")
         do(v2, Op.DELETE, "/k")
-    assert chronicle.indexes == [1, 2]
-    assert chronicle.actions("/k") == ["set", "delete"]
+    assert event_log.indexes == [1, 2]
+    assert event_log.actions("/k") == ["set", "delete"]
 
 
-def test_event_checker_detects_a_member_that_emits_a_different_watch_event(chronicle):
-    one, two = member(chronicle, "one"), member(chronicle, "two")
+def test_event_checker_detects_a_member_that_emits_a_different_watch_event(event_log):
+    one, two = member(event_log, "one"), member(event_log, "two")
     do(one, Op.SET, "/k", "a")
     with pytest.raises(Violated, match="two tells"):
         do(two, Op.SET, "/k", "b")
 
 
-def test_event_checker_detects_a_member_that_skips_a_watch_event(chronicle):
-    one, two = member(chronicle, "one"), member(chronicle, "two")
+def test_event_checker_detects_a_member_that_skips_a_watch_event(event_log):
+    one, two = member(event_log, "one"), member(event_log, "two")
     do(one, Op.SET, "/k", "a")
     do(one, Op.SET, "/k", "b")
     two._store.index += 1
@@ -51,8 +51,8 @@ def test_event_checker_detects_a_member_that_skips_a_watch_event(chronicle):
         do(two, Op.SET, "/k", "b")
 
 
-def test_decreasing_event_index_is_detected(chronicle):
-    one = member(chronicle, "one")
+def test_decreasing_event_index_is_detected(event_log):
+    one = member(event_log, "one")
     do(one, Op.SET, "/k", "a")
     do(one, Op.SET, "/k", "b")
     one._store.index = 0
@@ -61,22 +61,22 @@ def test_decreasing_event_index_is_detected(chronicle):
         do(one, Op.SET, "/k", "c")
 
 
-def test_checker_requires_a_watch_response_to_be_the_next_matching_event(chronicle):
-    one = member(chronicle, "one")
+def test_checker_requires_a_watch_response_to_be_the_next_matching_event(event_log):
+    one = member(event_log, "one")
     for value in "abc":
         do(one, Op.SET, "/k", value)
-    chronicle.check_next_event(2, 2, who="me")
+    event_log.check_next_event(2, 2, who="me")
     with pytest.raises(Violated, match="due was"):
-        chronicle.check_next_event(1, 2, who="me")
+        event_log.check_next_event(1, 2, who="me")
     with pytest.raises(Violated, match="due was"):
-        chronicle.check_next_event(4, 4, who="me")
-    chronicle.check_no_event(3, 2, who="me")
+        event_log.check_next_event(4, 4, who="me")
+    event_log.check_no_event(3, 2, who="me")
     with pytest.raises(Violated, match="not told"):
-        chronicle.check_no_event(3, 3, who="me")
+        event_log.check_no_event(3, 3, who="me")
 
 
-def test_checker_requires_a_non_quorum_read_to_match_some_past_state(chronicle):
-    one = member(chronicle, "one")
+def test_checker_requires_a_non_quorum_read_to_match_some_past_state(event_log):
+    one = member(event_log, "one")
     seen = [read_locally(one, "/k")]
     do(one, Op.SET, "/k", "a")
     seen.append(read_locally(one, "/k"))
@@ -84,7 +84,7 @@ def test_checker_requires_a_non_quorum_read_to_match_some_past_state(chronicle):
     seen.append(read_locally(one, "/k"))
     assert [look.value for look in seen] == [None, "a", None]
     for look in seen:
-        chronicle.check_local_read(look)
+        event_log.check_local_read(look)
     for wrong in (
         LocalRead("/k", 1, 0, None),
         LocalRead("/k", 1, 1, "b"),
@@ -92,20 +92,20 @@ def test_checker_requires_a_non_quorum_read_to_match_some_past_state(chronicle):
         LocalRead("/never", 2, 1, "a"),
     ):
         with pytest.raises(Violated, match="never was true"):
-            chronicle.check_local_read(wrong)
+            event_log.check_local_read(wrong)
 
 
-def test_local_read_helper_propagates_errors_other_than_key_not_found(chronicle):
-    one = member(chronicle, "one")
+def test_local_read_helper_propagates_errors_other_than_key_not_found(event_log):
+    one = member(event_log, "one")
     do(one, Op.SET, "/k", "a")
     with pytest.raises(RequestError):
         read_locally(one, "/k/below")
 
 
 def test_simulated_watch_returns_past_events_at_once_and_waits_for_future_ones(
-    chronicle,
+    event_log,
 ):
-    one = member(chronicle, "one")
+    one = member(event_log, "one")
     do(one, Op.SET, "/k", "a")
     notified = []
     past = OpenWatch(

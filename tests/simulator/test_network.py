@@ -63,7 +63,7 @@ class FakeMember:
     def __init__(self, network, member_id):
         self.recorded = []
         self.member_id = member_id
-        self.refusal = ""
+        self.rejection = ""
         self.addresses = {url(member_id)}
         self.strangers = False
         self.reader = None
@@ -77,7 +77,7 @@ class FakeMember:
         network.endpoints[member_id] = self
 
     def rejection_reason(self, member_id):
-        return self.refusal
+        return self.rejection
 
     def replaced_disk_reason(self, hello):
         return ""
@@ -245,7 +245,7 @@ def test_link_reorders_messages_when_configured_to(world):
 
 
 def test_removed_member_is_notified_and_its_messages_are_dropped(world):
-    world.two.refusal = "you were removed"
+    world.two.rejection = "you were removed"
     world.beat(1)
     world.timeline.run(1)
     assert world.two.recorded == []

@@ -38,7 +38,7 @@ class World:
         self.timeline = Timeline()
         self.network = Network(self.timeline, Random(1))
         self.ports = {}
-        self.asks, self.answers = self.port(1), self.port(2)
+        self.client_port, self.server_port = self.port(1), self.port(2)
 
     def port(self, member_id):
         clock = MachineClock(self.timeline, epoch_ns=0)
@@ -53,7 +53,9 @@ class World:
 
     def dial(self, url=2):
         """Connect, and return the Deferred and a list that collects its outcome."""
-        attempt = self.asks.connect(url).connect(Factory.forProtocol(HelloClient))
+        attempt = self.client_port.connect(url).connect(
+            Factory.forProtocol(HelloClient)
+        )
         outcomes = []
         attempt.addBoth(outcomes.append)
         return attempt, outcomes
@@ -71,24 +73,24 @@ def test_connection_to_a_simulated_peer_port_waits_until_the_member_accepts_it(w
     _, outcomes = world.dial()
     world.run(1)
     assert outcomes == []
-    world.answers.accept(Factory.forProtocol(Echo))
+    world.server_port.accept(Factory.forProtocol(Echo))
     world.run(1)
     assert outcomes[0].received == b"HELLO"
 
 
 def test_peer_port_set_to_reject_closes_inbound_connections(world):
-    world.answers.reject()
+    world.server_port.reject()
     _, outcomes = world.dial()
     world.run(1)
     assert outcomes[0].lost
 
 
 def test_stopped_process_refuses_connections(world):
-    world.answers.accept(Factory.forProtocol(Echo))
+    world.server_port.accept(Factory.forProtocol(Echo))
     _, before = world.dial()
     world.run(1)
-    world.answers.process.end()
-    world.answers.close()
+    world.server_port.process.end()
+    world.server_port.close()
     _, outcomes = world.dial()
     world.run(1)
     assert before[0].lost
@@ -102,7 +104,7 @@ def test_address_without_a_listener_refuses_connections(world):
 
 
 def test_data_sent_during_a_network_partition_is_delivered_after_it_heals(world):
-    world.answers.accept(Factory.forProtocol(Echo))
+    world.server_port.accept(Factory.forProtocol(Echo))
     _, outcomes = world.dial()
     world.run(0.0025)  # connected, with the request in flight
     world.network.cut(2, 1)
@@ -116,7 +118,7 @@ def test_data_sent_during_a_network_partition_is_delivered_after_it_heals(world)
 def test_canceled_attempt_leaves_no_connection_open(world):
     attempt, outcomes = world.dial()
     attempt.cancel()
-    world.answers.accept(Factory.forProtocol(Echo))
+    world.server_port.accept(Factory.forProtocol(Echo))
     world.run(1)
     assert len(outcomes) == 1
-    assert world.answers.connections == world.asks.connections == 0
+    assert world.server_port.connections == world.client_port.connections == 0

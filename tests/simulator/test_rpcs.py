@@ -11,10 +11,10 @@ from tests.simulation.world import World
 def world():
     world = World(3)
     world.lead()
-    world.asked = []
+    world.request_times = []
 
     def response(body):
-        world.asked.append(world.timeline.now)
+        world.request_times.append(world.timeline.now)
         return succeed(body * 2)
 
     for member_id in (1, 2, 3):
@@ -22,12 +22,12 @@ def world():
     return world
 
 
-def ask(world, run):
+def call_leader_from(world, run):
     return world.submit(run, lambda run: run.node.call_leader("double", b"x"))
 
 
 def test_follower_receives_the_leaders_response(world):
-    responses = ask(world, world.others(world.lead())[0])
+    responses = call_leader_from(world, world.others(world.lead())[0])
     assert world.until(lambda: responses) == [b"xx"]
 
 
@@ -37,9 +37,9 @@ def test_rpc_latency_includes_both_link_delays(world):
     world.network.link(follower.member_id, leader.member_id).seconds = 0.2
     world.network.link(leader.member_id, follower.member_id).seconds = 0.1
     started = world.timeline.now
-    responses = ask(world, follower)
+    responses = call_leader_from(world, follower)
     world.until(lambda: responses)
-    assert world.asked[0] - started >= 0.2
+    assert world.request_times[0] - started >= 0.2
     assert world.timeline.now - started >= 0.3
 
 
@@ -50,11 +50,11 @@ def test_lost_request_or_response_is_retried(world, back):
     pair = (follower.member_id, leader.member_id)
     link = world.network.link(*(reversed(pair) if back else pair))
     link.drop = 1.0
-    responses = ask(world, follower)
+    responses = call_leader_from(world, follower)
     world.run(0.2)
     link.drop = 0.0
     assert world.until(lambda: responses) == [b"xx"]
-    assert len(world.asked) == 1 + back
+    assert len(world.request_times) == 1 + back
 
 
 @pytest.mark.parametrize("paused", [False, True])
@@ -65,7 +65,7 @@ def test_rpc_reaches_new_leader_after_old_one_is_isolated_or_paused(world, pause
         leader.process.pause()
     else:
         world.isolate(leader.member_id)
-    responses = ask(world, follower)
+    responses = call_leader_from(world, follower)
     assert world.until(lambda: responses) == [b"xx"]
     leader.process.resume()
 

@@ -243,7 +243,7 @@ class Trial:
 
     def _ttl_left(self) -> set[str]:
         left: set[str] = set()
-        for event in self.cluster.chronicle.events:
+        for event in self.cluster.event_log.events:
             key = event.node.key
             if key in self.cluster.histories.ttl_keys:
                 if event.action == "expire":
@@ -274,11 +274,11 @@ class Trial:
     def check(self) -> None:
         if not self.cluster.is_lost:
             self._check_members()
-        histories, chronicle = self.cluster.histories, self.cluster.chronicle
+        histories, event_log = self.cluster.histories, self.cluster.event_log
         for who, since, index in histories.answers:
-            chronicle.check_next_event(since, index, who=who)
+            event_log.check_next_event(since, index, who=who)
         for one in histories.local_reads:
-            chronicle.check_local_read(one)
+            event_log.check_local_read(one)
         self._check_writes()
         self.cluster.v3_history.check()
         broken = keys_not_linearizable(histories.operations, histories.initial)
@@ -317,7 +317,7 @@ class Trial:
         Also check that no write applied late, and that no key expired twice.
         """
         histories = self.cluster.histories
-        events = self.cluster.chronicle.events
+        events = self.cluster.event_log.events
         notified = Counter(
             event.node.value for event in events if event.node.value is not None
         )

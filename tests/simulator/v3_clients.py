@@ -74,7 +74,7 @@ class V3Client(RandomClient):
         self._seen: dict[bytes, int] = {}  # mod revisions
         self._revision = 1
         self.waiting = 0
-        self._asks = (
+        self._request_senders = (
             *(self._put, self._put, self._txn, self._txn, self._get, self._get),
             *(
                 self._list,
@@ -88,7 +88,7 @@ class V3Client(RandomClient):
 
     def _send_request(self, run: CheckedRun) -> None:
         self._count += 1
-        self._random.choice(self._asks)(run)
+        self._random.choice(self._request_senders)(run)
 
     def _value(self) -> bytes:
         return b"%d.%d" % (self._number, self._count)

@@ -13,12 +13,12 @@ class FakeRaftCore:
     """Records ReadIndex contexts, and rejects them while there is no leader."""
 
     def __init__(self) -> None:
-        self.asked: list[int] = []
+        self.requested_contexts: list[int] = []
         self.has_leader = True
 
     def start_round(self, context: int) -> bool:
         if self.has_leader:
-            self.asked.append(context)
+            self.requested_contexts.append(context)
         return self.has_leader
 
 
@@ -50,7 +50,7 @@ def test_reads_in_one_reactor_iteration_share_a_read_index_request(core, reads):
         reads.wait_for_read_index(now=0.0),
     )
     reads.start_read_index_round(now=0.0)
-    assert core.asked == [1]
+    assert core.requested_contexts == [1]
     reads.confirm_read_index(1, 5)
     release(reads, 5)
     assert (result(first), result(second)) == (5, 5)
@@ -95,7 +95,7 @@ def test_retried_read_gets_a_new_read_index(core, reads):
     reads.start_read_index_round(now=0.0)
     reads.retry_unconfirmed_reads(requested_before=0.5)
     reads.start_read_index_round(now=0.5)
-    assert core.asked == [1, 2]
+    assert core.requested_contexts == [1, 2]
     reads.confirm_read_index(1, 3)
     release(reads, 100)
     assert not read_result.called
@@ -131,9 +131,9 @@ def test_reads_stay_queued_until_there_is_a_leader(core, reads):
     assert reads.has_queued_reads
     core.has_leader = True
     reads.start_read_index_round(now=0.0)
-    assert len(core.asked) == 1
+    assert len(core.requested_contexts) == 1
     reads.start_read_index_round(now=0.0)
-    assert len(core.asked) == 1, "no round starts without queued reads"
+    assert len(core.requested_contexts) == 1, "no round starts without queued reads"
 
 
 def test_read_is_rejected_when_too_many_reads_are_pending(reads):
@@ -206,7 +206,7 @@ def test_leadership_confirmation_completes_without_waiting_for_entries_to_be_app
     read = reads.wait_for_read_index(now=0)
     confirmation = reads.wait_for_read_index(now=0, needs_apply=False)
     reads.start_read_index_round(now=0)
-    reads.confirm_read_index(core.asked[0], 9)
+    reads.confirm_read_index(core.requested_contexts[0], 9)
     release(reads, 3)
     assert result(confirmation) == 9
     assert not read.called

@@ -102,15 +102,17 @@ def test_joining_member_stops_when_a_majority_reports_its_removal():
     assert newcomer.removed == ["it is gone"]
 
 
-@pytest.mark.parametrize("was_told", [True, False], ids=["joined", "started again"])
+@pytest.mark.parametrize(
+    "has_member_list", [True, False], ids=["joined", "started again"]
+)
 def test_joining_member_of_three_stops_only_when_both_peers_say_it_was_removed(
-    was_told,
+    has_member_list,
 ):
     # With the joining member there are three voters, so one report is not enough.
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
     members = world.leader.cluster.members()
-    if was_told:
+    if has_member_list:
         newcomer.remotes = (*members, attrs.evolve(members[0], member_id=3))
     newcomer.start()
     isolate(world, newcomer)

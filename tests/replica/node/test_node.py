@@ -201,14 +201,14 @@ def test_writes_wait_at_most_one_second_for_slow_watcher_notifications():
     put(one, "/a", "1")
     while not notified:
         world.step()
-    told_then = []
+    notified_counts = []
     for _ in range(2):
         pending = [put(one, "/b", str(number)) for number in range(600)]
         while not pending[-1].called:
             world.step()
-        told_then.append(len(notified))
-    assert 1000 <= told_then[0] <= 3000
-    assert told_then[1] >= 5000, "applying waits for the watchers"
+        notified_counts.append(len(notified))
+    assert 1000 <= notified_counts[0] <= 3000
+    assert notified_counts[1] >= 5000, "applying waits for the watchers"
 
 
 def test_quorum_read_sees_every_write_acknowledged_before_it():
@@ -828,10 +828,10 @@ def test_snapshot_writing_keeps_pace_with_a_rapidly_growing_raft_log():
 
 
 @pytest.mark.parametrize(
-    ("chunk_seconds", "chunks_in_piece"), [(0.0, 8), (0.6 * SHORT_BATCH_SECONDS, 2)]
+    ("chunk_seconds", "chunks_per_write"), [(0.0, 8), (0.6 * SHORT_BATCH_SECONDS, 2)]
 )
 def test_quickly_encoded_snapshot_chunks_are_batched_into_one_write(
-    chunk_seconds, chunks_in_piece
+    chunk_seconds, chunks_per_write
 ):
     world = World(1, snapshot_write_bytes=8_000).start()
     snapshots = world[1].node.snapshots
@@ -841,7 +841,7 @@ def test_quickly_encoded_snapshot_chunks_are_batched_into_one_write(
             world.clock.rightNow += chunk_seconds
             yield bytes(1_000)
 
-    assert len(snapshots._encode_next_batch(chunks(), 0)) == chunks_in_piece * 1_000
+    assert len(snapshots._encode_next_batch(chunks(), 0)) == chunks_per_write * 1_000
 
 
 def test_leader_sends_entries_before_writing_them_to_its_wal():
@@ -1016,11 +1016,11 @@ def test_write_forwarded_during_a_leadership_transfer_is_applied_once():
     target.disk.sync_seconds = 0.3
     put(leader, "/first", "1")
     world.run(0.01)
-    handover = leader.node.transfer_leadership(target.member_id)
+    transferring = leader.node.transfer_leadership(target.member_id)
     command = Command(Op.CREATE_IN_ORDER, "/queue", "job")
     result = follower.node.propose("v2", encode_command(command))
     world.run(0.05)
-    assert not handover.called
+    assert not transferring.called
     assert leader.node.proposals.has_queued_proposals
     change = encode_config_change(
         add_request_id_to_change(ConfigChange(ConfigChangeKind.REMOVE, 9), NO_REQUEST)
@@ -1028,7 +1028,7 @@ def test_write_forwarded_during_a_leadership_transfer_is_applied_once():
     leader.node.message_received(
         Propose(leader.member_id, 2, 0, ((EntryKind.CHANGE, change),))
     )
-    assert world.result(handover) is True
+    assert world.result(transferring) is True
     leader.stop()
     assert isinstance(world.result(result, seconds=3.0), AppliedResult)
     world.run(1.0)

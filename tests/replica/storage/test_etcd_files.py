@@ -25,7 +25,7 @@ def with_files(files):
 
 def rejected_path(disk, wal_dir=""):
     settings = StorageSettings(data_dir="/data", wal_dir=wal_dir)
-    folders, calls = set(disk.directories), len(disk.calls)
+    directories, calls = set(disk.directories), len(disk.calls)
     with pytest.raises(StorageError, match="this is etcd data") as caught:
         DataDir(disk, settings).open()
     backup = StorageSettings(data_dir="/backup")
@@ -40,7 +40,7 @@ def rejected_path(disk, wal_dir=""):
                 pause=lambda _: None,
             )
         )
-    assert set(disk.directories) == folders
+    assert set(disk.directories) == directories
     assert len(disk.calls) == calls
     assert not disk.locks
     return caught.value.path

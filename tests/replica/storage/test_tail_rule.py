@@ -369,9 +369,9 @@ def tails(machine, data, starts):
         previous=chain,
         body=b"x" * 1000,
     )
-    stranger = StorageFixture().open()
-    stranger.save(state(term=3), entries(1, 30, term=3))
-    old = bytes(stranger.bytes_of(stranger.segments()[0]))
+    other_wal = StorageFixture().open()
+    other_wal.save(state(term=3), entries(1, 30, term=3))
+    old = bytes(other_wal.bytes_of(other_wal.segments()[0]))
     old = old.replace(struct.pack("<I", salt), b"\1\2\3\4")
     yield from (bytes(size) for size in (1, 31, 32, 33, 512, 4096, 5000))
     yield from (random.randbytes(size) for size in (1, 31, 32, 33, 512, 4096))

@@ -210,16 +210,16 @@ def test_the_result_of_a_canceled_job_is_dropped(reactor, worker):
 
 def test_worker_load_reports_queue_length_and_job_duration():
     now = [5.0]
-    busyness = WorkerLoad(lambda: now[0])
-    assert (busyness.pending_jobs, busyness.current_job_seconds) == (0, 0.0)
-    busyness.submitted += 2
+    load = WorkerLoad(lambda: now[0])
+    assert (load.pending_jobs, load.current_job_seconds) == (0, 0.0)
+    load.submitted += 2
 
     def job():
         now[0] += 3.0
-        return busyness.pending_jobs, busyness.current_job_seconds
+        return load.pending_jobs, load.current_job_seconds
 
-    assert busyness.run_timed(job) == (2, 3.0)
-    assert (busyness.pending_jobs, busyness.current_job_seconds) == (1, 0.0)
+    assert load.run_timed(job) == (2, 3.0)
+    assert (load.pending_jobs, load.current_job_seconds) == (1, 0.0)
     with pytest.raises(ZeroDivisionError):
-        busyness.run_timed(lambda: 1 // 0)
-    assert (busyness.pending_jobs, busyness.current_job_seconds) == (0, 0.0)
+        load.run_timed(lambda: 1 // 0)
+    assert (load.pending_jobs, load.current_job_seconds) == (0, 0.0)

@@ -34,7 +34,7 @@ class MemberQuery:
         self.result = None
         started = world.clock.seconds()
         self.after_seconds = None
-        self.question = Deferred.fromCoroutine(
+        self.deferred = Deferred.fromCoroutine(
             query_members(world.network.endpoint, world.clock, urls)
         )
 
@@ -42,7 +42,7 @@ class MemberQuery:
             self.result = getattr(result, "value", result)
             self.after_seconds = world.clock.seconds() - started
 
-        self.question.addBoth(ended)
+        self.deferred.addBoth(ended)
         world.run(0.01)
 
     @property
@@ -124,7 +124,7 @@ def test_a_canceled_query_closes_its_connection():
     world = cluster_with_records()
     world.network.unreachable.add("http://dark:2380")
     query = MemberQuery(world, "http://dark:2380", "http://m1:2380")
-    query.question.cancel()
+    query.deferred.cancel()
     assert isinstance(query.result, CancelledError)
     world.network.attempts.clear()
     world.run(QUERY_TIMEOUT_SECONDS + 1)

@@ -117,9 +117,9 @@ def test_member_that_has_a_leader_rejects_connections_from_unknown_members(log_l
 def test_handshake_with_member_id_zero_is_rejected():
     # A connection with ID 0 would count as neither verified nor awaiting a handshake.
     world = leader_and_newcomer()
-    stranger = RawPeerClient(world, world.members[1]).hello(member=NOBODY, expected=2)
-    assert stranger.closed
-    assert stranger.hello_response()["refusal"] == RejectionCode.OTHER_MEMBER.value
+    impostor = RawPeerClient(world, world.members[1]).hello(member=NOBODY, expected=2)
+    assert impostor.closed
+    assert impostor.hello_response()["refusal"] == RejectionCode.OTHER_MEMBER.value
 
 
 def test_removed_member_is_rejected_even_without_a_leader():
@@ -146,10 +146,12 @@ def test_peer_is_told_of_its_removal_only_once_the_removal_is_durable_on_a_quoru
     assert one.transport.connected_peers() == {2}
     assert 1 in two.transport.connected_peers()
     assert 1 not in three.transport.connected_peers()
-    founding = RawPeerClient(world, one).hello(
+    bootstrapping = RawPeerClient(world, one).hello(
         member=2, expected=1, purpose=b"founding"
     )
-    assert founding.hello_response()["refusal"] == RejectionCode.UNKNOWN_MEMBER.value
+    assert (
+        bootstrapping.hello_response()["refusal"] == RejectionCode.UNKNOWN_MEMBER.value
+    )
     one.is_removal_established = True
     one.transport.set_peers({})
     world.run(3)
