@@ -123,7 +123,9 @@ def test_whole_lines_are_written_once_a_full_disk_has_space_again(
     assert "No space left on device" in log_lines[0]
 
 
-def test_partial_write_to_a_stream_is_completed_later(monkeypatch, log_lines):
+def test_audit_lines_only_partly_written_to_stdout_are_completed_later(
+    monkeypatch, log_lines
+):
     log, taken = audit_log("stdout"), []
 
     def slow(_descriptor, data):
@@ -208,7 +210,7 @@ def requests_in(records):
 
 
 @pytest.mark.parametrize("result", ["refused", "failed", "unknown"])
-def test_flood_of_failed_requests_is_summarized_and_drops_no_write_records(
+def test_flood_of_failed_requests_is_summarized_and_all_writes_are_still_audited(
     lines, result
 ):
     reject(lines, 5000, result=result)
@@ -270,7 +272,7 @@ def write_large_change(lines, count, size=1):
     lines.log.write_continuation_lines(facts, size, "ann", "::1")
 
 
-def test_write_record_larger_than_the_buffer_is_logged_without_dropping_others(lines):
+def test_audit_record_larger_than_the_buffer_does_not_displace_other_records(lines):
     write_large_change(lines, 50)
     write(lines, "other")
     lines.clock.pump([WRITE_SECONDS] * 50)
@@ -302,7 +304,7 @@ def test_large_audit_records_take_bounded_memory_while_the_disk_hangs(lines, log
     assert len(log_lines) == 1
 
 
-def test_closing_the_audit_log_writes_pending_error_summaries_and_partial_records(
+def test_closing_the_audit_log_flushes_everything_that_is_still_pending(
     lines,
 ):
     reject(lines, 100)

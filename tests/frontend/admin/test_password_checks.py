@@ -126,7 +126,7 @@ def test_full_queue_drops_a_password_check_of_a_client_with_a_failed_login():
     assert harness.order[:2] == ["running", "good"]
 
 
-def test_full_queue_drops_a_password_check_of_the_address_with_the_most_queued():
+def test_full_queue_drops_a_password_check_from_the_address_that_queued_most():
     """A client that invents user names has many queues but only one address."""
     harness = CheckHarness(waiting_max=3)
     harness.submit("running", "z", "z")
@@ -146,7 +146,7 @@ def test_full_queue_rejects_a_new_password_check_if_all_clients_have_equal_prior
     assert harness.refused == ["second"]
 
 
-def test_cancel_removes_a_waiting_check_but_not_a_running_one():
+def test_canceling_a_password_check_removes_it_only_if_it_has_not_started():
     harness = CheckHarness()
     running = harness.submit("running", "a", "u")
     waiting = [harness.submit(f"waiting{number}", "a", "u") for number in range(2)]
@@ -158,7 +158,7 @@ def test_cancel_removes_a_waiting_check_but_not_a_running_one():
     assert sorted(harness.refused) == ["running", "waiting1"]
 
 
-def test_exception_in_a_check_fails_only_its_own_request():
+def test_exception_in_a_password_check_fails_only_its_own_request():
     harness = CheckHarness()
     failed = []
     checks = harness.checks
@@ -193,7 +193,7 @@ def test_failed_login_flood_is_rejected_without_scanning_the_queue():
     assert looks.asked <= 2
 
 
-def test_retrying_a_dropped_password_check_at_once_cannot_overfill_the_queue():
+def test_retry_of_a_dropped_password_check_cannot_exceed_the_queue_limit():
     harness = CheckHarness(waiting_max=3)
     waiting = []
 
@@ -211,7 +211,7 @@ def test_retrying_a_dropped_password_check_at_once_cannot_overfill_the_queue():
     assert harness.refused == ["flood0 again"]
 
 
-def test_finished_checks_leave_no_state_behind():
+def test_finished_password_checks_leave_no_per_client_state():
     harness = CheckHarness()
     for number in range(5):
         harness.submit(str(number), f"a{number}", "u")

@@ -72,7 +72,7 @@ def test_v2_keys_request_is_counted_in_metrics_as_in_etcd(
     assert counted(port) == (received, failed, succeeded)
 
 
-def test_watch_is_counted_in_request_metrics_only_when_it_is_rejected(make_port):
+def test_v2_watch_is_counted_in_request_metrics_only_if_it_fails(make_port):
     port = make_port(event_history=1)
     for _ in range(3):
         port.request("PUT", "/v2/keys/a", "value=1")
@@ -139,7 +139,7 @@ READY = (
 )
 
 
-def test_probe_returns_ok_and_lists_its_checks_when_verbose(port):
+def test_livez_and_readyz_return_ok_and_list_their_checks_when_verbose(port):
     for name, all_ in (("livez", ALIVE), ("readyz", READY)):
         response = port.request("GET", f"/{name}")
         assert (response.status, response.body) == (200, b"ok\n")
@@ -201,7 +201,7 @@ def test_learner_fails_the_readiness_probe(port):
     assert port.request("GET", "/readyz/non_learner").status == 503
 
 
-def test_standby_learner_passes_the_readiness_probe_with_autopilot(make_port):
+def test_learner_passes_the_readiness_probe_if_autopilot_is_enabled(make_port):
     port = make_port(autopilot=True)
     learners = Configuration(frozenset(), frozenset({port.member.member_id}))
     port.member.raft = attrs.evolve(port.member.raft, configuration=learners)
@@ -359,7 +359,7 @@ def test_oversized_log_level_body_is_rejected(port, read):
     assert json.loads(response.body) == {"message": "Invalid json body"}
 
 
-def test_log_level_of_an_embedding_application_cannot_be_changed(port, read):
+def test_log_level_cannot_be_changed_when_kvd_is_embedded_in_an_application(port, read):
     port.diagnostics.owns_log = False
     (response,) = read(put(port, '{"Level":"DEBUG"}')[0])
     assert response.status == 501
@@ -408,7 +408,9 @@ def test_metrics_port_limits_connections_and_skips_host_and_cors_checks():
 
 
 @pytest.mark.parametrize("path", ["/metrics", "/health", "/livez", "/readyz"])
-def test_metrics_port_serves_before_the_client_port_opens(metrics_port, path):
+def test_metrics_port_responds_while_the_client_port_is_not_open_yet(
+    metrics_port, path
+):
     response = metrics_port.request("GET", path)
     assert response.status == 200
     assert response["Access-Control-Allow-Origin"] is None
@@ -423,7 +425,9 @@ def test_metrics_port_returns_404_for_other_paths(metrics_port, path):
         assert (response.status, response.body) == (404, b"404 page not found\n")
 
 
-def test_metrics_port_redirects_unclean_paths_and_rejects_options(metrics_port):
+def test_metrics_port_redirects_double_slash_paths_and_rejects_options_method(
+    metrics_port,
+):
     response = metrics_port.request("GET", "//metrics?a=b")
     assert (response.status, response["Location"]) == (301, "/metrics?a=b")
     assert metrics_port.request("OPTIONS", "/health").status == 405
@@ -437,7 +441,7 @@ def test_metrics_port_has_its_own_connection_limit(metrics_port):
     assert isinstance(metrics_port.clock, Clock)
 
 
-def test_disk_space_check_accepts_its_deprecated_name(port):
+def test_readyz_accepts_the_deprecated_name_of_the_disk_space_check(port):
     single = port.request("GET", "/readyz/room?verbose")
     assert single.body == b"[+]disk_space ok\ndisk_space check passed\n"
     excluded = port.request("GET", "/readyz?verbose&exclude=room")

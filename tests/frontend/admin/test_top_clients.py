@@ -28,7 +28,7 @@ class Ranking:
                 return end.value
 
 
-def test_per_client_rates_are_computed_over_the_time_since_an_earlier_report():
+def test_client_request_rates_are_computed_relative_to_an_earlier_report():
     ranking = Ranking()
     flow = ranking.admission.track_connection("10.0.0.1")
     flow.cpu_seconds, flow.requests = 100.0, 1000
@@ -45,7 +45,7 @@ def test_per_client_rates_are_computed_over_the_time_since_an_earlier_report():
     assert ranking.report()["seconds"] is None
 
 
-def test_largest_user_of_each_resource_is_listed_among_many_clients():
+def test_report_includes_the_top_consumer_of_each_resource_among_many_clients():
     ranking = Ranking()
     ranking.report()
     flows = [ranking.admission.track_connection(f"host{n}") for n in range(1000)]
@@ -59,7 +59,7 @@ def test_largest_user_of_each_resource_is_listed_among_many_clients():
     assert names == [f"address host{number}" for number in expected]
 
 
-def test_client_usage_report_is_empty_while_another_is_still_being_built():
+def test_concurrent_request_for_the_top_clients_report_gets_an_empty_list():
     ranking = Ranking()
     for number in range(500):
         ranking.admission.track_connection(f"host{number}").watchers = 1

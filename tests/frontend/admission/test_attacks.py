@@ -73,7 +73,7 @@ def test_unread_responses_on_many_connections_stay_within_the_memory_budget(
     assert waiting.status == 0
 
 
-def test_read_only_compares_never_enter_the_raft_log(start_member):
+def test_transactions_with_only_comparisons_never_enter_the_raft_log(start_member):
     """A7."""
     member = start_member()
     member.fill(300)
@@ -88,7 +88,9 @@ def test_read_only_compares_never_enter_the_raft_log(start_member):
 
 
 @pytest.mark.parametrize("keys", [10, 300])
-def test_write_does_not_wait_behind_a_flood_of_range_compares(start_member, keys):
+def test_put_is_not_delayed_by_a_flood_of_transactions_that_compare_key_ranges(
+    start_member, keys
+):
     """A7: each transaction is cheap on its own, but thousands of them were not."""
     member = start_member()
     member.fill(keys)
@@ -201,7 +203,7 @@ def test_concurrent_range_streams_do_not_each_copy_a_large_chunk(
     assert {(call.status, call.size > 3 * MIB) for call in calls} == {(0, True)}
 
 
-def test_burst_of_range_streams_cannot_exceed_the_backlog_of_its_connection(
+def test_unread_range_streams_stay_near_the_connections_unsent_data_limit(
     start_member,
 ):
     """A6: the backlog is checked when a step runs, not only when it is queued."""
@@ -214,7 +216,7 @@ def test_burst_of_range_streams_cannot_exceed_the_backlog_of_its_connection(
     assert BACKLOG_BYTES_MAX < member.peak_bytes < BACKLOG_BYTES_MAX + 4 * MIB
 
 
-def test_unread_backup_download_is_aborted_before_its_history_fills_the_quota(
+def test_stalled_backup_is_aborted_before_retained_history_fills_the_quota(
     start_member,
 ):
     """A4."""
@@ -250,7 +252,7 @@ def test_unread_backup_download_is_aborted_before_its_history_fills_the_quota(
         ("Range", {"sort_order": "DESCEND"}, 10),
     ],
 )
-def test_working_memory_of_paused_sorts_counts_against_the_memory_budget(
+def test_memory_used_by_sorted_ranges_in_progress_counts_against_the_budget(
     start_member, method, options, count
 ):
     member = start_member()
@@ -270,7 +272,7 @@ def test_working_memory_of_paused_sorts_counts_against_the_memory_budget(
     assert peak_bytes < 2 * member.peak_bytes
 
 
-def test_streams_of_a_lost_connection_count_against_the_budget_until_they_are_gone(
+def test_memory_of_a_lost_connections_streams_is_counted_until_they_are_freed(
     start_member,
 ):
     """Most of them end with an error before it is their turn to be dropped."""

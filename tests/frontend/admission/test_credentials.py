@@ -80,7 +80,7 @@ def test_large_gateway_request_is_denied_and_audited_without_being_parsed(audite
     assert (line["what"], line["result"]) == ("KV/Put", "refused")
 
 
-def test_large_request_is_served_once_if_this_member_learns_of_its_auth_token_late(
+def test_large_request_succeeds_on_a_lagging_member_once_its_token_is_applied(
     audited,
 ):
     """The token was issued by another member, and this one is behind."""

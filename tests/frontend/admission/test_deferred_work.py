@@ -69,7 +69,7 @@ def sign_in_together(port, count):
     return clients
 
 
-def test_requests_awaiting_one_password_check_each_use_their_own_clients_cpu_share():
+def test_requests_sharing_a_password_check_are_each_charged_to_their_own_client():
     port = Port()
     enable_auth(port)
     scheduler, flows = port.admission.scheduler, []

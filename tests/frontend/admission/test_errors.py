@@ -53,7 +53,7 @@ def assert_exhausted(call):
     assert "client-memory-bytes" in call.fields["grpc-message"]
 
 
-def test_largest_memory_consumer_gets_resource_exhausted_and_a_new_client_is_served(
+def test_client_using_the_most_memory_is_rejected_so_a_new_client_can_be_served(
     start_member,
 ):
     member = start_member(client_memory_bytes=2 * MIB)
@@ -90,7 +90,7 @@ def test_watch_dropped_to_free_memory_gets_resource_exhausted(member):
     assert member.components.v3_api.watches.watcher_count == 0
 
 
-def test_response_dropped_for_memory_resets_with_enhance_your_calm_only_for_reads(
+def test_memory_pressure_resets_reads_as_overloaded_but_writes_as_internal_error(
     member,
 ):
     member.call("Put", LARGE_PUT)
@@ -104,7 +104,7 @@ def test_response_dropped_for_memory_resets_with_enhance_your_calm_only_for_read
     )
 
 
-def test_error_for_a_response_dropped_for_memory_says_the_transaction_was_applied(
+def test_client_is_told_its_transaction_was_applied_if_the_response_is_dropped(
     member,
 ):
     pause_long_responses(member)
@@ -120,7 +120,7 @@ def test_error_for_a_response_dropped_for_memory_says_the_transaction_was_applie
 
 
 @pytest.mark.parametrize("method", ["Put", "Txn"])
-def test_grpc_write_gets_resource_exhausted_only_if_it_is_not_applied(member, method):
+def test_applied_grpc_write_never_fails_with_resource_exhausted(member, method):
     """The write is shed after 0, 1, 2 ... iterations, until that is too late."""
     outcomes = set()
     compare = pb.Compare(**EVERYTHING, target="VERSION", result="LESS", version=999)
@@ -221,7 +221,7 @@ def test_gateway_read_dropped_to_free_memory_gets_429_with_retry_after(member):
     assert SHED in response.body.decode()
 
 
-def test_applied_gateway_transaction_gets_no_429_if_its_response_is_dropped(member):
+def test_applied_gateway_transaction_returns_500_not_429_if_response_is_dropped(member):
     pause_long_responses(member)
     success = [{"request_put": {"key": "YQ=="}}, {"request_range": JSON_ALL}]
     client = member.post("client", "kv/txn", {"success": success})

@@ -127,7 +127,9 @@ def test_large_request_does_not_deadlock_on_the_memory_held_by_its_own_body(
     assert call.status == 0
 
 
-def test_open_gateway_watch_over_http2_keeps_no_memory_for_its_body(start_member):
+def test_gateway_watch_over_http2_frees_its_request_body_while_it_stays_open(
+    start_member,
+):
     """Its principal's next large request would wait for a release that never comes."""
     member = start_member()
     body = b'{"create_request":{"key":"YQ=="}}' + b" " * (100 * KIB)

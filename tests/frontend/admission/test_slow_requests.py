@@ -71,7 +71,7 @@ THROUGH_RAFT = [
 
 
 @pytest.mark.parametrize(("send", "method", "keys"), THROUGH_RAFT)
-def test_request_that_waits_for_raft_is_logged_as_replicating(
+def test_slow_request_log_attributes_the_wait_for_raft_to_replication(
     start_member, slow, send, method, keys
 ):
     member = start_member()
@@ -95,7 +95,9 @@ def test_request_that_waits_for_raft_is_logged_as_replicating(
         v2(V2_GET.format("false")),
     ],
 )
-def test_request_that_waits_for_the_cpu_is_logged_as_queued(start_member, slow, send):
+def test_slow_request_log_attributes_the_wait_for_cpu_time_to_queuing(
+    start_member, slow, send
+):
     member = start_member()
     scheduler, connect = member.admission.scheduler, member.connect
 
@@ -111,7 +113,9 @@ def test_request_that_waits_for_the_cpu_is_logged_as_queued(start_member, slow, 
     assert [phases(event) for event in slow] == [[400, 0, 0]]
 
 
-def test_slow_apply_is_logged_as_executing(start_member, slow, monkeypatch):
+def test_slow_request_log_attributes_a_slow_state_machine_apply_to_execution(
+    start_member, slow, monkeypatch
+):
     member = start_member()
     apply = type(member.v3).apply
 
@@ -125,7 +129,7 @@ def test_slow_apply_is_logged_as_executing(start_member, slow, monkeypatch):
     assert [phases(event) for event in slow] == [[0, 100, 300]]
 
 
-def test_slow_write_abandoned_by_its_client_is_logged_in_the_replicating_phase(
+def test_slow_write_is_logged_even_if_its_client_disconnects_before_it_commits(
     start_member, slow
 ):
     member = start_member()

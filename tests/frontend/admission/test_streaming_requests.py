@@ -59,7 +59,7 @@ def test_large_gateway_stream_request_is_parsed_incrementally(start_member, path
     assert b"too many values" in response.body
 
 
-def test_range_stream_request_counts_against_memory_budget_while_response_is_unread(
+def test_open_range_stream_counts_its_request_against_the_memory_budget(
     start_member,
 ):
     member = start_member(client_memory_bytes=8 * MIB)
@@ -74,7 +74,7 @@ def test_range_stream_request_counts_against_memory_budget_while_response_is_unr
     assert member.ledger.used_bytes >= used_bytes + MIB
 
 
-def test_watch_request_counts_against_the_memory_budget_while_the_service_is_busy(
+def test_watch_request_awaiting_authorization_counts_against_the_memory_budget(
     start_member,
 ):
     member = start_member()
@@ -95,7 +95,7 @@ def test_watch_request_counts_against_the_memory_budget_while_the_service_is_bus
     assert member.ledger.used_bytes < 64 * KIB
 
 
-def test_gateway_stream_request_counts_against_the_memory_budget_until_dropped(
+def test_open_gateway_stream_counts_its_request_against_the_memory_budget(
     start_member,
 ):
     member = start_member()

@@ -45,7 +45,7 @@ def test_contradictory_clock_samples_give_no_offset_estimate():
     assert clock_offset([]) is None
 
 
-def test_clock_offset_ranges_can_be_subtracted_and_give_a_lower_bound_on_skew():
+def test_minimum_clock_skew_is_derived_from_the_bounds_on_two_clock_offsets():
     assert ClockOffsetBounds(1, 2).relative_to(
         ClockOffsetBounds(-1, 0.5)
     ) == ClockOffsetBounds(0.5, 3)
@@ -61,7 +61,7 @@ def messages(**members):
     return " | ".join(check_clock.message for check_clock in check_clocks(members))
 
 
-def test_synchronized_clocks_are_reported_with_the_measurement_precision():
+def test_report_of_synchronized_clocks_states_the_measurement_precision():
     found = messages(m1=samples(0.0), m2=samples(0.1))
     assert levels(m1=samples(0.0), m2=samples(0.1)) == [Level.OK, Level.OK]
     assert "no clock skew between members (measured to within 0.2 s)" in found

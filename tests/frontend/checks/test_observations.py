@@ -84,7 +84,7 @@ def test_metrics_are_found_by_name_and_labels():
     assert seen.int_metric("kvd_store_index") is None
 
 
-def test_metric_total_is_none_if_metrics_are_unavailable():
+def test_sum_of_a_metric_is_none_if_the_metrics_endpoint_is_unavailable():
     seen = observed({"/metrics": json_response(b"", 404)})
     assert seen.sum_metric("etcd_http_received_total", method=("GET",)) is None
     assert seen.problem == "http://m1/metrics returned HTTP status 404"
@@ -132,7 +132,7 @@ def test_status_fields_that_a_member_does_not_report_are_none():
     assert seen.lags == {}
 
 
-def test_no_leader_is_distinguished_from_unknown_leader():
+def test_member_reporting_leader_id_zero_is_recorded_as_having_no_leader():
     status = {"raft.status": {"lead": "0", "raftState": "StateCandidate", "term": "x"}}
     seen = observed({"/debug/vars": json_response(status)})
     assert (seen.leader, seen.state, seen.term) == ("", "candidate", None)

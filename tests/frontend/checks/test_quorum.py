@@ -64,7 +64,7 @@ def test_unreachable_member_warns_with_the_remaining_fault_tolerance():
     )
 
 
-def test_lost_quorum_is_a_problem_that_states_the_member_counts():
+def test_lost_quorum_is_reported_with_the_healthy_and_required_member_counts():
     found = messages_by_topic(
         LEADER, unreachable_observation("m2"), unreachable_observation("m3")
     )
@@ -74,7 +74,7 @@ def test_lost_quorum_is_a_problem_that_states_the_member_counts():
     )
 
 
-def test_unhealthy_member_is_reported_as_a_problem():
+def test_unhealthy_member_fails_the_members_check():
     sick = healthy_observation("m3", healthy=False, leader="")
     assert messages_by_topic(LEADER, healthy_observation("m2"), sick)["members"] == (
         "m3 reports that it is unhealthy and has no leader"
@@ -117,7 +117,7 @@ def test_quota_alarm_is_reported_once_and_does_not_affect_quorum():
         ),
     ],
 )
-def test_authentication_on_only_one_api_is_reported_once(v2, v3, output):
+def test_auth_enabled_for_only_one_of_v2_and_v3_is_reported_once(v2, v3, output):
     metrics = {
         f"kvd_authentication{{api={api}}}": on
         for api, on in (("v2", v2), ("v3", v3))
@@ -163,7 +163,7 @@ def test_unreachable_learner_does_not_count_toward_the_quorum():
     }
 
 
-def test_quorum_warning_states_its_assumption_that_no_member_is_a_learner():
+def test_quorum_warning_says_it_assumes_no_learners_if_member_roles_are_unknown():
     three = (LEADER, healthy_observation("m2"), healthy_observation("m3"))
     unstarted = unreachable_observation(
         member=make_member("", member_id="beef", learner=None)
@@ -180,7 +180,9 @@ def test_quorum_warning_states_its_assumption_that_no_member_is_a_learner():
 @pytest.mark.parametrize(
     ("size", "about"), [(1, "the cluster has 1 voting"), (2, "2 voting"), (4, "4")]
 )
-def test_single_member_and_even_cluster_sizes_are_warnings(size, about):
+def test_cluster_with_one_member_or_an_even_number_of_members_gets_a_warning(
+    size, about
+):
     observations = [
         LEADER,
         *(healthy_observation(f"m{number}") for number in range(2, size + 1)),
@@ -249,7 +251,7 @@ def test_lagging_follower_is_reported():
     )["members"] == (f"m2 is {LAG_ENTRIES_MAX + 1} log entries behind")
 
 
-def test_full_disk_is_a_problem_and_low_space_is_a_warning():
+def test_full_disk_fails_the_check_and_low_disk_space_only_warns():
     full = healthy_observation("m2", metrics={"kvd_out_of_space": 1})
     assert problem_topics(LEADER, full, healthy_observation("m3")) == {"space"}
     behind = healthy_observation("m2", metrics={"kvd_snapshot_lacks_room": 1})

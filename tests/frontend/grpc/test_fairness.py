@@ -35,7 +35,7 @@ def client_with_large_windows(port: GrpcPort) -> RawClient:
     return client
 
 
-def test_watch_event_is_delayed_by_at_most_one_socket_write_of_a_large_response():
+def test_watch_event_does_not_wait_for_a_large_response_on_the_same_connection():
     port = GrpcPort()
     port.range_result = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
     client = client_with_large_windows(port)
@@ -107,7 +107,7 @@ def test_error_in_a_chunked_response_resets_its_stream(logged_failures):
     logged_failures.clear()
 
 
-def test_resuming_delivery_of_requests_to_a_busy_handler_does_not_recurse():
+def test_repeatedly_pausing_and_resuming_a_streaming_handler_does_not_recurse():
     port = GrpcPort()
     client = client_with_large_windows(port)
     client.client.send(call(1, WATCH, last=False))

@@ -69,7 +69,7 @@ def requests_per_iteration(port):
 
 
 @pytest.mark.parametrize("completion", COMPLETIONS)
-def test_request_uses_the_reactor_time_slice_only_once_it_is_fully_received(completion):
+def test_many_requests_completed_at_once_are_spread_over_reactor_iterations(completion):
     port = GrpcPort()
     port.cost_seconds = lambda: len(port.requests) * QUANTUM_SECONDS / 63.5
     prepare_requests(port, completion)()
@@ -104,7 +104,7 @@ def test_connection_with_expensive_requests_yields_when_its_time_slice_is_used_u
     assert sum(counts) == len(STREAM_IDS)
 
 
-def test_connections_with_postponed_requests_share_one_time_slice_per_iteration():
+def test_cpu_limit_per_reactor_iteration_applies_to_all_connections_together():
     port = SlowPort()
     for complete in [
         prepare_requests(port, "empty data", range(1, 21, 2)) for _ in range(20)
@@ -131,7 +131,7 @@ def test_streaming_messages_yield_to_the_reactor_when_the_time_slice_is_used_up(
     assert len(watch.requests) == 100
 
 
-def test_requests_delayed_by_unsent_responses_still_respect_the_reactor_time_slice():
+def test_requests_resumed_after_backpressure_are_spread_over_reactor_iterations():
     port = SlowPort()
     port.range_result = bytes(40 << 20)
     client = RawClient(port)

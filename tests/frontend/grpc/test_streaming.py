@@ -25,7 +25,9 @@ CREATE = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
 REQUEST = framed(CREATE.SerializeToString())
 
 
-def test_requests_and_responses_flow_independently(client, port):
+def test_bidirectional_stream_receives_requests_and_sends_responses_independently(
+    client, port
+):
     stream = client.open(WATCH)
     (watch,) = port.watches
     client.send(stream, REQUEST + REQUEST + REQUEST[:3])
@@ -82,7 +84,9 @@ def test_messages_from_one_reactor_iteration_share_http2_data_frames(client, por
     ]
 
 
-def test_busy_streaming_service_receives_one_request_at_a_time(client, port):
+def test_next_streamed_request_is_delivered_only_when_the_handler_is_ready(
+    client, port
+):
     stream = client.open(WATCH)
     (watch,) = port.watches
     watch.busy = first = Deferred()

@@ -124,7 +124,7 @@ def test_asynchronous_error_is_sent_as_grpc_status(client, port):
 
 
 @pytest.mark.parametrize("end", ["response", "error", "reset", "deadline"])
-def test_pending_response_handles_result_error_reset_and_deadline_like_a_deferred(
+def test_pending_response_ends_on_result_error_stream_reset_or_deadline(
     client, port, end
 ):
     pending = port.put_result = PendingResponse()
@@ -179,7 +179,9 @@ def test_unary_call_fails_when_its_deadline_expires(client, port):
     assert len(canceled) == 1
 
 
-def test_calls_with_otherwise_equal_headers_keep_their_own_deadlines(client, port):
+def test_calls_that_differ_only_in_grpc_timeout_each_get_their_own_deadline(
+    client, port
+):
     canceled = []
     port.put_result = Deferred(canceled.append)
     port.range_result = Deferred(canceled.append)

@@ -106,7 +106,7 @@ def test_watcher_whose_client_does_not_read_counts_as_slow(member):
     assert scrape(member)[("etcd_debugging_mvcc_slow_watcher_total",)] == 1
 
 
-def test_slow_apply_is_counted(member, monkeypatch):
+def test_slow_raft_entry_increments_the_slow_apply_metric(member, monkeypatch):
     apply = type(member.v3).apply
 
     def apply_slowly(self, **entry):

@@ -147,7 +147,7 @@ def test_changes_below_a_path_are_listed_newest_first(stores):
     assert [index for index, _ in recorded_changes(memory, before=5, after=2)] == [4, 3]
 
 
-def test_v3_path_is_a_prefix_only_if_it_ends_with_a_slash(stores):
+def test_v3_path_filter_matches_as_a_prefix_only_if_it_ends_with_a_slash(stores):
     for key in (b"a", b"a/b", b"a/b/c", b"/r/s", b"\xff/x"):
         stores.put(key)
     memory = stores.memory
@@ -237,7 +237,7 @@ def test_history_of_many_small_directories_stays_within_the_byte_limit():
     assert memory.complete_since_ms("v2", "/1/a") is not None
 
 
-def test_history_is_the_same_whether_changes_are_recorded_at_once_or_later():
+def test_reading_the_change_history_does_not_affect_what_it_records():
     def run(take):
         stores = Stores(bytes_max=50_000)
         for number in range(500):
@@ -253,7 +253,7 @@ def test_history_is_the_same_whether_changes_are_recorded_at_once_or_later():
     assert run(0) == run(5)
 
 
-def test_history_maps_any_index_to_an_approximate_time(stores):
+def test_change_history_estimates_the_time_of_any_store_index(stores):
     stores.set("/a")
     stores.time_ms += 3_600_000
     stores.set("/a")
@@ -281,7 +281,7 @@ def test_key_history_reports_when_the_key_last_changed(stores):
     assert memory.describe_key_history("v3", "a", 7)["changed"] == {"before": None}
 
 
-def test_restoring_a_leader_snapshot_leaves_a_gap_in_the_history():
+def test_changes_skipped_by_restoring_a_snapshot_are_counted_as_missed():
     stores, leader = Stores(), Stores()
     for item in (stores, leader):
         item.set("/a/1")
@@ -297,7 +297,7 @@ def test_restoring_a_leader_snapshot_leaves_a_gap_in_the_history():
     assert memory.recent_changes("v3", "b/1099")[0]["time"] is None
 
 
-def test_history_starts_at_the_oldest_event_in_the_snapshot():
+def test_history_after_a_restore_starts_at_the_snapshots_oldest_v2_event():
     stores, before = Stores(), Stores()
     for number in range(1100):
         before.set(f"/a/{number}")
@@ -305,7 +305,7 @@ def test_history_starts_at_the_oldest_event_in_the_snapshot():
     assert stores.memory.complete_since_ms("v2", "/b") == before.time_ms - 999
 
 
-def test_only_some_changes_of_a_huge_revision_are_recorded_and_the_rest_counted(
+def test_changes_beyond_the_per_revision_limit_are_counted_as_missed(
     stores, monkeypatch
 ):
     for key in (b"a", b"b", b"c"):
@@ -331,7 +331,7 @@ def test_large_revisions_are_recorded_over_several_reactor_iterations(stores):
     assert len(memory.feed) == 2
 
 
-def test_listener_receives_changes_ten_times_a_second(stores, monkeypatch):
+def test_change_listener_is_notified_in_batches_every_100_ms(stores, monkeypatch):
     received = []
     memory = stores.memory
     memory.start()

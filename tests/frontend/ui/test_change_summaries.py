@@ -41,7 +41,7 @@ def seen(lines):
     ]
 
 
-def test_changes_are_listed_individually_if_they_fit_the_maximum_line_count():
+def test_changes_are_not_summarized_if_they_fit_within_the_line_limit():
     few = changes("/a", "/b")
     assert summarize_changes("v2", few, lines_max=2) == few
 

@@ -79,7 +79,7 @@ def test_concurrent_snapshots_are_merged_into_one_event():
     ]
 
 
-def test_disk_space_and_failed_election_incidents_produce_events():
+def test_low_disk_space_and_failed_elections_are_listed_as_cluster_events():
     notes = [
         IncidentRecord(ago(30), Incident.LOW_SPACE, 1, 61_000_000),
         IncidentRecord(ago(20), Incident.SPACE_RECOVERED, 1, 900_000_000),

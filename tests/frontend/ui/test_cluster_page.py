@@ -41,7 +41,7 @@ def texts(result):
     return [item["text"] for item in result["happened"]]
 
 
-def test_healthy_cluster_is_reported_by_every_member():
+def test_every_member_reports_a_healthy_cluster_as_healthy():
     pages = UiCluster()
     leader = pages.world.leader.member_id
     pages.syncs[2].observe(0.0034)
@@ -123,7 +123,7 @@ def test_single_member_cluster_is_healthy_with_a_size_warning():
     assert timeline_states(result, "m1")[-1] == "leads"
 
 
-def test_member_running_an_older_release_is_shown_with_unknown_state_history():
+def test_member_running_an_older_kvd_release_is_shown_with_incomplete_status():
     pages = UiCluster(older={3})
     result = pages.get_cluster_page(1)
     assert result["verdict"]["state"] == "well"
@@ -282,7 +282,7 @@ def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging()
     assert title == "m3 is catching up: 412,000 of 900,000 entries."
 
 
-def test_failed_check_degrades_an_otherwise_healthy_summary():
+def test_disk_space_warning_on_one_member_appears_in_the_health_summary():
     pages = UiCluster()
     full = ("kvd_snapshot_lacks_room", ())
     pages.more_metrics[2] = {full: 1.0}

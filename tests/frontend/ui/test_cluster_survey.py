@@ -51,7 +51,7 @@ def test_long_ranges_of_metric_samples_are_fetched_from_peers_in_chunks():
         assert list(syncs) == [member_id] * (CHUNK_SAMPLES_MAX + 50)
 
 
-def test_status_report_for_a_peer_waits_until_the_metrics_modules_are_imported():
+def test_member_delays_its_status_report_until_its_lazy_imports_have_finished():
     imports = FakeImports()
     surveys = Surveys(imports)
     looking = Deferred.fromCoroutine(surveys.surveys[1].poll_members(SampleWindow()))
@@ -106,7 +106,7 @@ def test_invalid_request_for_metric_samples_fails_with_peer_error(request_body):
     assert isinstance(surveys.world.result(response), PeerError)
 
 
-def test_malformed_status_report_is_treated_as_if_the_peer_declined_to_report():
+def test_malformed_status_report_from_one_peer_does_not_affect_the_others():
     surveys = Surveys()
     surveys.world[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
     responses = surveys.poll_members(SampleWindow())

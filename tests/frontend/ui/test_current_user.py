@@ -10,7 +10,7 @@ from tests.frontend.ui.test_permissions import as_user, guarded, users  # noqa: 
     ("apis_with_keys", "home"),
     [("", "v3"), ("v2", "v2"), ("v3", "v3"), ("v2 v3", "v3")],
 )
-def test_web_ui_starts_in_v2_or_v3_view_depending_on_which_store_has_keys(
+def test_web_ui_opens_on_v2_or_v3_depending_on_which_store_has_keys(
     page, apis_with_keys, home
 ):
     if "v2" in apis_with_keys:

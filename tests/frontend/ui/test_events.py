@@ -80,7 +80,7 @@ def test_burst_of_events_is_collapsed_into_a_summary_expandable_by_index_range(p
     assert (len(rest["changes"]), rest["more"]) == (200, False)
 
 
-def test_page_of_events_never_ends_partway_through_one_seconds_events(page):
+def test_events_from_the_same_second_are_never_split_across_pages(page):
     for number in range(30):
         for key in range(4):
             page.put_now(f"/a/{number}-{key}", "x")
@@ -107,7 +107,7 @@ def test_at_most_eight_busiest_directories_are_listed(page):
     assert len(result["busiest"]) == len(result["back"]) == 8
 
 
-def test_events_include_large_values_that_fit_the_response_limit(page):
+def test_events_include_large_values_in_full_if_they_are_under_the_size_limit(page):
     for number in range(10):
         page.put_now(f"/a/{number}", "x" * (LONG_BYTES - 100))
     sizes = {len(item["new"]) for item in page.api("events")["changes"]}

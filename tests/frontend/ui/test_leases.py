@@ -35,7 +35,7 @@ def test_lease_list_has_each_leases_keys_and_ttls(page):
     assert (second["id"], second["keys"]) == ("b", [])
 
 
-def test_lock_queue_is_in_creation_order_and_ignores_other_leased_keys(page):
+def test_lock_waiters_are_listed_in_creation_order_without_unrelated_leased_keys(page):
     for lease_id in (0xC, 0xA, 0xB):
         grant(page, lease_id, f"/jobs/{lease_id:x}", "/services/web")
     page.put_v3("/jobs/c", "changed later", lease=0xC)
@@ -45,7 +45,7 @@ def test_lock_queue_is_in_creation_order_and_ignores_other_leased_keys(page):
     assert (holder["revision"], holder["value"]) == (2, "changed later")
 
 
-def test_filtered_lock_list_still_shows_the_real_holder(page):
+def test_lock_list_filtered_by_a_waiter_still_shows_the_lock_holder(page):
     grant(page, 0xC1, "x/c1", "y/c1")
     grant(page, 0xA2, "x/a2")
     assert queues(listed(page, match="a2")) == {"x": ["c1", "a2"]}
@@ -53,7 +53,9 @@ def test_filtered_lock_list_still_shows_the_real_holder(page):
     assert [row["id"] for row in listed(page, match="y/")["leases"]] == ["c1"]
 
 
-def test_lease_list_is_bounded_and_says_what_it_omits(page, monkeypatch):
+def test_lease_list_is_truncated_at_its_limit_and_reports_that_there_are_more(
+    page, monkeypatch
+):
     monkeypatch.setattr(leases, "ROWS_MAX", 2)
     monkeypatch.setattr(leases, "QUEUE_MAX", 2)
     for lease_id in (1, 2, 3):

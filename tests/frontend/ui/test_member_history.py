@@ -21,7 +21,7 @@ def observe(history, now, *, leader=0, term=1, connected=()):
     )
 
 
-def test_period_recorded_for_a_peers_state_ends_when_that_state_changes():
+def test_peer_state_interval_ends_when_the_peers_state_changes():
     history = MemberHistory(100)
     observe(history, 100, leader=2, term=7, connected={2, 3})
     observe(history, 200, leader=2, term=7, connected={2, 3})

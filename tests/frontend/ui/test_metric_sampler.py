@@ -118,7 +118,7 @@ def test_sample_has_the_request_count_and_mean_latency_of_its_second(sampled):
     assert isnan(sampled.sample(SampledMetric.REQUEST_MS))
 
 
-def test_write_rate_is_unknown_after_a_snapshot_lowers_the_index(sampled):
+def test_write_rate_is_unknown_if_the_write_counter_goes_backward(sampled):
     sampled.written = 100
     sampled.run()
     sampled.written = 50
@@ -135,7 +135,7 @@ def test_timer_jitter_leaves_no_gap_between_samples(sampled):
     assert list(read.values_of(SampledMetric.LEADS)) == [1] * 4
 
 
-def test_lagging_follower_is_recorded_on_reconnect_and_on_catching_up(sampled):
+def test_follower_reconnecting_and_catching_up_are_recorded_as_incidents(sampled):
     sampled.run()
     sampled.connected = frozenset({2})
     sampled.lags[3] = 412

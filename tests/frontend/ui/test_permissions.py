@@ -77,7 +77,7 @@ def test_listing_shows_readable_keys_and_their_ancestors(guarded):
     assert names(guarded.api("children", **as_user("root")))[:2] == ["beg", "beginning"]
 
 
-def test_permission_to_read_a_path_does_not_reveal_the_value_of_an_ancestor_key(
+def test_read_permission_for_a_nested_key_does_not_reveal_its_parents_value(
     guarded,
 ):
     apply_auth_change(
@@ -90,7 +90,7 @@ def test_permission_to_read_a_path_does_not_reveal_the_value_of_an_ancestor_key(
         assert guarded.request_api(name, path="/no", **ann).status == 403
 
 
-def test_directory_does_not_reveal_the_history_of_an_unreadable_key_at_its_path(
+def test_history_of_a_deleted_key_stays_hidden_when_a_directory_replaces_it(
     guarded,
 ):
     apply_auth_change(guarded, SetAuthEnabled(False))
@@ -332,7 +332,7 @@ def test_one_login_authenticates_against_both_v2_and_v3_users(users):
     assert users.request_api("key", path="/v2", **as_user("bob")).status == 403
 
 
-def test_notice_about_hidden_v3_keys_refers_to_v2_root_if_only_v2_auth_is_enabled(
+def test_hidden_v3_keys_notice_says_only_v2_root_can_see_them_without_v3_auth(
     guarded,
 ):
     hidden = guarded.api("me", **as_user("ann"))["hidden"]
@@ -361,7 +361,7 @@ def test_web_ui_requests_do_not_change_v2_store_stats(guarded):
     assert guarded.v2.stats.values() == before
 
 
-def test_names_visible_in_a_listing_match_the_permission_check_for_each_path():
+def test_listing_filter_agrees_with_the_permission_check_on_each_path():
     sight = ReadableTree(
         Permissions((*PATTERNS, "/web/b*", "/web/b", "/web*x", "/x/*/y"), None)
     )
@@ -378,7 +378,7 @@ paths = st.text("/a*", max_size=6)
 
 
 @given(st.lists(paths, max_size=4), paths)
-def test_ui_read_check_matches_v2_get_permissions(patterns, path):
+def test_web_ui_can_read_exactly_the_paths_that_a_v2_get_may_read(patterns, path):
     permissions = Permissions(tuple(patterns), None)
     requested = {path, f"{path}/"} if path != "/" else {"", "/", "//"}
     allowed = any(

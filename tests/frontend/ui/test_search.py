@@ -42,7 +42,9 @@ def test_search_returns_shallow_matches_first(tree):
         ("_web", []),
     ],
 )
-def test_search_text_before_a_slash_must_match_the_parent_path(tree, wanted, found):
+def test_search_text_with_a_slash_matches_the_parent_path_and_the_name(
+    tree, wanted, found
+):
     assert search(tree, for_=wanted)[0] == found
 
 
@@ -52,7 +54,7 @@ def test_search_can_be_restricted_to_a_subtree(tree):
     assert search(tree, for_="web", below="/x/y")[0] == []
 
 
-def test_tree_copy_held_by_an_unread_search_response_counts_against_memory_budget(
+def test_search_with_an_unread_response_counts_against_the_memory_budget(
     page,
 ):
     for number in range(3000):
@@ -88,9 +90,7 @@ def test_long_search_reports_progress(page):
     assert 50_000 <= progress["searched"] < 60_000
 
 
-def test_search_finds_every_match_once_after_falling_back_to_depth_first_order(
-    page, monkeypatch
-):
+def test_search_of_a_wide_tree_finds_every_match_exactly_once(page, monkeypatch):
     monkeypatch.setattr("kvd.frontend.ui.search._BREADTH_MAX", 3)
     for first in range(5):
         for second in range(5):

@@ -163,7 +163,7 @@ def test_rapid_key_changes_are_summarized_in_few_stream_messages(live):
     assert len(last) - len(folds) == 5
 
 
-def test_changes_in_many_directories_are_merged_into_one_growing_summary_line(live):
+def test_stream_summarizes_changes_in_many_directories_as_one_cumulative_line(live):
     tab = Tab(live, "below=/")
     tab.read()
     for tick in range(3):
@@ -214,7 +214,7 @@ def test_one_client_address_cannot_use_up_the_limit_on_open_streams():
     assert open_page(page, "10.0.0.4")[1] == b"429"
 
 
-def test_streams_on_unchanged_paths_cost_little_cpu():
+def test_streams_watching_unchanged_paths_do_not_slow_down_change_delivery():
     page = UiPort(ui_streams_max=1000)
     for number in range(1000):
         Tab(page, f"below=/elsewhere/{number}")
@@ -253,7 +253,7 @@ def test_slow_reader_receives_the_number_of_missed_changes(live):
     assert value == {"index": 5, "changes": [], "count": 0, "missed": 4}
 
 
-def test_key_stream_reports_updates_and_deletion_of_a_parent(live):
+def test_key_stream_reports_updates_to_the_key_and_deletion_of_its_parent(live):
     tab = Tab(live, "key=/a/b")
     tab.read()
     live.put_now("/a/b", "1")

@@ -35,7 +35,7 @@ def test_restarted_member_gets_its_earlier_state_history_from_peers():
     }
 
 
-def test_leadership_period_in_a_timeline_ends_when_the_next_term_has_a_leader():
+def test_leaders_period_in_the_timeline_ends_when_the_next_leader_is_elected():
     slow = report((LEADS, 1, 6, 100, 40), (LEADS, 2, 7, 40, None))
     quick = report((LEADS, 1, 6, 100, 52), (LEADS, 2, 7, 50, None))
     first, second = merge_leaderships([slow, quick])

@@ -43,7 +43,7 @@ def test_listing_defaults_to_the_root_directory(tree):
     assert names(tree.api("children", of="/")) == ["a", "b"]
 
 
-def test_hidden_names_are_not_listed_but_can_be_opened(tree):
+def test_keys_starting_with_an_underscore_are_not_listed_but_can_be_opened(tree):
     tree.put("/_secret/of/etcd", "x")
     assert names(tree.api("children")) == ["a", "b"]
     assert names(tree.api("children", of="/_secret")) == ["of"]
@@ -92,7 +92,7 @@ def test_large_listing_is_consistent_despite_concurrent_writes(
     assert listing["more"] == (len(behind) > 200)
 
 
-def test_key_deleted_during_a_listing_is_still_listed(page, monkeypatch):
+def test_listing_in_progress_is_unaffected_by_a_concurrent_delete(page, monkeypatch):
     for number in range(1500):
         page.put_now(f"/d/{number:04}-x", "v")
     client = page.connect()

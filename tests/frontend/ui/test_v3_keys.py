@@ -180,7 +180,9 @@ def test_missing_v3_path_reports_the_nearest_existing_directory(tree, path, near
     st.lists(st.text("a/", max_size=8), max_size=3),
     st.text("a/", min_size=1, max_size=10),
 )
-def test_nearest_directory_of_a_missing_key_is_its_longest_existing_prefix(keys, path):
+def test_missing_key_reports_its_longest_existing_prefix_as_nearest_directory(
+    keys, path
+):
     page = UiPort()
     for key in filter(None, keys):
         page.put_v3(key, "v")

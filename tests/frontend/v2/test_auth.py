@@ -54,7 +54,7 @@ def test_password_is_stored_as_a_hash_and_never_shown(port):
         assert b"$2a$" not in request_as(port, "GET", target).body
 
 
-def test_nonexistent_role_is_omitted_from_user_list_but_makes_get_user_fail(port):
+def test_users_missing_role_is_skipped_by_list_users_but_fails_get_user_with_404(port):
     apply_auth_change(port, PutRole("r", Permissions(("/a",), None)))
     apply_auth_change(port, PutUser("ann", HASH, roles=("r", "gone")))
     role = '{"role":"r","permissions":{"kv":{"read":["/a"],"write":null}}}'
@@ -330,7 +330,7 @@ def test_malformed_credentials_are_rejected_without_a_bcrypt_check(port, value):
     assert not port.threads.ran
 
 
-def test_proposed_write_records_user_auth_index_and_requested_path(port):
+def test_proposed_write_carries_the_user_the_auth_index_and_the_request_path(port):
     enable_auth(port)
     field = basic_auth_header("ann")
     put = "PUT /v2/keys/a/d/ HTTP/1.1\r\nHost: k\r\n"
@@ -563,7 +563,7 @@ def test_password_changed_during_its_bcrypt_check_is_verified_again(port):
     assert client.output.startswith(b"HTTP/1.1 401 ")
 
 
-def test_unknown_user_costs_the_same_bcrypt_work_as_a_known_one(port, monkeypatch):
+def test_unknown_user_takes_as_long_to_reject_as_a_wrong_password(port, monkeypatch):
     """Response times must not reveal which users exist."""
     enable_auth(port)
     checked = []

@@ -34,7 +34,7 @@ def test_imported_key_keeps_its_created_and_modified_indexes(port, value):
     ],
     ids=["method", "root", "depth", "missing", "negative", "order"],
 )
-def test_an_invalid_import_is_rejected(port, method, key, form, status):
+def test_invalid_key_import_is_rejected(port, method, key, form, status):
     assert port.request(method, f"/v2/import{key}", form).status == status
     assert port.v2.index == 0
 

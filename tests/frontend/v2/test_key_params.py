@@ -97,7 +97,9 @@ def test_numbers_are_parsed_as_strictly_as_in_go(port):
         assert validation_error(port, "PUT", "", f"ttl={text}") is None, text
 
 
-def test_number_parsing_tests_catch_a_deliberately_lenient_parser(port, monkeypatch):
+def test_python_int_would_accept_numbers_that_the_strict_parser_rejects(
+    port, monkeypatch
+):
     """A mutation test: Python's ``int`` accepts numbers that Go rejects."""
     from kvd.frontend.v2 import key_params
 

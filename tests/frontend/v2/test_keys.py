@@ -244,9 +244,7 @@ def test_request_with_unknown_outcome_returns_500(port, read, reason, target):
     assert client.end == "open"
 
 
-def test_status_code_tests_catch_a_deliberate_4xx_for_a_lost_proposal(
-    port, monkeypatch
-):
+def test_status_of_a_timed_out_write_comes_from_the_error_table(port, monkeypatch):
     """A mutation test: the frontend reports a lost proposal as the client's mistake."""
     from kvd.frontend.v2 import key_responses
 

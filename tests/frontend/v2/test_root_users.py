@@ -39,7 +39,7 @@ def v3_auth_port(port):
 
 @pytest.mark.parametrize(("method", "target"), WRITES)
 @pytest.mark.parametrize("user", ["", "ann", "eve", "root:wrong"])
-def test_with_only_v3_auth_v2_writes_by_anyone_but_root_are_denied(
+def test_v2_writes_require_the_v3_root_user_when_only_v3_auth_is_enabled(
     v3_auth_port, method, target, user
 ):
     rejected = request_as(v3_auth_port, method, target, user)

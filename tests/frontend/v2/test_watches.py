@@ -89,7 +89,7 @@ def test_event_in_the_history_is_returned_immediately(port, read):
     assert port.site._keys._watches.watcher_count == 0
 
 
-def test_streaming_watch_from_a_past_index_sends_one_event_and_stays_open(port):
+def test_streaming_watch_from_a_past_index_gets_one_event_and_then_no_more(port):
     """As in etcd, no further events follow the one from the history."""
     port.request("PUT", "/v2/keys/a", "value=1")
     client = port.connect().send(watch("stream=true&waitIndex=1"))
@@ -188,7 +188,7 @@ def test_slow_watcher_is_closed_without_blocking_others(make_port):
     assert slow.output == b""
 
 
-def test_slow_watcher_would_buffer_ever_more_events_without_the_backlog_limit(
+def test_slow_watcher_buffers_all_events_if_the_backlog_limit_is_lifted(
     make_port,
 ):
     """
@@ -247,7 +247,7 @@ def test_reading_client_receives_all_events_of_a_write_burst(port, size):
     assert not ended
 
 
-def test_many_buffered_watch_events_schedule_only_one_task_to_send_them(port):
+def test_burst_of_watch_events_queues_a_single_send_task(port):
     client = port.connect().send(watch("stream=true"))
     port.cost_seconds = ticking_clock()
     for number in range(500):

@@ -533,7 +533,7 @@ def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster
     assert outlet.ended == [rpc_errors.PERMISSION_DENIED]
 
 
-def test_watch_stream_accepts_a_token_that_this_member_learns_of_late(cluster):
+def test_watch_on_a_lagging_member_succeeds_once_its_token_is_applied(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outlet, stream = open_watch(cluster)
     stream.on_request(watch(cluster, b"/w/1"))

@@ -86,7 +86,7 @@ def availability():
     return availability
 
 
-def test_require_leader_calls_succeed_while_there_is_a_leader(availability):
+def test_calls_that_require_a_leader_succeed_while_there_is_one(availability):
     assert availability.rpcs[UNARY].unary(REQUIRES_LEADER, b"a") == b"aa"
     outlet = Outlet()
     stream = availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
@@ -103,7 +103,7 @@ def test_require_leader_calls_succeed_while_there_is_a_leader(availability):
     assert not availability._streams
 
 
-def test_only_require_leader_calls_are_rejected_without_a_leader(availability):
+def test_without_a_leader_only_calls_that_require_one_are_rejected(availability):
     availability._member.changed(0)
     for call in (
         lambda caller: availability.rpcs[UNARY].unary(caller, b"a"),
@@ -141,7 +141,7 @@ def test_require_leader_stream_closes_after_three_election_timeouts_without_lead
     assert not availability._streams
 
 
-def test_rejected_stream_is_not_closed_again_when_the_leader_is_lost(availability):
+def test_leader_loss_closes_open_streams_but_skips_those_rejected_earlier(availability):
     def refuse(_caller, _outlet):
         raise RequestRejected(NOT_CAPABLE)
 

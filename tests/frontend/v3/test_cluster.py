@@ -46,7 +46,7 @@ def publish(harness, member_id, feature_level=1):
     harness.member.cluster.apply(index=0, time_ns=0, body=body)
 
 
-def test_a_member_is_added_and_listed(harness):
+def test_added_member_appears_in_the_member_list(harness):
     added = harness.call("MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"]))
     assert added.member.peerURLs == ["http://b:1"]
     assert not added.member.isLearner, "the caller did not ask for a learner"
@@ -123,7 +123,7 @@ def test_membership_change_rejected_by_the_leader_returns_etcds_error(harness):
     assert harness.call("MemberAdd", request) == rpc_errors.UNHEALTHY
 
 
-def test_a_member_may_stay_a_learner_until_it_is_promoted(harness):
+def test_member_added_as_a_learner_stays_one_until_it_is_promoted(harness):
     publish(harness, 1, STAYING_LEARNERS)
     harness.member.cluster.apply(
         index=0, time_ns=0, body=encode_feature_level_request(STAYING_LEARNERS)

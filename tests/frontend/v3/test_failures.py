@@ -37,7 +37,7 @@ def test_every_reason_for_member_unavailability_has_an_rpc_error():
         assert translate_error(Unavailable(reason, may_take_effect=False))
 
 
-def test_transient_membership_rejection_has_a_retryable_status():
+def test_temporarily_rejected_membership_change_maps_to_status_unavailable():
     for reason in ConfigChangeRejection:
         rejection = translate_error(ReconfigurationRejected(reason.value))
         assert rejection.text.startswith("etcdserver: ")
@@ -47,7 +47,7 @@ def test_transient_membership_rejection_has_a_retryable_status():
     assert translate_error(unhealthy) == rpc_errors.UNHEALTHY
 
 
-def test_rejected_requests_map_to_etcds_too_large_or_not_capable_errors():
+def test_internal_request_errors_map_to_the_matching_etcd_rpc_errors():
     too_large = RequestError(210, "request too large")
     assert translate_error(too_large) == rpc_errors.REQUEST_TOO_LARGE
     assert (

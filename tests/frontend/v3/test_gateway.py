@@ -187,7 +187,7 @@ def test_disabled_gateway_returns_404(make_port, service):
     [(COMPACTED, 400, 11), (LEASE_EXIST, 400, 9), (TIMEOUT, 503, 14)],
 )
 @pytest.mark.parametrize("later", [False, True])
-def test_rpc_error_has_three_json_fields_and_an_http_status(
+def test_rpc_error_is_returned_as_json_with_the_matching_http_status(
     port, service, rejection, status, code, later
 ):
     if later:
@@ -249,7 +249,7 @@ def test_large_response_is_rendered_incrementally(port, service):
     ]
 
 
-def test_response_with_nested_messages_gets_429_if_too_large_to_render_at_once(
+def test_oversized_transaction_response_is_rejected_with_429_by_the_gateway(
     port, service, monkeypatch
 ):
     kvs = [pb.KeyValue(key=b"%d" % at) for at in range(500)]
@@ -294,7 +294,7 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
         ("Grpc-Metadata-Connection: kvd-client-certificate", ()),
     ],
 )
-def test_gateway_uses_the_client_certificate_only_if_a_connection_header_asks_it_to(
+def test_gateway_authenticates_by_certificate_only_if_the_client_opts_in(
     port, service, header, names
 ):
     port.site.add_certificate_names = lambda client, _: Client(
@@ -508,7 +508,7 @@ def test_next_streamed_request_waits_until_the_handler_is_ready_for_it(port, str
     ]
 
 
-def test_stream_handler_is_told_to_resume_sending_once_response_headers_are_sent(
+def test_blocked_stream_handler_is_resumed_once_the_response_headers_are_sent(
     port, streams
 ):
     """

@@ -146,7 +146,7 @@ def test_expensive_read_only_transaction_goes_through_the_raft_log(harness):
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_slowly_evaluated_ranges_of_a_transaction_read_at_its_original_revision(
+def test_ranges_in_a_transaction_do_not_see_writes_made_while_they_are_evaluated(
     harness,
 ):
     for number in range(9):
@@ -432,7 +432,7 @@ def test_other_writes_run_between_expensive_transactions(harness, send_expensive
     assert all(response.called for response in responses)
 
 
-def test_canceled_expensive_transaction_still_counts_as_in_flight_in_the_raft_log(
+def test_canceling_an_expensive_transaction_does_not_admit_the_next_one_early(
     harness, send_expensive_txn
 ):
     for _ in range(9):
@@ -458,7 +458,7 @@ def test_late_failure_of_a_canceled_transaction_leaves_no_unhandled_error(
     assert not isinstance(waiting.result, Failure)
 
 
-def test_oversized_transaction_releases_the_raft_log_capacity_it_reserved(
+def test_oversized_expensive_transaction_does_not_block_the_next_one(
     harness, send_expensive_txn
 ):
     failures = []
@@ -470,7 +470,7 @@ def test_oversized_transaction_releases_the_raft_log_capacity_it_reserved(
     assert failures[0].value.rejection == rpc_errors.REQUEST_TOO_LARGE
 
 
-def test_failed_transaction_releases_the_raft_log_capacity_it_reserved(
+def test_failed_expensive_transaction_does_not_block_the_next_one(
     harness, send_expensive_txn
 ):
     lost = send_expensive_txn("a")

@@ -237,7 +237,7 @@ def renew_while_lagging(member, *lease_ids):
     return results[0]
 
 
-def test_leases_are_renewed_and_expire_while_apply_lags():
+def test_leases_still_renew_and_expire_while_the_state_machine_lags_behind():
     member = start_member()
     member.grant(7, 2)
     member.grant(8, 2)
@@ -253,7 +253,7 @@ def test_leases_are_renewed_and_expire_while_apply_lags():
     assert renew(member, 7, 8, 9) == [2, NOT_FOUND, 60]
 
 
-def test_a_lease_is_not_reported_alive_while_its_revocation_is_unapplied():
+def test_renewal_must_be_retried_while_a_revocation_of_the_lease_is_unapplied():
     member = start_member()
     member.grant(7, 60)
     member.lagging = True
@@ -301,7 +301,7 @@ def test_expiry_does_not_revoke_a_new_lease_with_the_same_id(
 
 
 @pytest.mark.parametrize("committed", [True, False])
-def test_renewal_waits_until_clearing_the_ttl_checkpoint_is_committed_not_applied(
+def test_renewal_succeeds_once_the_entry_clearing_its_ttl_checkpoint_commits(
     committed,
 ):
     member = start_member(checkpoints=True)
@@ -333,7 +333,7 @@ def test_ttl_checkpoint_is_never_applied_to_a_new_lease_with_the_same_id():
     assert remaining_ttl(member, 8) < 500
 
 
-def test_new_leader_ignores_a_ttl_checkpoint_that_an_unapplied_entry_clears():
+def test_renewed_lease_keeps_its_full_ttl_after_a_leader_change_while_apply_lags():
     member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
@@ -392,7 +392,7 @@ def test_lease_gets_its_full_ttl_if_the_old_leader_hands_over_no_valid_deadline(
     assert remaining_ttl(new, 7) == 60
 
 
-def test_a_renewal_is_not_undone_by_a_late_deadline_from_the_former_leader():
+def test_deadline_received_late_from_the_former_leader_does_not_undo_a_renewal():
     _, new = change_leader()
     send_request = new.call_peer
     new.call_peer = lambda *request: deferLater(new.clock, 0.5, send_request, *request)
@@ -409,7 +409,7 @@ def test_former_leader_eventually_frees_its_lease_deadlines():
     assert old.times._freed == []
 
 
-def test_unnoticed_change_of_raft_term_resets_lease_deadlines_to_the_full_ttl():
+def test_lease_restarts_at_its_full_ttl_when_the_raft_term_changes():
     member = start_member()
     member.grant(7, 5)
     member.run(4)
@@ -516,7 +516,7 @@ def test_lease_renewal_also_clears_an_uncommitted_ttl_checkpoint():
     assert member.machine.leases[7].remaining == 0
 
 
-def test_renewal_does_not_loop_if_its_checkpoint_cannot_be_cleared():
+def test_renewal_returns_retry_later_if_its_ttl_checkpoint_cannot_be_cleared():
     member = start_member()
     member.grant(7, 1000)
     member.machine.leases[7].remaining = 5

@@ -220,7 +220,9 @@ def test_keep_alive_response_header_has_the_revision_from_before_the_renewal(ser
     assert outlet.responses[0].header.revision == 1
 
 
-def test_expired_lease_reports_ttl_zero_only_after_revocation(service):
+def test_keep_alive_for_an_expired_lease_waits_for_revocation_and_returns_ttl_zero(
+    service,
+):
     service.grant(2, 7)
     service.grant(60, 8)
     real, service.member.propose_if_leader = (
@@ -425,7 +427,9 @@ def test_renewal_queue_rejects_requests_when_full(service, monkeypatch):
     assert [response.result for response in responses] == [0, 0]
 
 
-def test_keep_alive_is_served_in_the_same_reactor_iteration(service):
+def test_keep_alive_on_the_leader_is_answered_within_the_same_reactor_iteration(
+    service,
+):
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
     outlet = Outlet(rpc)
     stream = rpc.open(Caller(), outlet)
@@ -433,7 +437,7 @@ def test_keep_alive_is_served_in_the_same_reactor_iteration(service):
     assert outlet.ttls == [(7, 0)]
 
 
-def test_renewal_requested_from_a_renewal_callback_waits_for_the_next_iteration(
+def test_renewal_requested_in_a_renewal_callback_is_sent_in_the_next_batch(
     service,
 ):
     numbers = LeaseRequestBatcher(service.context, "lease-renew")
@@ -449,7 +453,7 @@ def test_renewal_requested_from_a_renewal_callback_waits_for_the_next_iteration(
     assert responses == [0, 0]
 
 
-def test_busy_renewal_queue_allows_each_stream_only_one_pending_keep_alive(
+def test_each_stream_may_queue_only_one_keep_alive_while_the_leader_is_busy(
     service, monkeypatch
 ):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.BUSY_COUNT", 3)

@@ -133,7 +133,7 @@ def test_lock_request_without_a_lease_gets_a_newly_granted_lease(calls):
     assert calls.store.records[b"a/a0"].lease == 160
 
 
-def test_lock_waits_only_for_older_keys_under_its_own_prefix(calls):
+def test_lock_waits_only_for_earlier_keys_under_the_lock_names_prefix(calls):
     calls.lock(7, b"a/b")
     assert calls.lock(7, b"b").result
     assert calls.lock(8, b"a").result is None, "a/b is queued under a, as in etcd"
@@ -166,7 +166,7 @@ def test_canceled_lock_request_leaves_the_queue(calls):
     assert not calls.store.watches
 
 
-def test_waiting_lock_survives_compaction_of_its_watch(calls):
+def test_lock_waiter_still_gets_the_lock_if_its_watch_is_canceled_by_compaction(calls):
     calls.lock(7)
     second = calls.lock(8)
     (watch,) = calls.store.watches
@@ -244,7 +244,7 @@ def test_proclaim_and_resign_require_a_leader_key(calls, name):
     assert calls.fetch(name).rejection == ELECTION_NO_KEY
 
 
-def test_observer_receives_every_leader_and_value(calls):
+def test_election_observer_is_notified_of_every_new_leader_and_leader_value(calls):
     observer = calls.observe()
     assert not observer.notified
     leader = calls.campaign(7).result.leader

@@ -17,7 +17,7 @@ def import_key(member, **fields):
     return member.fetch("kvd/import", {"kvs": [kv]})
 
 
-def test_an_import_is_applied_and_audited_without_its_values(member):
+def test_key_import_is_applied_and_audited_without_its_values(member):
     assert import_key(member)["header"]["revision"] == str(2**60 + 1)
     (line,) = member.lines.take()
     assert line["what"] == "kvdpb.Migration/ImportKeys"
@@ -25,7 +25,7 @@ def test_an_import_is_applied_and_audited_without_its_values(member):
     assert "secret" not in member.lines.text
 
 
-def test_an_invalid_import_is_rejected(member):
+def test_invalid_key_import_is_rejected(member):
     assert import_key(member, version=0)["message"] == BAD_REVISIONS.text
 
 

@@ -81,7 +81,7 @@ def store(monkeypatch):
     gc.enable()
 
 
-def test_queued_read_holding_compacted_history_is_aborted_before_the_quota_fills(
+def test_read_that_retains_compacted_history_is_aborted_before_the_quota_fills(
     store,
 ):
     queued = store.hold_steps()
@@ -95,7 +95,7 @@ def test_queued_read_holding_compacted_history_is_aborted_before_the_quota_fills
     assert not store.clock.getDelayedCalls()
 
 
-def test_queued_read_holding_compacted_history_gets_a_grace_period_if_under_quota(
+def test_read_that_retains_compacted_history_is_aborted_after_a_grace_period(
     store,
 ):
     queued = store.hold_steps()
@@ -122,7 +122,9 @@ def test_read_that_finishes_soon_after_a_compaction_still_sees_its_revision(stor
     assert not store.clock.getDelayedCalls()
 
 
-def test_error_for_an_aborted_transaction_says_that_its_writes_were_applied(store):
+def test_transaction_aborted_during_its_reads_reports_that_its_writes_were_applied(
+    store,
+):
     queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[WRITE, READ]))
     store.member.iterate()
@@ -142,7 +144,7 @@ class Outlet:
 
 
 @pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
-def test_read_that_holds_its_revision_while_queued_too_long_for_cpu_is_aborted(
+def test_read_waiting_for_cpu_time_is_aborted_once_its_revision_is_compacted(
     store, method
 ):
     queued = store.hold_steps()
@@ -163,7 +165,9 @@ def test_read_that_holds_its_revision_while_queued_too_long_for_cpu_is_aborted(
 
 
 @pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
-def test_read_that_waits_for_memory_holds_no_revision_and_is_not_aborted(store, method):
+def test_read_waiting_for_memory_does_not_block_compaction_and_is_not_aborted(
+    store, method
+):
     store.overwrite_and_compact(0)  # a large value, so that the response is long
     memory = store.take_all_memory()
     if method == "RangeStream":

@@ -153,7 +153,7 @@ def test_concurrent_puts_with_the_ignore_value_flag_cannot_exceed_the_quota(meth
     assert all(responses)
 
 
-def test_queued_puts_with_the_ignore_value_flag_time_out_together_not_one_by_one():
+def test_queued_ignore_value_puts_time_out_together_when_there_is_no_quorum():
     """
     Without a quorum, the last put must not wait for the timeouts of all earlier ones.
     """
@@ -180,5 +180,7 @@ def test_quota_exceeded_only_by_in_flight_puts_raises_no_alarm():
 @pytest.mark.parametrize(
     ("quota", "most"), [(0, 128 << 20), (-1, 128 << 20), (80_000, 10_000)]
 )
-def test_slow_watchers_do_not_fill_a_small_quota(quota, most):
+def test_history_retained_for_slow_watchers_is_limited_to_a_share_of_the_quota(
+    quota, most
+):
     assert watcher_history_bytes_max(quota) == most

@@ -46,7 +46,7 @@ def retained_bytes(action):
     return sum(trace.size for trace in traces)
 
 
-def test_a_watcher_keeps_no_reference_to_its_request(member):
+def test_watcher_keeps_no_reference_to_its_request(member):
     class Outlet:
         is_blocked = False
 
@@ -59,14 +59,14 @@ def test_a_watcher_keeps_no_reference_to_its_request(member):
 
 
 @pytest.mark.parametrize("path", [WATCH, OBSERVE, LOCK, CAMPAIGN, RANGE_STREAM])
-def test_the_parser_drops_unknown_fields_for_long_lived_calls(path):
+def test_unknown_protobuf_fields_are_dropped_from_long_lived_requests(path):
     method = pb.METHODS[path]
     known = field(1, field(1, b"key"))
     request = RequestParser(method).parse(known + field(100, bytes(PADDING_BYTES)))
     assert request.SerializeToString() == known
 
 
-def test_parsing_a_long_lived_request_frees_earlier_values_of_duplicate_fields():
+def test_duplicate_protobuf_fields_in_a_long_lived_request_do_not_retain_memory():
     """Protobuf's memory is invisible to tracemalloc, so this reads the process size."""
 
     def resident_bytes():

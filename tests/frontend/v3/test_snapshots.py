@@ -48,23 +48,23 @@ def write_bolt_file(buckets):
 
 @settings(max_examples=50)
 @given(st.dictionaries(names, st.dictionaries(names, st.binary(max_size=3000))))
-def test_bolt_file_round_trips_its_buckets(buckets):
+def test_bbolt_database_round_trips_its_buckets(buckets):
     assert BoltReader(write_bolt_file(buckets)).buckets == buckets
 
 
 @pytest.mark.parametrize("count", [0, 1, 300, 40_000])
-def test_bolt_file_holds_any_number_of_items(count):
+def test_bbolt_database_holds_any_number_of_items(count):
     bucket = {b"%017d" % number: b"v" for number in range(count)}
     assert BoltReader(write_bolt_file({b"key": bucket})).buckets == {b"key": bucket}
 
 
 @pytest.mark.parametrize("size", [PAGE - 36, PAGE - 35, PAGE - 34, 3 * PAGE, 1 << 20])
-def test_long_value_spans_several_pages_of_the_bolt_file(size):
+def test_long_value_spans_several_bbolt_pages(size):
     bucket = {b"a": b"1", b"b": b"x" * size, b"c": b"3"}
     assert BoltReader(write_bolt_file({b"key": bucket})).buckets == {b"key": bucket}
 
 
-def test_bolt_file_holds_long_keys():
+def test_bbolt_database_holds_long_keys():
     bucket = {b"%d" % number * 3000: b"" for number in range(1, 9)}
     assert BoltReader(write_bolt_file({b"key": bucket})).buckets == {b"key": bucket}
 

@@ -95,7 +95,7 @@ def test_ranges_of_a_transaction_are_evaluated_incrementally(harness, txn, write
     assert len(outcome[0].responses) == len(txn.success)
 
 
-def test_concurrent_responses_share_one_work_limit_per_reactor_iteration():
+def test_concurrent_range_reads_share_one_cpu_limit_per_reactor_iteration():
     harness = make_harness(ticking_clock())
     request = pb.RangeRequest(**PREFIX, revision=OLD_REVISION, serializable=True)
     responses = [
@@ -106,7 +106,7 @@ def test_concurrent_responses_share_one_work_limit_per_reactor_iteration():
     assert sum(isinstance(response, bytes) for response in responses) <= 32
 
 
-def test_a_transaction_that_reads_a_few_keys_is_never_queued(harness):
+def test_transaction_that_reads_a_few_keys_completes_immediately(harness):
     txn = txn_of([read(key=b"a1", serializable=True)] * 8)
     for _ in range(100):
         assert len(harness.start("Txn", txn)[0].responses) == 8

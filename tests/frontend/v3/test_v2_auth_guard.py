@@ -109,7 +109,7 @@ def test_authenticate_for_users_other_than_v2_root_is_handled_by_v3_auth():
     assert GuardedMethods().fetch(AUTHENTICATE, request) == AUTHENTICATE.encode()
 
 
-def test_asynchronous_password_check_can_succeed_deny_or_fail():
+def test_v3_write_waits_for_the_result_of_the_v2_root_password_check():
     assert (
         GuardedMethods(authenticate_root=lambda *_: succeed("root")).fetch(PUT)
         == PUT.encode()

@@ -180,7 +180,7 @@ def test_watcher_of_a_future_revision_gets_no_earlier_events(harness):
     assert harness.take_responses() == [(0, "+a5")]
 
 
-def test_rejected_watcher_has_no_id_to_cancel(harness):
+def test_canceling_the_id_of_a_rejected_watcher_does_not_affect_other_watchers(harness):
     harness.watch()
     harness.watch(b"b", b"a")
     harness.cancel(-1)
@@ -257,7 +257,7 @@ def test_slow_watcher_is_canceled_when_its_unsent_revisions_are_compacted(harnes
     assert harness.take_responses() == []
 
 
-def test_each_compacted_watcher_is_canceled_exactly_once(harness):
+def test_each_watcher_behind_a_compaction_is_canceled_exactly_once(harness):
     for _ in range(600):
         harness.watch()
     harness.take_responses()
@@ -340,7 +340,7 @@ def test_watch_from_revision_1_survives_compaction_at_revision_1(harness):
     assert harness.take_responses() == [(0, "created"), (0, "+a2")]
 
 
-def test_compact_revision_of_a_restored_store_can_be_watched(harness):
+def test_watch_after_a_restore_can_start_at_the_reported_compact_revision(harness):
     """The ``compact_revision`` in the cancellation must be a valid start revision."""
     history = encode_history(
         revision=9, compacted=9, records=[], changes=[], leases={}, accounts=Accounts()
@@ -560,7 +560,7 @@ def test_single_large_event_is_never_fragmented(harness):
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_later_responses_wait_for_a_large_revision_to_be_encoded(harness):
+def test_later_watch_responses_do_not_overtake_a_large_one_being_encoded(harness):
     harness.watch(b"a", b"\0")
     harness.take_responses()
     harness.put(b"a", b"b", b"c")
@@ -837,7 +837,7 @@ def test_progress_response_waits_for_a_watcher_that_falls_behind_in_the_meantime
     assert progress == (-1, "progress 2")
 
 
-def test_pending_progress_request_keeps_polling_only_the_watcher_not_yet_synced(
+def test_pending_progress_request_rechecks_only_the_watcher_that_is_behind(
     harness, checks
 ):
     for revision in (0, 0, 0, 0, 9):

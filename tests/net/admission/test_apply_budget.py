@@ -12,7 +12,7 @@ def acquire(member, flow, tickets, count=1, least_seconds=0.0):
     return [deferred.addCallback(tickets.append) for deferred in waiting]
 
 
-def test_several_quick_to_apply_entries_may_be_in_flight_in_the_raft_log_together(
+def test_several_cheap_proposals_may_be_in_flight_at_once(
     member,
 ):
     tickets = []
@@ -20,7 +20,7 @@ def test_several_quick_to_apply_entries_may_be_in_flight_in_the_raft_log_togethe
     assert 8 < len(tickets) <= 16
 
 
-def test_entry_too_slow_for_the_apply_time_limit_is_proposed_with_no_other_in_flight(
+def test_proposals_that_exceed_the_apply_time_budget_run_one_at_a_time(
     member,
 ):
     tickets = []
@@ -37,7 +37,7 @@ def test_entry_too_slow_for_the_apply_time_limit_is_proposed_with_no_other_in_fl
     assert len(tickets) == 1
 
 
-def test_slow_measured_apply_time_reduces_the_number_of_entries_in_flight(member):
+def test_fewer_proposals_are_admitted_after_one_was_slow_to_apply(member):
     flow, tickets = member.flow("10.0.0.1"), []
     acquire(member, flow, tickets, 100)
     flow.apply_seconds = APPLY_BUDGET_SECONDS
@@ -47,7 +47,7 @@ def test_slow_measured_apply_time_reduces_the_number_of_entries_in_flight(member
     assert len(tickets) == 1
 
 
-def test_clients_are_admitted_to_the_raft_log_round_robin(member):
+def test_waiting_proposals_of_different_clients_are_admitted_round_robin(member):
     heavy, light, tickets = member.flow("10.0.0.1"), member.flow("10.0.0.2"), []
     acquire(member, heavy, tickets, 100, APPLY_BUDGET_SECONDS)
     acquire(member, light, tickets, 1, APPLY_BUDGET_SECONDS)
@@ -57,7 +57,7 @@ def test_clients_are_admitted_to_the_raft_log_round_robin(member):
     assert [ticket.flow for ticket in tickets] == [light]
 
 
-def test_canceled_request_lets_the_next_waiting_request_into_the_raft_log(member):
+def test_canceling_a_waiting_proposal_admits_the_next_one(member):
     flow, tickets = member.flow("10.0.0.1"), []
     _, second, _ = acquire(member, flow, tickets, 3, APPLY_BUDGET_SECONDS)
     tickets.pop().release()

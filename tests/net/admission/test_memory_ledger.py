@@ -17,7 +17,7 @@ def request(member, flow, label, size):
     return reservation
 
 
-def test_client_waits_for_more_memory_once_it_holds_more_than_remains_free(member):
+def test_single_client_must_wait_once_it_holds_half_of_the_memory_budget(member):
     flow = member.flow("10.0.0.1")
     granted = [request(member, flow, number, MIB) for number in range(100)]
     assert member.ledger.used_bytes == BUDGET // 2
@@ -72,7 +72,7 @@ def test_client_using_the_most_memory_is_dropped_instead_of_a_new_client(member)
     assert BUDGET // 2 < member.ledger.used_bytes < BUDGET
 
 
-def test_memory_pressure_first_cancels_the_largest_stream_of_the_largest_connection(
+def test_memory_pressure_cancels_the_stream_that_uses_the_most_memory_first(
     member,
 ):
     member.reserve(member.flow("10.0.0.1"), "other connection", 20 * MIB)
@@ -93,7 +93,7 @@ def test_unauthenticated_clients_count_as_one_client_when_freeing_memory(member)
     assert set(member.canceled) == {("guest", True)}
 
 
-def test_memory_reservation_without_a_cancel_callback_is_never_revoked(member):
+def test_uncancelable_memory_reservation_is_kept_even_when_over_budget(member):
     flow = member.flow("10.0.0.1")
     member.ledger.reserve(flow, None).resize(2 * BUDGET)
     member.iterate(3)
@@ -101,7 +101,7 @@ def test_memory_reservation_without_a_cancel_callback_is_never_revoked(member):
     assert not member.clock.getDelayedCalls()
 
 
-def test_client_using_little_memory_is_kept_even_if_the_largest_cannot_be_dropped(
+def test_light_client_is_not_canceled_when_a_heavy_one_cannot_be_canceled(
     member,
 ):
     member.ledger.reserve(member.flow("10.0.0.1"), None).resize(BUDGET)
@@ -140,7 +140,7 @@ def test_stalled_client_is_canceled_sooner_while_other_requests_wait_for_memory(
 
 
 @pytest.mark.parametrize("is_scarce", [False, True])
-def test_client_over_its_memory_share_does_not_make_others_time_out_sooner(
+def test_client_waiting_for_memory_does_not_shorten_other_clients_stall_timeouts(
     member, is_scarce
 ):
     member.reserve(member.flow("10.0.0.2"), "other", MIB).start_stall_timer()
@@ -207,7 +207,7 @@ def test_memory_limit_holds_when_a_connection_authenticates_while_requests_wait(
     assert member.ledger.used_bytes == BUDGET // 2
 
 
-def test_response_need_not_wait_for_memory_held_by_the_same_clients_request_bodies(
+def test_responses_and_request_bodies_wait_for_memory_in_separate_queues(
     member,
 ):
     flow = member.flow("10.0.0.1")

@@ -27,7 +27,7 @@ def test_requests_are_queued_once_the_time_slice_is_used_up(member):
     assert member.ran == ["long", "next"]
 
 
-def test_next_reactor_poll_starts_a_new_time_slice(member):
+def test_request_runs_immediately_in_a_new_reactor_iteration(member):
     flow = member.flow("10.0.0.1")
     member.scheduler.run_or_queue_request(flow, member.task("long", QUANTUM_SECONDS))
     member.after_reading.read(
@@ -36,7 +36,7 @@ def test_next_reactor_poll_starts_a_new_time_slice(member):
     assert member.ran == ["long", "next"]
 
 
-def test_one_reactor_iteration_runs_queued_tasks_for_one_time_slice(member):
+def test_queued_tasks_run_only_until_the_iterations_cpu_limit_is_reached(member):
     member.queue(member.flow("10.0.0.1"), "a", 100, QUANTUM_SECONDS / 4)
     member.iterate()
     assert len(member.ran) == 4
@@ -109,7 +109,7 @@ def test_after_login_a_connections_cpu_and_memory_use_count_against_its_user(mem
     assert flow.principal.cpu_seconds == pytest.approx(0.002, rel=0.05)
 
 
-def test_client_that_was_busy_alone_does_not_starve_when_another_arrives(member):
+def test_earlier_uncontended_cpu_use_does_not_starve_a_client_later(member):
     early = member.flow("10.0.0.1")
     for _ in range(100):
         member.after_reading.read(
@@ -151,7 +151,7 @@ def test_failing_task_is_logged_and_the_others_still_run(member, logged_failures
     logged_failures.clear()
 
 
-def test_only_small_inputs_are_processed_inline_after_the_time_slice_is_used_up(member):
+def test_only_small_work_may_continue_once_the_cpu_time_slice_is_used_up(member):
     responses = []
 
     def work():
@@ -258,7 +258,7 @@ def test_state_of_clients_without_connections_is_eventually_dropped(member):
     assert kept.principal in member.control.principals
 
 
-def test_canceled_generator_is_freed_before_its_next_turn_in_the_queue(member):
+def test_canceling_a_queued_generator_frees_it_immediately(member):
     steps = (None for _ in range(10))
     result = member.scheduler.queue_generator(steps, member.flow("10.0.0.1"))
     freed = weakref.ref(steps)
@@ -269,9 +269,7 @@ def test_canceled_generator_is_freed_before_its_next_turn_in_the_queue(member):
 
 
 @pytest.mark.parametrize(("others", "steps"), [(0, 12), (1, 4)])
-def test_task_gets_a_shorter_turn_while_other_clients_are_waiting(
-    member, others, steps
-):
+def test_task_must_yield_sooner_while_other_clients_are_waiting(member, others, steps):
     def work():
         while member.scheduler.has_time_left():
             member.task("step", QUANTUM_SECONDS / 12)()
@@ -282,7 +280,7 @@ def test_task_gets_a_shorter_turn_while_other_clients_are_waiting(
     assert member.ran.count("step") == steps
 
 
-def test_cleanup_does_not_wait_for_queued_requests_nor_starve_them(member):
+def test_cleanup_tasks_and_queued_requests_both_progress_in_each_iteration(member):
     flow = member.flow("10.0.0.1")
     for number in range(50):
         member.queue(member.flow(f"10.0.1.{number}"), "request", 10)

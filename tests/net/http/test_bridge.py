@@ -55,7 +55,7 @@ def example(monkeypatch):
     return example
 
 
-def test_ordinary_klein_route_reads_and_writes_its_request(example):
+def test_klein_route_can_read_the_request_and_write_the_response(example):
     client = Port().connect("::1")
     client.send(
         "PUT /v2/auth/plain?a=b HTTP/1.1\r\nHost: k\r\nX-Sent: 1\r\n"
@@ -70,7 +70,7 @@ def test_ordinary_klein_route_reads_and_writes_its_request(example):
     ("sent", "name"),
     [("%ff", b"\xff"), ("a%0Ab", b"a\nb"), ("%2541", b"%41"), ("%C4%80", b"\xc4\x80")],
 )
-def test_path_variables_keep_their_bytes(example, sent, name):
+def test_url_path_parameters_reach_the_klein_route_byte_for_byte(example, sent, name):
     assert Port().request("GET", f"/echo/{sent}").body == name
     (response,) = parse_responses(MountedMember().request_site("GET", f"/echo/{sent}"))
     assert response.body == name
@@ -103,7 +103,7 @@ def test_finished_request_retains_nothing_that_the_client_sent(example):
         kvd_request_of(request)
 
 
-def test_disconnect_cancels_the_route_and_notifies_it(example):
+def test_client_disconnect_cancels_the_klein_route_and_fires_notify_finish(example):
     client = Port().connect().send("GET /later HTTP/1.1\r\nHost: k\r\n\r\n")
     lost = []
     example.finished.addErrback(lost.append)
@@ -129,7 +129,9 @@ def test_route_mounted_in_another_twisted_site_receives_that_sites_request_objec
 
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/v3/kv/range"])
-def test_only_the_client_port_bypasses_klein_routing_for_v2_key_requests(example, path):
+def test_v2_key_fast_path_is_not_used_when_kvd_is_mounted_in_another_site(
+    example, path
+):
     outer = MountedMember(rpcs=build_rpc_table("grpc.health.v1.Health", Health()))
     own, site = outer.request_both("GET", path)
     assert b"404 page not found" not in own
@@ -149,7 +151,7 @@ def test_requests_to_a_member_mounted_in_another_site_are_audited_once(tmp_path)
     ]
 
 
-def test_shutdown_cancels_a_lock_request_to_a_mounted_resource_and_responds():
+def test_shutdown_ends_a_waiting_lock_request_when_mounted_in_another_site():
     service = FakeUnaryHandler()
     service.wait()
     outer = MountedMember(rpcs={LOCK: Rpc(LOCK, unary=service)})

@@ -39,7 +39,7 @@ class Client:
         self._note("abort")
 
 
-def test_call_can_be_canceled_while_its_response_is_being_written(port):
+def test_watch_can_be_canceled_from_within_the_write_of_its_own_response(port):
     for then in ([b"head"], [b"piece"]):
         word = then[0].decode()
         client = Client(
@@ -67,7 +67,7 @@ def test_streaming_response_that_starts_during_shutdown_ends_immediately(port):
     assert drained.called
 
 
-def test_delivering_one_response_may_cancel_another_request(make_port):
+def test_response_callback_can_safely_cancel_another_queued_request(make_port):
     for entry_of in (lambda port: port.site, lambda _: CallQueue(waiting_max=5)):
         port = make_port(is_open=False)
         entry = entry_of(port)

@@ -95,7 +95,9 @@ def test_no_request_starts_while_the_client_is_not_reading(port, read):
     assert [a.status for a in read(client.output)] == [201, 200]
 
 
-def test_pending_response_is_sent_even_if_client_is_not_reading(port):
+def test_request_in_progress_still_gets_its_response_while_the_transport_is_paused(
+    port,
+):
     client = port.connect().send(put("/a", "value=1") + get())
     client.protocol.pauseProducing()
     port.member.iterate()
@@ -172,7 +174,7 @@ def test_body_limit_is_enforced_before_buffering(make_port, read):
     assert (response.status, response.body) == (400, too_large)
 
 
-def test_response_waits_for_the_request_body_if_that_is_within_the_size_limit(
+def test_large_body_is_awaited_instead_of_rejected_if_the_size_limit_allows_it(
     make_port,
 ):
     """This control for fault H03 shows that only the limit causes an early response."""
@@ -240,7 +242,7 @@ def test_header_timeout_is_not_extended_by_arriving_bytes(port):
     assert client.end == "half"
 
 
-def test_slow_client_would_stay_connected_if_each_byte_reset_the_header_timeout(
+def test_slow_client_stays_connected_if_the_header_timeout_is_reset_on_each_byte(
     port, monkeypatch
 ):
     """This control for fault H02 injects the bug that the previous test detects."""
@@ -338,7 +340,7 @@ def test_client_that_sends_body_early_still_gets_100_continue(port, read):
     assert [a.status for a in read(client.output)] == [100, 201]
 
 
-def test_unneeded_body_is_not_requested_with_100_continue(port, read):
+def test_100_continue_is_not_sent_if_the_route_ignores_the_request_body(port, read):
     client = port.connect().send(get("/version", EXPECT + "Content-Length: 7\r\n"))
     (response,) = read(client.output)
     assert response.status == 200
@@ -403,7 +405,7 @@ def test_idle_connection_is_closed_when_client_half_closes(port):
         ("GET", 0, b""),
     ],
 )
-def test_request_truncated_by_half_close_gets_a_response_if_possible(
+def test_request_cut_off_by_a_half_close_gets_an_error_or_no_response(
     port, read, sent, status, cause
 ):
     client = port.connect().send(sent)
@@ -426,7 +428,9 @@ def test_request_truncated_by_half_close_gets_a_response_if_possible(
         (get("/version"), False),
     ],
 )
-def test_connection_close_header_after_truncated_body_matches_etcd(port, sent, says_so):
+def test_response_to_a_truncated_body_sets_connection_close_as_etcd_does(
+    port, sent, says_so
+):
     client = port.connect().send(sent)
     client.protocol.readConnectionLost()
     port.settle()

@@ -15,7 +15,9 @@ def ends(clients) -> list[str]:
     return [client.end for client in clients]
 
 
-def test_address_holding_all_connections_loses_some_to_make_room_for_others(make_port):
+def test_address_using_every_connection_slot_is_evicted_to_admit_other_addresses(
+    make_port,
+):
     port = make_port(connections_max=4)
     greedy = [port.connect("a").send(WATCH) for _ in range(4)]
     assert all(client.output for client in greedy)

@@ -121,7 +121,7 @@ STATUS = re.compile(r"(\d{3})(?: with code (\d+))?\b")
 DESCRIBED = [option for option in OPTIONS if STATUS.match(option.reached)]
 
 
-def test_every_documented_response_to_exceeding_a_limit_has_a_test_case():
+def test_every_limit_option_with_documented_behavior_is_covered_by_a_test():
     assert {option.name for option in DESCRIBED} == set(REACHED)
 
 
@@ -335,7 +335,7 @@ def test_connection_limit_is_the_lower_of_the_configured_and_file_descriptor_lim
     assert b"too many connections" in port.connect().output
 
 
-def test_connections_are_closed_without_a_503_when_too_many_503s_are_pending(
+def test_excess_connections_are_dropped_once_too_many_503_responses_are_pending(
     make_port,
 ):
     # Otherwise anyone who can connect could use up the process's file descriptors.
@@ -350,7 +350,7 @@ def test_connections_are_closed_without_a_503_when_too_many_503s_are_pending(
     assert held.end == "open"
 
 
-def test_low_file_descriptor_limit_reduces_how_many_connections_get_a_503_at_once(
+def test_low_file_descriptor_limit_allows_fewer_pending_503_responses(
     make_port,
 ):
     port = make_port()

@@ -13,7 +13,7 @@ def pending():
     return PendingResponse(lambda: canceled.append(True)), canceled
 
 
-def test_listener_receives_the_response_once(pending):
+def test_pending_response_is_delivered_to_its_listener_only_once(pending):
     pending, canceled = pending
     received = []
     pending.set_listener(received.append)
@@ -24,7 +24,7 @@ def test_listener_receives_the_response_once(pending):
     assert canceled == [], "the response was already delivered"
 
 
-def test_listener_receives_nothing_after_cancel(pending):
+def test_canceled_pending_response_is_not_delivered(pending):
     pending, canceled = pending
     received = []
     pending.set_listener(received.append)

@@ -145,7 +145,7 @@ def test_many_small_data_frames_are_processed_over_several_reactor_iterations():
     assert len(port.watches[0].requests) == 1000
 
 
-def test_data_is_buffered_while_earlier_frames_still_await_processing():
+def test_data_frames_that_arrive_while_the_server_is_busy_are_all_delivered_later():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -243,7 +243,7 @@ def test_large_response_is_reset_if_the_client_reads_it_too_slowly():
     assert port.admission.ledger.used_bytes == 0
 
 
-def test_stream_whose_window_stays_closed_is_reset():
+def test_stream_is_reset_if_the_client_never_opens_its_flow_control_window():
     port = GrpcPort(body_timeout=60_000)
     port.put_result = b"x" * 1000
     client = RawClient(port)
@@ -285,7 +285,7 @@ def test_tiny_window_updates_do_not_produce_tiny_frames():
     assert len(output) == 1
 
 
-def test_settings_frames_that_resize_many_windows_count_toward_the_frame_rate_limit():
+def test_flood_of_initial_window_size_changes_closes_the_connection():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -304,7 +304,7 @@ def streams_in_memory() -> int:
 
 
 @pytest.mark.parametrize("held", [0, BACKLOG_BYTES_MAX + 1], ids=["responded", "held"])
-def test_streams_reset_while_queued_are_freed(held):
+def test_streams_reset_while_their_response_is_queued_do_not_leak_memory(held):
     port = GrpcPort()
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))

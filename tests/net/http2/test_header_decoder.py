@@ -61,7 +61,7 @@ def test_decoder_agrees_with_hpack_on_random_blocks(blocks):
         assert ours.decode(block) == [(bytes(a), bytes(b)) for a, b in expected]
 
 
-def test_hpack_table_change_counter_grows_on_inserts_but_not_on_lookups():
+def test_change_counter_increases_only_when_the_dynamic_table_is_modified():
     ours = decoder()
     ours.decode(b"\x82\x00\1a\1b")
     assert ours.changes == 0

@@ -41,7 +41,7 @@ def window_growth(output: list, stream_id: int) -> int:
     )
 
 
-def test_large_message_immediately_gets_a_flow_control_window_for_its_full_size():
+def test_receive_window_grows_at_once_to_fit_a_large_grpc_message():
     client = RawClient(GrpcPort())
     assert window_growth(start_rpc(client, 1, 2 * MIB, 5), 1) == 2 * MIB - 65_535 + 5
     assert window_growth(start_rpc(client, 3, 60_000, 5), 3) == 0

@@ -339,7 +339,7 @@ def test_connections_are_lost_when_the_reactor_stops(harness) -> None:
     assert (harness.protocol.lost, other.lost) == (True, True)
 
 
-def test_exception_in_connection_lost_does_not_skip_notifying_other_connections(
+def test_error_in_one_connection_lost_handler_does_not_skip_the_others(
     harness, logged_failures
 ) -> None:
     class Broken(Recorder):
@@ -383,7 +383,7 @@ def test_writes_after_the_first_are_coalesced_until_the_reactor_iteration_ends(
     assert harness.reactor.polled == 0
 
 
-def test_batched_responses_are_flushed_by_a_single_reactor_delayed_call(
+def test_writes_to_several_connections_are_flushed_by_one_delayed_call(
     harness,
 ) -> None:
     others = [harness.accept() for _ in range(3)]
@@ -487,7 +487,9 @@ def test_batched_response_is_sent_before_any_later_write_or_close_takes_effect(
     )
 
 
-def test_write_after_a_batched_response_is_sent_with_it(harness) -> None:
+def test_buffered_response_and_a_later_write_are_both_sent_before_closing(
+    harness,
+) -> None:
     def goodbye(transport) -> None:
         transport.write(b" bye")
         sent.append(socket.calls)
@@ -622,7 +624,7 @@ def test_producer_exception_aborts_only_its_own_connection(
     logged_failures.clear()
 
 
-def test_batched_response_is_not_lost_if_another_write_follows_in_next_iteration(
+def test_buffered_write_keeps_its_order_with_writes_in_the_next_iteration(
     harness,
 ) -> None:
     teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"two ")))
@@ -634,7 +636,7 @@ def test_batched_response_is_not_lost_if_another_write_follows_in_next_iteration
     assert harness.socket.taken == b"one two three"
 
 
-def test_batched_response_is_sent_before_a_large_write_in_the_next_iteration(
+def test_buffered_write_is_sent_before_a_large_write_in_the_next_iteration(
     harness,
 ) -> None:
     long = b"x" * 20_000
@@ -660,7 +662,7 @@ def test_no_more_data_is_sent_after_an_abort_discards_buffered_bytes(harness) ->
     assert harness.reactor.writers == []
 
 
-def test_base_exception_aborts_only_its_own_connection(
+def test_protocol_raising_base_exception_aborts_only_its_own_connection(
     harness, logged_failures
 ) -> None:
     class Panic(BaseException):

@@ -53,7 +53,7 @@ def test_generated_certificates_complete_mutual_tls_handshakes(tmp_path):
         assert stat.S_IMODE(mode) == 0o600
 
 
-def test_rerunning_the_generator_to_renew_and_revoke_leaves_other_files_unchanged(
+def test_renewing_and_revoking_certificates_leaves_unrelated_files_unchanged(
     tmp_path,
 ):
     directory = str(tmp_path)
@@ -118,7 +118,7 @@ def test_revoked_client_gets_a_new_certificate_when_requested_again(tmp_path):
     assert certificate(tmp_path, "client-anna").serial_number != old
 
 
-def test_renew_option_reissues_member_certificates_and_the_named_client_ones(tmp_path):
+def test_renew_reissues_the_server_certificate_and_only_the_named_clients(tmp_path):
     make_certificates([str(tmp_path), "--client", "anna", "--client", "bert"])
     before = {name: certificate(tmp_path, name) for name in ("client-anna", "server")}
     bert = certificate(tmp_path, "client-bert")

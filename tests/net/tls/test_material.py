@@ -119,9 +119,7 @@ def test_multiple_pem_crls_and_a_single_der_crl_are_read(certificates):
 
 
 @pytest.mark.parametrize("option", ["trusted_ca_file", "cert_file", "crl_file"])
-def test_truncated_pem_file_is_never_accepted_as_a_file_with_fewer_blocks(
-    certificates, option
-):
+def test_pem_file_truncated_in_its_second_block_is_rejected(certificates, option):
     gone = certificates.issue("gone", usage=CLIENT).certificate
     chunks = {
         "trusted_ca_file": (certificates.ca, certificates.other_ca),

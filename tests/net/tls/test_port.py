@@ -78,7 +78,7 @@ def test_outbound_connection_verifies_the_server_hostname(certificates):
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "a.local", "A.Example"])
 @pytest.mark.parametrize("odd", ["*.local", "a.*.example", "*"])
-def test_invalid_name_in_certificate_does_not_affect_other_names(host, odd):
+def test_one_invalid_subject_alt_name_does_not_invalidate_the_others(host, odd):
     made = Certificates()
     hosts = ["localhost", "127.0.0.1", "a.example", odd]
     made.add("server", made.issue("server", hosts=hosts))
@@ -371,7 +371,7 @@ def test_certificate_reload_affects_new_connections_but_not_existing_ones(certif
     assert before.output == [b"echo hello", b"echo again"]
 
 
-def test_unchanged_crl_is_not_parsed_again():
+def test_reload_does_not_parse_an_unchanged_crl_again():
     certificates, clock = Certificates(), Clock()
     revoked = [
         x509.RevokedCertificateBuilder()

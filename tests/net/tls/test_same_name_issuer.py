@@ -158,7 +158,7 @@ def test_certificate_named_like_its_ca_is_rejected_if_either_is_revoked():
         "short key",
     ],
 )
-def test_ca_named_like_the_certificate_it_issued_must_be_valid_and_allowed_to_sign(
+def test_invalid_ca_is_rejected_even_if_it_has_the_same_name_as_the_certificate(
     authority,
 ):
     home = SameNameCa(*authority.pop("extensions", ()), **authority)

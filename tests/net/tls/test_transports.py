@@ -134,7 +134,7 @@ def test_decrypted_data_does_not_depend_on_how_the_input_is_split_into_reads(
     assert conversation.reads == 1
 
 
-def test_tls_record_following_one_split_across_reads_is_delivered_immediately(
+def test_tls_record_split_across_reads_does_not_delay_the_next_record(
     conversation,
 ):
     first, second = conversation.record(b"first"), conversation.record(b"second")
@@ -364,7 +364,7 @@ def test_tls_record_boundary_scan_handles_a_limited_number_of_records_per_call()
     assert boundary.consume_records(stream[size:]) == (len(record), 1)
 
 
-def test_tls_fast_path_is_used_only_if_the_private_library_attributes_exist():
+def test_record_layer_falls_back_if_pyopenssl_internals_are_unavailable():
     connection = SSL.Connection(SSL.Context(SSL.TLS_METHOD))
     assert type(record_layer(connection)) is DirectRecordLayer
     assert openssl_functions(SimpleNamespace()) is None
@@ -372,7 +372,7 @@ def test_tls_fast_path_is_used_only_if_the_private_library_attributes_exist():
     assert type(record_layer(SimpleNamespace())) is RecordLayer
 
 
-def test_openssl_bio_failure_raises_and_sends_no_stale_data(certificates):
+def test_openssl_buffer_failure_raises_memory_error_and_sends_nothing(certificates):
     conversation = TlsConversation(certificates)
     conversation.functions.read_output = lambda *_: -1
     with pytest.raises(MemoryError):
