@@ -41,6 +41,7 @@ from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.timing import RequestTiming
 from kvd.net.http2 import frames
+from kvd.net.http2.request_headers import STREAM_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
@@ -49,6 +50,9 @@ if TYPE_CHECKING:
     from kvd.frontend.grpc.services import Services
 
 _log: Final = Logger(__name__)
+
+# A coroutine that proposes its request also keeps its log entry, parsed and encoded.
+_EXTRA_COPIES: Final = 2
 
 
 class UnaryMethod(StreamReceiver):
@@ -61,6 +65,8 @@ class UnaryMethod(StreamReceiver):
     def __init__(self, rpc: Rpc, services: Services, counts: CallCounts) -> None:
         self._rpc = rpc
         self._handler = cast(UnaryHandler, rpc.unary)
+        # Only the KV service is written to keep little memory for a waiting call.
+        self._is_coroutine = not counts.method.path.startswith("/etcdserverpb.KV/")
         self._parse = RequestParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
@@ -125,6 +131,8 @@ class UnaryMethod(StreamReceiver):
             return
         pending = _PendingCall(self, stream, response, timing)
         stream.receiver = pending
+        if self._is_coroutine:
+            layer.count_stream_memory(stream, STREAM_BYTES + _EXTRA_COPIES * len(body))
         seconds = parse_grpc_timeout(stream.timeout)
         if seconds is not None:
             self.deadlines.add(pending, seconds)
@@ -139,10 +147,11 @@ class UnaryMethod(StreamReceiver):
         request = self._parse(body)
         self.counts.received += 1
         self.counts.received_bytes += len(body)
-        # Keep the raw request for the slow-request log. Skip this for calls such as
-        # Lock, which may wait indefinitely and would hold that memory meanwhile.
+        # Keep the request for the slow-request log, unless the call may wait
+        # indefinitely. A small request takes less memory raw. A large one is kept
+        # parsed, because its handler may keep that form anyway.
         if not self.counts.may_wait_indefinitely:
-            timing.request = body
+            timing.request = body if len(body) <= STREAM_BYTES else request
         scheduler.timing = timing
         try:
             return self._handler(caller, request)

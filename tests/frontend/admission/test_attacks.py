@@ -329,3 +329,18 @@ def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
     for _ in range(100):
         client.fetch("POST", "/v3/kv/range", b'{"key":"YQ=="}')
     assert member.ledger.used_bytes > 100 * 8 * KIB
+
+
+@pytest.mark.parametrize("method", ["Range", "UserDelete"])
+def test_waiting_call_counts_all_copies_of_its_large_request(start_member, method):
+    member = start_member()
+    member.components.node.read_index = Deferred  # Linearizable reads wait forever.
+    member.components.node.propose = lambda *_: Deferred()
+    text = "x" * 300 * KIB
+    request = pb.AuthUserDeleteRequest(name=text)  # also a valid RangeRequest
+    client = member.connect("attacker")
+    calls = [client.start(method, request) for _ in range(20)]
+    before = heap_bytes()
+    member.settle()
+    assert not any(call.unsent or call.fields for call in calls)
+    assert heap_bytes() - before < 1.3 * member.ledger.used_bytes
