@@ -59,7 +59,7 @@ T = TypeVar("T")
 R = TypeVar("R", bound="_Resource[Any]")
 
 
-class _Mailbox:
+class _EventLoopMailbox:
     """
     Runs functions from the reactor thread in an event loop.
 
@@ -75,7 +75,7 @@ class _Mailbox:
             os.set_blocking(descriptor, False)
             weakref.finalize(self, os.close, descriptor).atexit = False
         # Use an empty context, or the loop would retain the first caller's variables.
-        Context().run(loop.add_reader, self._reader, self._deliver)
+        Context().run(loop.add_reader, self._reader, self._run_queued_functions)
 
     def put(self, function: Callable[[], object]) -> None:
         """Queue a function. If the event loop is closed, it never runs."""
@@ -83,7 +83,7 @@ class _Mailbox:
         with suppress(BlockingIOError):  # A full pipe wakes the loop anyway.
             os.write(self._writer, b"x")
 
-    def _deliver(self) -> None:
+    def _run_queued_functions(self) -> None:
         # After a KeyboardInterrupt, the loop can call this twice for one event.
         with suppress(BlockingIOError):
             os.read(self._reader, 4096)
@@ -92,24 +92,26 @@ class _Mailbox:
 
 
 # The keys are IDs of event loops. A loop keeps its mailbox alive until it is closed.
-_mailboxes: Final = weakref.WeakValueDictionary[int, _Mailbox]()
+_mailboxes: Final = weakref.WeakValueDictionary[int, _EventLoopMailbox]()
 
 
-def _mailbox(loop: asyncio.AbstractEventLoop) -> _Mailbox:
-    return _mailboxes.get(id(loop)) or _mailboxes.setdefault(id(loop), _Mailbox(loop))
+def _mailbox_for_loop(loop: asyncio.AbstractEventLoop) -> _EventLoopMailbox:
+    return _mailboxes.get(id(loop)) or _mailboxes.setdefault(
+        id(loop), _EventLoopMailbox(loop)
+    )
 
 
-async def _run(call: Call[T]) -> T:
+async def _run_in_reactor_thread(call: Call[T]) -> T:
     """Await an operation in the reactor thread. Canceling the task abandons it."""
     loop = asyncio.get_running_loop()
     completed = loop.create_future()
 
-    def wake() -> None:
+    def wake_caller() -> None:
         if not completed.done():
             completed.set_result(None)
 
     try:
-        call.submit(partial(_mailbox(loop).put, wake))
+        call.submit(partial(_mailbox_for_loop(loop).put, wake_caller))
         await completed
     except BaseException:
         call.abandon()
@@ -122,12 +124,14 @@ def _wrap_request(
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     """Wrap a method of the Twisted client as a coroutine with the same arguments."""
 
-    async def request(
+    async def send_request(
         self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        return await _run(self._request(method, *args, **kwargs))
+        return await _run_in_reactor_thread(
+            self._prepare_request(method, *args, **kwargs)
+        )
 
-    return proxies.copy_signature(request, method)
+    return proxies.copy_signature(send_request, method)
 
 
 def _wrap_with_timeout(
@@ -135,10 +139,14 @@ def _wrap_with_timeout(
 ) -> MethodWithTimeout[Coroutine[Any, Any, T]]:
     """Wrap a method of the Twisted client as a coroutine, adding a timeout."""
 
-    async def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
-        return await _run(self._wait(method, timeout))
+    async def call_with_timeout(
+        self: proxies.Proxy[Any], timeout: float | None = None
+    ) -> T:
+        return await _run_in_reactor_thread(self._prepare_wait(method, timeout))
 
-    return cast(MethodWithTimeout[Any], proxies.copy_signature(wait, method))
+    return cast(
+        MethodWithTimeout[Any], proxies.copy_signature(call_with_timeout, method)
+    )
 
 
 class _Resource(proxies.Resource[T]):
@@ -146,8 +154,8 @@ class _Resource(proxies.Resource[T]):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if (call := self._exit(kind)) is not None:
-            await _run(call)
+        if (call := self._prepare_release_on_exit(kind)) is not None:
+            await _run_in_reactor_thread(call)
 
 
 class Opening(Coroutine[Any, Any, R]):
@@ -159,7 +167,7 @@ class Opening(Coroutine[Any, Any, R]):
     """
 
     def __init__(self, call: Call[R]) -> None:
-        self._coroutine = _run(call)
+        self._coroutine = _run_in_reactor_thread(call)
         self._is_used = False
 
     def __await__(self) -> Generator[Any, None, R]:
@@ -199,7 +207,7 @@ class Stream(proxies.BaseStream[T], _Resource[Any]):
 
         :raises kvd.client.Closed: the stream or its client was closed.
         """
-        return await _run(self._next(timeout))
+        return await _run_in_reactor_thread(self._prepare_next_item(timeout))
 
     def __aiter__(self) -> Self:
         return self
@@ -226,14 +234,16 @@ class Lease(proxies.BaseLease, _Resource[v3.Lease]):
 
     async def wait_lost(self, timeout: float | None = None) -> str:
         """Wait until the lease is lost or released, and return the reason."""
-        return await _run(self._wait(v3.Lease.when_lost, timeout))
+        return await _run_in_reactor_thread(
+            self._prepare_wait(v3.Lease.when_lost, timeout)
+        )
 
     async def release(self) -> None:
         """Revoke the lease, which deletes its keys."""
-        await _run(self._request(v3.Lease.release))
+        await _run_in_reactor_thread(self._prepare_request(v3.Lease.release))
 
 
-class Held(proxies.BaseHeld[Any], _Resource[Any]):
+class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
     """
     A lock or leadership that is renewed in the background until it is released.
 
@@ -246,18 +256,22 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
 
     async def wait_lost(self, timeout: float | None = None) -> str:
         """Wait until the lock or leadership is lost or released, and return why."""
-        return await _run(self._wait(recipes.Held.when_lost, timeout))
+        return await _run_in_reactor_thread(
+            self._prepare_wait(recipes.Held.when_lost, timeout)
+        )
 
     async def release(self) -> None:
         """
         Release the lock or leadership, waiting at most ``Limits.release_seconds``.
         """
-        await _run(self._request(self._give_up(recipes.Held.release)))
+        await _run_in_reactor_thread(
+            self._prepare_request(self._mark_released_on_purpose(recipes.Held.release))
+        )
 
     async def __aenter__(self) -> Self:
-        self._enter()
+        self._begin_with_block()
         self._scope = await asyncio.timeout(None).__aenter__()
-        mailbox = _mailbox(asyncio.get_running_loop())
+        mailbox = _mailbox_for_loop(asyncio.get_running_loop())
         on_lost = partial(mailbox.put, self._cancel_block_if_lost)
         self._session.thread.submit(
             lambda: self._object.when_lost().addCallback(lambda _: on_lost())
@@ -265,7 +279,7 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *rest: Any) -> None:
-        lost = self._interruption or self._find_loss()
+        lost = self._interruption or self._error_if_lock_lost()
         scope, self._scope = cast(asyncio.Timeout, self._scope), None
         try:
             await scope.__aexit__(kind, *rest)
@@ -278,7 +292,7 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
             raise lost
 
     def _cancel_block_if_lost(self) -> None:
-        if self._scope is not None and (lost := self._find_loss()) is not None:
+        if self._scope is not None and (lost := self._error_if_lock_lost()) is not None:
             self._interruption = lost
             self._scope.reschedule(0)
 
@@ -301,7 +315,9 @@ class Claim(Held):
 
         See :meth:`kvd.client.recipes.Claim.done`.
         """
-        await _run(self._request(self._give_up(recipes.Claim.done)))
+        await _run_in_reactor_thread(
+            self._prepare_request(self._mark_released_on_purpose(recipes.Claim.done))
+        )
 
 
 class Entered(Held):
@@ -314,7 +330,11 @@ class Entered(Held):
 
     async def leave(self, timeout: float | None = None) -> None:
         """Leave the barrier, and wait until all participants have left or crashed."""
-        await _run(self._wait(self._give_up(recipes.Entered.leave), timeout))
+        await _run_in_reactor_thread(
+            self._prepare_wait(
+                self._mark_released_on_purpose(recipes.Entered.leave), timeout
+            )
+        )
 
 
 class Election(proxies.Recipe[recipes.Election]):
@@ -324,11 +344,15 @@ class Election(proxies.Recipe[recipes.Election]):
 
     def campaign(self, name: str, timeout: float | None = None) -> Opening[Held]:
         """Wait to become the leader under a name. To resign, release the result."""
-        return Opening(self._open(Held, lambda target: target.campaign(name), timeout))
+        return Opening(
+            self._prepare_acquisition(
+                Held, lambda target: target.campaign(name), timeout
+            )
+        )
 
     def observe(self) -> Stream[recipes.Leader | None]:
         """Return a stream of leaders, starting with the current one."""
-        return Stream(self._session, self._target.observe())
+        return Stream(self._session, self._twisted_object.observe())
 
 
 class Queue(proxies.Recipe[recipes.Queue]):
@@ -341,7 +365,7 @@ class Queue(proxies.Recipe[recipes.Queue]):
 
     def take(self, timeout: float | None = None) -> Opening[Claim]:
         """Wait for an item in the queue, and claim it."""
-        return Opening(self._open(Claim, recipes.Queue.take, timeout))
+        return Opening(self._prepare_acquisition(Claim, recipes.Queue.take, timeout))
 
 
 class Counter(proxies.Recipe[recipes.Counter]):
@@ -365,7 +389,9 @@ class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
 
     def enter(self, timeout: float | None = None) -> Opening[Entered]:
         """Enter the barrier, and wait for the other participants."""
-        return Opening(self._open(Entered, recipes.DoubleBarrier.enter, timeout))
+        return Opening(
+            self._prepare_acquisition(Entered, recipes.DoubleBarrier.enter, timeout)
+        )
 
 
 class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
@@ -383,7 +409,7 @@ class Instances(proxies.BaseInstances, _Resource[Any]):
         """
         Return a stream that yields the list of instances now and after each change.
         """
-        return self._snapshots(Stream, lambda instances: instances.now)
+        return self._open_snapshot_stream(Stream, lambda instances: instances.now)
 
 
 class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
@@ -403,16 +429,22 @@ class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
 
         See :meth:`kvd.client.recipes.ServiceRegistry.register`.
         """
-        start = partial(self._target.register, service, instance_id, address, metadata)
-        return Opening(self._open(Registration, lambda _: start(), timeout))
+        start = partial(
+            self._twisted_object.register, service, instance_id, address, metadata
+        )
+        return Opening(
+            self._prepare_acquisition(Registration, lambda _: start(), timeout)
+        )
 
     def instances(
         self, service: str, *, timeout: float | None = None
     ) -> Opening[Instances]:
         """Load the instances of a service, and keep the list up to date."""
-        make = partial(self._target.instances, service)
+        make = partial(self._twisted_object.instances, service)
         return Opening(
-            self._open(Instances, lambda _: proxies.start_live(make), timeout)
+            self._prepare_acquisition(
+                Instances, lambda _: proxies.start_watching_directory(make), timeout
+            )
         )
 
 
@@ -421,7 +453,7 @@ class Config(proxies.BaseConfig[T], _Resource[Any]):
 
     def changes(self) -> Stream[recipes.Settings[T]]:
         """Return a stream that yields all settings now and after each change."""
-        return self._snapshots(Stream, lambda config: config.settings)
+        return self._open_snapshot_stream(Stream, lambda config: config.settings)
 
 
 class Client(proxies.BaseClient):
@@ -450,15 +482,17 @@ class Client(proxies.BaseClient):
 
     async def scan(self, keys: Keys, *, page: int = 1000) -> AsyncIterator[v3.KeyValue]:
         """Iterate over a range of keys; see :meth:`kvd.client.v3.Client.scan`."""
-        for call in self._pages(keys, page):
-            if (listing := await _run(call)) is None:
+        for call in self._prepare_page_reads(keys, page):
+            if (listing := await _run_in_reactor_thread(call)) is None:
                 return
             for kv in listing.kvs:
                 yield kv
 
     def lease(self, ttl: int) -> Opening[Lease]:
         """Create a lease of ``ttl`` seconds, and renew it in the background."""
-        return Opening(self._open(Lease, lambda client: client.lease(ttl), None))
+        return Opening(
+            self._prepare_acquisition(Lease, lambda client: client.lease(ttl), None)
+        )
 
     def watch(self, keys: Keys, **options: Unpack[WatchOptions]) -> Watch:
         """
@@ -466,7 +500,7 @@ class Client(proxies.BaseClient):
 
         Without ``after``, it starts at ``async with`` or with the first iteration.
         """
-        return Watch(self._session, self._target.watch(keys, **options))
+        return Watch(self._session, self._twisted_object.watch(keys, **options))
 
     def lock(
         self,
@@ -483,7 +517,9 @@ class Client(proxies.BaseClient):
             ``Limits.request_seconds`` to respond.
         :raises TimeoutError: the lock was not acquired.
         """
-        return Opening(self._lock(Held, path, timeout, ttl, margin_seconds))
+        return Opening(
+            self._prepare_lock_acquisition(Held, path, timeout, ttl, margin_seconds)
+        )
 
     def config(
         self,
@@ -501,11 +537,11 @@ class Client(proxies.BaseClient):
             ``validate`` run in the client's thread, and must not block.
         """
         options = {"decode": decode, "defaults": defaults, "validate": validate}
-        return Opening(self._config(Config, path, timeout, **options))
+        return Opening(self._prepare_config_watch(Config, path, timeout, **options))
 
     async def sync(self) -> tuple[str, ...]:
         """Discover the endpoints of all members, and return the updated list."""
-        return await _run(self._request(v3.Client.sync))
+        return await _run_in_reactor_thread(self._prepare_request(v3.Client.sync))
 
     async def close(self) -> None:
         """
@@ -513,7 +549,7 @@ class Client(proxies.BaseClient):
 
         Locks and leases that are still held expire after their TTL.
         """
-        await _run(self._close())
+        await _run_in_reactor_thread(self._prepare_close())
 
     async def __aenter__(self) -> Self:
         return self

@@ -48,7 +48,7 @@ class ReactorThread:
     A daemon thread that runs a private reactor, and starts when it is first used.
 
     :ivar retries: the retry helpers of the clients that have used this thread. At exit,
-        :meth:`_finish` waits for their pending releases.
+        :meth:`_wait_for_releases_at_exit` waits for their pending releases.
     """
 
     def __init__(self) -> None:
@@ -83,7 +83,7 @@ class ReactorThread:
 
     def _run(self) -> None:
         globalLogPublisher.addObserver(cast(ILogObserver, self._forward_log))
-        atexit.register(self._finish)
+        atexit.register(self._wait_for_releases_at_exit)
         self.reactor.run_forever()
 
     def _forward_log(self, event: LogEvent) -> None:
@@ -96,16 +96,16 @@ class ReactorThread:
             level = _LOG_LEVELS.get(event["log_level"].name, logging.ERROR)
             logging.getLogger("kvd.client").log(level, "%s", formatEvent(event))
 
-    def _finish(self) -> None:
+    def _wait_for_releases_at_exit(self) -> None:
         """At exit, wait for pending releases of locks and leases, as after Ctrl-C."""
         finished = threading.Event()
 
-        def wait() -> None:
+        def signal_when_released() -> None:
             releases = [retries.when_released() for retries in self.retries]
             gatherResults(releases).addBoth(lambda _: finished.set())
 
         if not self.is_inherited:
-            self.submit(wait)
+            self.submit(signal_when_released)
             finished.wait()
 
 
@@ -122,7 +122,7 @@ def reactor_thread(_pid: int) -> ReactorThread:
 
 
 @attrs.define(eq=False)
-class Session:
+class ClientSession:
     """
     The Twisted client that serves a blocking or asyncio client in one process.
 
@@ -163,7 +163,7 @@ class Call(Generic[T]):
     :param discard: undoes a result that the caller does not take.
     """
 
-    _session: Session
+    _session: ClientSession
     _start: Callable[[], Deferred[T]]
     _is_wait: bool = False
     _timeout: float | None = None
@@ -201,10 +201,14 @@ class Call(Generic[T]):
         self._session.thread.submit(self._cancel)
 
     def _run(self) -> None:
-        self._pending = self._wait() if self._is_wait else maybeDeferred(self._start)
-        self._pending.addBoth(self._complete)
+        self._pending = (
+            self._start_cancelable_wait()
+            if self._is_wait
+            else maybeDeferred(self._start)
+        )
+        self._pending.addBoth(self._on_completed)
 
-    def _wait(self) -> Deferred[T]:
+    def _start_cancelable_wait(self) -> Deferred[T]:
         session = self._session
         if session.is_closed:
             return fail(CancelledError())
@@ -216,7 +220,7 @@ class Call(Generic[T]):
             self._timer = session.client.clock.callLater(self._timeout, pending.cancel)
         return pending
 
-    def _complete(self, outcome: T | Failure) -> None:
+    def _on_completed(self, outcome: T | Failure) -> None:
         self._session.waits.discard(self._pending)
         if self._timer is not None and self._timer.active():
             self._timer.cancel()

@@ -106,10 +106,10 @@ class PrivateEndpoint:
 
     async def _connect(self, factory: IProtocolFactory) -> IProtocol:
         addresses = await self._resolve()
-        share = max(self._timeout / len(addresses), _CONNECT_SECONDS_MIN)
+        timeout_per_address = max(self._timeout / len(addresses), _CONNECT_SECONDS_MIN)
         # Despite its name, TCP4ClientEndpoint accepts IPv6 addresses.
         *others, last = (
-            TCP4ClientEndpoint(self._reactor, address, self._port, share)
+            TCP4ClientEndpoint(self._reactor, address, self._port, timeout_per_address)
             for address in addresses
         )
         for endpoint in others:

@@ -30,7 +30,7 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.client import recipes, v3
-from kvd.client.background import Call, Session, reactor_thread
+from kvd.client.background import Call, ClientSession, reactor_thread
 from kvd.client.errors import ClientError, LockLost
 from kvd.client.limits import Limits
 from kvd.client.ownership import Ownership, Waiters, run_shielded
@@ -100,29 +100,31 @@ class Proxy(Generic[X]):
     """The base class of proxies for a Twisted object of type ``X``."""
 
     @property
-    def _session(self) -> Session:
+    def _session(self) -> ClientSession:
         raise NotImplementedError
 
     @property
-    def _target(self) -> X:
+    def _twisted_object(self) -> X:
         raise NotImplementedError
 
-    def _request(
+    def _prepare_request(
         self, method: Callable[..., Deferred[T]], /, *args: object, **kwargs: object
     ) -> Call[T]:
         """
         Prepare a call in the reactor thread that is limited by the client's request
         timeouts.
         """
-        return Call(self._session, partial(method, self._target, *args, **kwargs))
+        return Call(
+            self._session, partial(method, self._twisted_object, *args, **kwargs)
+        )
 
-    def _wait(
+    def _prepare_wait(
         self, method: Callable[[X], Deferred[T]], timeout: float | None
     ) -> Call[T]:
         """Prepare a reactor-thread call that may wait indefinitely, as for a lock."""
-        return Call(self._session, partial(method, self._target), True, timeout)
+        return Call(self._session, partial(method, self._twisted_object), True, timeout)
 
-    def _open(
+    def _prepare_acquisition(
         self, kind: type[R], method: Callable[[X], Deferred[Any]], timeout: float | None
     ) -> Call[R]:
         """
@@ -131,12 +133,12 @@ class Proxy(Generic[X]):
         The result is wrapped in a proxy of class ``kind``, and is released if the
         caller gives up.
         """
-        session, target = self._session, self._target
+        session, target = self._session, self._twisted_object
 
         def start() -> Deferred[R]:
             return method(target).addCallback(partial(kind, session))
 
-        return Call(session, start, True, timeout, Resource._dispose_soon)  # noqa: SLF001
+        return Call(session, start, True, timeout, Resource._dispose_in_background)  # noqa: SLF001
 
 
 class BaseClient(Proxy[v3.Client]):
@@ -164,35 +166,37 @@ class BaseClient(Proxy[v3.Client]):
             limits=limits,
             sync_seconds=sync_seconds,
         )
-        self._sessions: dict[int, Session] = {}
+        self._sessions: dict[int, ClientSession] = {}
         # Create the Twisted client now, so that invalid arguments raise here.
-        self._add_session(os.getpid())
+        self._create_session(os.getpid())
 
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The endpoints, in the order in which the next request will try them."""
-        return self._target.endpoints
+        return self._twisted_object.endpoints
 
     @property
-    def _session(self) -> Session:
+    def _session(self) -> ClientSession:
         pid = os.getpid()
-        return self._sessions.get(pid) or self._add_session(pid)
+        return self._sessions.get(pid) or self._create_session(pid)
 
     @property
-    def _target(self) -> v3.Client:
+    def _twisted_object(self) -> v3.Client:
         return self._session.client
 
-    def _add_session(self, pid: int) -> Session:
+    def _create_session(self, pid: int) -> ClientSession:
         thread = reactor_thread(pid)
-        session = Session(thread, self._make_client(thread.reactor))
+        session = ClientSession(thread, self._make_client(thread.reactor))
         # Keep the existing session if another thread has created one meanwhile.
         return self._sessions.setdefault(pid, session)
 
-    def _close(self) -> Call[None]:
+    def _prepare_close(self) -> Call[None]:
         session = self._session
         return Call(session, lambda: run_shielded(session.close()))
 
-    def _pages(self, keys: Keys, page: int) -> Iterator[Call[v3.Listing | None]]:
+    def _prepare_page_reads(
+        self, keys: Keys, page: int
+    ) -> Iterator[Call[v3.Listing | None]]:
         """
         Yield one reactor-thread call for each page of a range scan.
 
@@ -201,13 +205,13 @@ class BaseClient(Proxy[v3.Client]):
         session = self._session
         pages = session.client.pages(keys, page)
 
-        async def read() -> v3.Listing | None:
+        async def read_next_page() -> v3.Listing | None:
             return await anext(pages, None)
 
         while True:
-            yield Call(session, lambda: Deferred.fromCoroutine(read()))
+            yield Call(session, lambda: Deferred.fromCoroutine(read_next_page()))
 
-    def _lock(
+    def _prepare_lock_acquisition(
         self,
         kind: type[R],
         path: str,
@@ -215,22 +219,24 @@ class BaseClient(Proxy[v3.Client]):
         ttl: int,
         margin_seconds: float | None,
     ) -> Call[R]:
-        lock = recipes.Lock(self._target, path, ttl=ttl, margin_seconds=margin_seconds)
+        lock = recipes.Lock(
+            self._twisted_object, path, ttl=ttl, margin_seconds=margin_seconds
+        )
         if timeout != 0:
-            return self._open(kind, lambda _: lock.acquire(), timeout)
+            return self._prepare_acquisition(kind, lambda _: lock.acquire(), timeout)
 
         def require_acquired(held: recipes.Held | None) -> recipes.Held:
             if held is None:
                 raise TimeoutError(f"another client holds the lock {path!r}")
             return held
 
-        return self._open(
+        return self._prepare_acquisition(
             kind,
             lambda _: lock.try_acquire().addCallback(require_acquired),
             self._limits.request_seconds,
         )
 
-    def _config(
+    def _prepare_config_watch(
         self,
         kind: type[R],
         path: str,
@@ -238,9 +244,11 @@ class BaseClient(Proxy[v3.Client]):
         **options: Any,  # noqa: ANN401 -- those of ConfigWatcher
     ) -> Call[R]:
         def start(client: v3.Client) -> Deferred[Any]:
-            return start_live(partial(recipes.ConfigWatcher, client, path, **options))
+            return start_watching_directory(
+                partial(recipes.ConfigWatcher, client, path, **options)
+            )
 
-        return self._open(kind, start, timeout)
+        return self._prepare_acquisition(kind, start, timeout)
 
 
 class Recipe(Proxy[X]):
@@ -254,14 +262,14 @@ class Recipe(Proxy[X]):
     def __init__(self, client: BaseClient, make: Callable[[v3.Client], X]) -> None:
         self._client = client
         self._make = make
-        make(client._target)  # noqa: SLF001 -- This validates the arguments.
+        make(client._twisted_object)  # noqa: SLF001 -- This validates the arguments.
 
     @property
-    def _session(self) -> Session:
+    def _session(self) -> ClientSession:
         return self._client._session  # noqa: SLF001
 
     @property
-    def _target(self) -> X:
+    def _twisted_object(self) -> X:
         return self._make(self._session.client)
 
 
@@ -272,25 +280,27 @@ def recipe_factory(
     Make a client method that creates a recipe's proxy from the recipe's arguments.
     """
 
-    def create(self: BaseClient, /, *args: P.args, **kwargs: P.kwargs) -> AnyRecipe:
+    def create_proxy(
+        self: BaseClient, /, *args: P.args, **kwargs: P.kwargs
+    ) -> AnyRecipe:
         return kind(self, lambda client: original(client, *args, **kwargs))
 
-    return copy_signature(create, original, kind.__name__)
+    return copy_signature(create_proxy, original, kind.__name__)
 
 
 class Resource(Proxy[X]):
     """A proxy for a lock, watch or other resource that its process must release."""
 
-    def __init__(self, session: Session, target: X) -> None:
+    def __init__(self, session: ClientSession, target: X) -> None:
         self._owner = session
         self._object = target
 
     @property
-    def _session(self) -> Session:
+    def _session(self) -> ClientSession:
         return self._owner
 
     @property
-    def _target(self) -> X:
+    def _twisted_object(self) -> X:
         if self._owner.thread.is_inherited:
             raise RuntimeError(f"cannot use this {type(self).__name__}: {_INHERITED}")
         return self._object
@@ -300,10 +310,12 @@ class Resource(Proxy[X]):
         """Release or close the wrapped Twisted object, in the reactor thread."""
         raise NotImplementedError
 
-    def _dispose_soon(self) -> None:
+    def _dispose_in_background(self) -> None:
         self._owner.thread.submit(partial(self._dispose, self._object))
 
-    def _exit(self, kind: type[BaseException] | None) -> Call[None] | None:
+    def _prepare_release_on_exit(
+        self, kind: type[BaseException] | None
+    ) -> Call[None] | None:
         """
         Prepare the call that releases the resource at the end of a ``with`` block.
 
@@ -312,9 +324,11 @@ class Resource(Proxy[X]):
         if kind is GeneratorExit or self._owner.thread.is_inherited:
             # Release the resource without blocking, because the garbage collector may
             # be closing a generator that holds it.
-            self._dispose_soon()
+            self._dispose_in_background()
             return None
-        return self._request(lambda target: self._dispose(target) or succeed(None))
+        return self._prepare_request(
+            lambda target: self._dispose(target) or succeed(None)
+        )
 
 
 class BaseOwnership(Resource[Owned]):
@@ -351,9 +365,9 @@ class BaseLease(BaseOwnership[v3.Lease]):
         return self._object.ttl
 
 
-class BaseHeld(BaseOwnership[Held]):
+class BaseHeldLock(BaseOwnership[Held]):
     _is_entered = False
-    _is_given_up = False
+    _is_released_on_purpose = False
 
     @property
     def token(self) -> int:
@@ -365,27 +379,27 @@ class BaseHeld(BaseOwnership[Held]):
         """The holder's key. See also :func:`kvd.client.v3.owned`."""
         return self._object.key
 
-    def _give_up(
+    def _mark_released_on_purpose(
         self, method: Callable[[Held], Deferred[None]]
     ) -> Callable[[Held], Deferred[None]]:
         """
         Record that ``method`` releases the lock on purpose, so LockLost is not raised.
         """
-        self._is_given_up = True
+        self._is_released_on_purpose = True
         return method
 
-    def _enter(self) -> None:
+    def _begin_with_block(self) -> None:
         # Allow only one ``with`` block per acquisition, because two blocks that shared
         # one would not exclude each other.
-        if self._is_entered or self._is_given_up:
+        if self._is_entered or self._is_released_on_purpose:
             raise RuntimeError("acquire the lock again for each 'with' block")
         self._is_entered = True
-        if (lost := self._find_loss()) is not None:
-            self._dispose_soon()
+        if (lost := self._error_if_lock_lost()) is not None:
+            self._dispose_in_background()
             raise lost
 
-    def _find_loss(self) -> LockLost | None:
-        if self._is_given_up or self.is_held:
+    def _error_if_lock_lost(self) -> LockLost | None:
+        if self._is_released_on_purpose or self.is_held:
             return None
         return LockLost(f"{self.key} was lost: {self._loss}")
 
@@ -399,39 +413,39 @@ class BaseRegistration(Resource[recipes.Registration]):
     @property
     def is_registered(self) -> bool:
         """True if the instance is registered, as far as this process knows."""
-        return self._target.is_registered
+        return self._twisted_object.is_registered
 
     @staticmethod
     def _dispose(target: recipes.Registration) -> Deferred[None]:
         return target.stop()
 
 
-class Closable(Resource[X]):
+class AutoClosingResource(Resource[X]):
     """A read-only resource, such as a watch, that closes when garbage-collected."""
 
-    def __init__(self, session: Session, target: X) -> None:
+    def __init__(self, session: ClientSession, target: X) -> None:
         super().__init__(session, target)
         close = partial(self._dispose, target)
         weakref.finalize(self, session.thread.submit, close).atexit = False
 
     def close(self) -> None:
         """Stop receiving changes. This does not wait, so any thread may call it."""
-        self._dispose_soon()
+        self._dispose_in_background()
 
     @staticmethod
     def _dispose(target: Any) -> None:  # noqa: ANN401 -- anything with close()
         target.close()
 
 
-class BaseStream(Closable[Stream[T]]):
-    def __init__(self, session: Session, target: Stream[T]) -> None:
+class BaseStream(AutoClosingResource[Stream[T]]):
+    def __init__(self, session: ClientSession, target: Stream[T]) -> None:
         super().__init__(session, target)
         # Items that arrived just as their caller timed out or was canceled, kept for
         # the next call. Only the reactor thread uses this queue.
         self._unread: deque[T] = deque()
 
-    def _next(self, timeout: float | None) -> Call[T]:
-        stream, unread = self._target, self._unread
+    def _prepare_next_item(self, timeout: float | None) -> Call[T]:
+        stream, unread = self._twisted_object, self._unread
 
         def start() -> Deferred[T]:
             return succeed(unread.popleft()) if unread else stream.next()
@@ -440,7 +454,7 @@ class BaseStream(Closable[Stream[T]]):
 
 
 @attrs.define(eq=False, repr=False)
-class Tracked(Generic[Live]):
+class WatchedDirectory(Generic[Live]):
     """
     A self-updating list of service instances or configuration settings, and a count of
     its changes.
@@ -468,19 +482,21 @@ class Tracked(Generic[Live]):
         self.waiters.fire(None)
 
 
-def start_live(make: Callable[..., Live]) -> Deferred[Tracked[Live]]:
+def start_watching_directory(
+    make: Callable[..., Live],
+) -> Deferred[WatchedDirectory[Live]]:
     """
     Create and start a self-updating list of service instances or settings.
 
     :param make: builds it, given a ``changed`` callback.
     """
-    tracked: Tracked[Live] = Tracked()
-    tracked.directory = make(changed=tracked.on_change)
-    return tracked.directory.start().addCallback(lambda _: tracked)
+    watched: WatchedDirectory[Live] = WatchedDirectory()
+    watched.directory = make(changed=watched.on_change)
+    return watched.directory.start().addCallback(lambda _: watched)
 
 
 @attrs.define(eq=False, repr=False)
-class _Snapshots(Stream[T]):
+class _SnapshotStream(Stream[T]):
     """
     A stream of snapshots of the watched service instances or configuration settings.
 
@@ -488,62 +504,64 @@ class _Snapshots(Stream[T]):
     state.
     """
 
-    _tracked: Tracked[Any]
+    _watched: WatchedDirectory[Any]
     _read: Callable[[], T]
     _seen: int = -1
 
     def next(self) -> Deferred[T]:
-        return self._until_closed(self._next())
+        return self._until_closed(self._next_snapshot())
 
     def _is_closed(self) -> bool:
-        return self._closed or self._tracked.is_closed
+        return self._closed or self._watched.is_closed
 
-    async def _next(self) -> T:
+    async def _next_snapshot(self) -> T:
         self._check_open()
-        while self._seen == self._tracked.changes:
-            await self._tracked.waiters.add()
+        while self._seen == self._watched.changes:
+            await self._watched.waiters.add()
             self._check_open()
-        self._seen = self._tracked.changes
+        self._seen = self._watched.changes
         return self._read()
 
 
-class BaseLive(Closable[Tracked[Live]]):
+class BaseWatchedDirectory(AutoClosingResource[WatchedDirectory[Live]]):
     @property
     def age_seconds(self) -> float:
         """
         The seconds since the local copy of the service instances or settings was last
         known to be current.
         """
-        return self._target.directory.age_seconds
+        return self._twisted_object.directory.age_seconds
 
     @property
     def problem(self) -> ClientError | None:
         """The error that currently prevents updates from the cluster, or None."""
-        return self._target.directory.problem
+        return self._twisted_object.directory.problem
 
-    def _snapshots(self, kind: type[R], read: Callable[[Self], object]) -> R:
+    def _open_snapshot_stream(self, kind: type[R], read: Callable[[Self], object]) -> R:
         # The stream keeps a reference to this proxy, so that the proxy is not
         # garbage-collected and closed while the stream is in use.
-        return kind(self._session, _Snapshots(self._target, partial(read, self)))
+        return kind(
+            self._session, _SnapshotStream(self._twisted_object, partial(read, self))
+        )
 
 
-class BaseInstances(BaseLive[recipes.Instances]):
+class BaseInstances(BaseWatchedDirectory[recipes.Instances]):
     @property
     def now(self) -> tuple[recipes.Instance, ...]:
         """The service's current instances, sorted by ID."""
-        return self._target.directory.now
+        return self._twisted_object.directory.now
 
 
-class BaseConfig(BaseLive[recipes.ConfigWatcher[T]], Mapping[str, T]):
+class BaseConfig(BaseWatchedDirectory[recipes.ConfigWatcher[T]], Mapping[str, T]):
     @property
     def settings(self) -> recipes.Settings[T]:
         """An immutable snapshot of all settings, for reading several consistently."""
-        return self._target.directory.settings
+        return self._twisted_object.directory.settings
 
     @property
     def rejected(self) -> Mapping[str, str]:
         """The settings whose stored value is invalid, with the reason for each."""
-        return self._target.directory.rejected
+        return self._twisted_object.directory.rejected
 
     def __getitem__(self, name: str) -> T:
         return self.settings.values[name]

@@ -55,7 +55,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _run(call: Call[T]) -> T:
+def _run_in_reactor_thread(call: Call[T]) -> T:
     """
     Wait for an operation in the reactor thread. Ctrl-C or any exception abandons it.
     """
@@ -75,19 +75,21 @@ def _wrap_request(
 ) -> Callable[Concatenate[Any, P], T]:
     """Wrap a Twisted client method as a blocking method with the same arguments."""
 
-    def request(self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _run(self._request(method, *args, **kwargs))
+    def send_request(
+        self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        return _run_in_reactor_thread(self._prepare_request(method, *args, **kwargs))
 
-    return proxies.copy_signature(request, method)
+    return proxies.copy_signature(send_request, method)
 
 
 def _wrap_with_timeout(method: Callable[[Any], Deferred[T]]) -> MethodWithTimeout[T]:
     """Wrap an argumentless Twisted client method as a blocking one with a timeout."""
 
-    def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
-        return _run(self._wait(method, timeout))
+    def call_with_timeout(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
+        return _run_in_reactor_thread(self._prepare_wait(method, timeout))
 
-    return cast(MethodWithTimeout[T], proxies.copy_signature(wait, method))
+    return cast(MethodWithTimeout[T], proxies.copy_signature(call_with_timeout, method))
 
 
 class _Resource(proxies.Resource[T]):
@@ -95,8 +97,8 @@ class _Resource(proxies.Resource[T]):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if (call := self._exit(kind)) is not None:
-            _run(call)
+        if (call := self._prepare_release_on_exit(kind)) is not None:
+            _run_in_reactor_thread(call)
 
     # Hide these methods from type checkers, so that they still flag ``async with`` on
     # the blocking client's objects.
@@ -105,7 +107,7 @@ class _Resource(proxies.Resource[T]):
         async def __aenter__(self) -> None:
             # Release the already acquired lock, lease or watch before raising, or it
             # would be kept alive forever.
-            self._dispose_soon()
+            self._dispose_in_background()
             raise TypeError("'async with' needs the Client from kvd.client.aio")
 
         async def __aexit__(self, *_: object) -> None: ...
@@ -124,7 +126,7 @@ class Stream(proxies.BaseStream[T], _Resource[Any]):
 
         :raises kvd.client.Closed: the stream or its client was closed.
         """
-        return _run(self._next(timeout))
+        return _run_in_reactor_thread(self._prepare_next_item(timeout))
 
     def __iter__(self) -> Self:
         return self
@@ -141,14 +143,14 @@ class Lease(proxies.BaseLease, _Resource[v3.Lease]):
 
     def wait_lost(self, timeout: float | None = None) -> str:
         """Wait until the lease is lost or released, and return the reason."""
-        return _run(self._wait(v3.Lease.when_lost, timeout))
+        return _run_in_reactor_thread(self._prepare_wait(v3.Lease.when_lost, timeout))
 
     def release(self) -> None:
         """Revoke the lease, which deletes its keys."""
-        _run(self._request(v3.Lease.release))
+        _run_in_reactor_thread(self._prepare_request(v3.Lease.release))
 
 
-class Held(proxies.BaseHeld[Any], _Resource[Any]):
+class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
     """
     A lock or leadership that is renewed in the background until it is released.
 
@@ -159,20 +161,24 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
 
     def wait_lost(self, timeout: float | None = None) -> str:
         """Wait until the lock or leadership is lost or released, and return why."""
-        return _run(self._wait(recipes.Held.when_lost, timeout))
+        return _run_in_reactor_thread(
+            self._prepare_wait(recipes.Held.when_lost, timeout)
+        )
 
     def release(self) -> None:
         """
         Release the lock or leadership, waiting at most ``Limits.release_seconds``.
         """
-        _run(self._request(self._give_up(recipes.Held.release)))
+        _run_in_reactor_thread(
+            self._prepare_request(self._mark_released_on_purpose(recipes.Held.release))
+        )
 
     def __enter__(self) -> Self:
-        self._enter()
+        self._begin_with_block()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        lost = self._find_loss()
+        lost = self._error_if_lock_lost()
         super().__exit__(kind)
         if lost is not None and kind is None:
             raise lost
@@ -196,7 +202,9 @@ class Claim(Held):
 
         See :meth:`kvd.client.recipes.Claim.done`.
         """
-        _run(self._request(self._give_up(recipes.Claim.done)))
+        _run_in_reactor_thread(
+            self._prepare_request(self._mark_released_on_purpose(recipes.Claim.done))
+        )
 
 
 class Entered(Held):
@@ -209,7 +217,11 @@ class Entered(Held):
 
     def leave(self, timeout: float | None = None) -> None:
         """Leave the barrier, and wait until all participants have left or crashed."""
-        _run(self._wait(self._give_up(recipes.Entered.leave), timeout))
+        _run_in_reactor_thread(
+            self._prepare_wait(
+                self._mark_released_on_purpose(recipes.Entered.leave), timeout
+            )
+        )
 
 
 class Election(proxies.Recipe[recipes.Election]):
@@ -219,11 +231,15 @@ class Election(proxies.Recipe[recipes.Election]):
 
     def campaign(self, name: str, timeout: float | None = None) -> Held:
         """Wait to become the leader under a name. To resign, release the result."""
-        return _run(self._open(Held, lambda target: target.campaign(name), timeout))
+        return _run_in_reactor_thread(
+            self._prepare_acquisition(
+                Held, lambda target: target.campaign(name), timeout
+            )
+        )
 
     def observe(self) -> Stream[recipes.Leader | None]:
         """Return a stream of leaders, starting with the current one."""
-        return Stream(self._session, self._target.observe())
+        return Stream(self._session, self._twisted_object.observe())
 
 
 class Queue(proxies.Recipe[recipes.Queue]):
@@ -236,7 +252,9 @@ class Queue(proxies.Recipe[recipes.Queue]):
 
     def take(self, timeout: float | None = None) -> Claim:
         """Wait for an item in the queue, and claim it."""
-        return _run(self._open(Claim, recipes.Queue.take, timeout))
+        return _run_in_reactor_thread(
+            self._prepare_acquisition(Claim, recipes.Queue.take, timeout)
+        )
 
 
 class Counter(proxies.Recipe[recipes.Counter]):
@@ -260,7 +278,9 @@ class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
 
     def enter(self, timeout: float | None = None) -> Entered:
         """Enter the barrier, and wait for the other participants."""
-        return _run(self._open(Entered, recipes.DoubleBarrier.enter, timeout))
+        return _run_in_reactor_thread(
+            self._prepare_acquisition(Entered, recipes.DoubleBarrier.enter, timeout)
+        )
 
 
 class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
@@ -278,7 +298,7 @@ class Instances(proxies.BaseInstances, _Resource[Any]):
         """
         Return a stream that yields the list of instances now and after each change.
         """
-        return self._snapshots(Stream, lambda instances: instances.now)
+        return self._open_snapshot_stream(Stream, lambda instances: instances.now)
 
 
 class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
@@ -298,13 +318,21 @@ class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
 
         See :meth:`kvd.client.recipes.ServiceRegistry.register`.
         """
-        start = partial(self._target.register, service, instance_id, address, metadata)
-        return _run(self._open(Registration, lambda _: start(), timeout))
+        start = partial(
+            self._twisted_object.register, service, instance_id, address, metadata
+        )
+        return _run_in_reactor_thread(
+            self._prepare_acquisition(Registration, lambda _: start(), timeout)
+        )
 
     def instances(self, service: str, *, timeout: float | None = None) -> Instances:
         """Load the instances of a service, and keep the list up to date."""
-        make = partial(self._target.instances, service)
-        return _run(self._open(Instances, lambda _: proxies.start_live(make), timeout))
+        make = partial(self._twisted_object.instances, service)
+        return _run_in_reactor_thread(
+            self._prepare_acquisition(
+                Instances, lambda _: proxies.start_watching_directory(make), timeout
+            )
+        )
 
 
 class Config(proxies.BaseConfig[T], _Resource[Any]):
@@ -312,7 +340,7 @@ class Config(proxies.BaseConfig[T], _Resource[Any]):
 
     def changes(self) -> Stream[recipes.Settings[T]]:
         """Return a stream that yields all settings now and after each change."""
-        return self._snapshots(Stream, lambda config: config.settings)
+        return self._open_snapshot_stream(Stream, lambda config: config.settings)
 
 
 class Client(proxies.BaseClient):
@@ -341,14 +369,16 @@ class Client(proxies.BaseClient):
 
     def scan(self, keys: Keys, *, page: int = 1000) -> Iterator[v3.KeyValue]:
         """Iterate over a range of keys; see :meth:`kvd.client.v3.Client.scan`."""
-        for call in self._pages(keys, page):
-            if (listing := _run(call)) is None:
+        for call in self._prepare_page_reads(keys, page):
+            if (listing := _run_in_reactor_thread(call)) is None:
                 return
             yield from listing.kvs
 
     def lease(self, ttl: int) -> Lease:
         """Create a lease of ``ttl`` seconds, and renew it in the background."""
-        return _run(self._open(Lease, lambda client: client.lease(ttl), None))
+        return _run_in_reactor_thread(
+            self._prepare_acquisition(Lease, lambda client: client.lease(ttl), None)
+        )
 
     def watch(
         self,
@@ -362,8 +392,8 @@ class Client(proxies.BaseClient):
 
         :param timeout: limits only the start, not the wait for changes.
         """
-        watch = self._target.watch(keys, **options)
-        _run(self._wait(lambda _: watch.start(), timeout))
+        watch = self._twisted_object.watch(keys, **options)
+        _run_in_reactor_thread(self._prepare_wait(lambda _: watch.start(), timeout))
         return Stream(self._session, watch)
 
     def lock(
@@ -381,7 +411,9 @@ class Client(proxies.BaseClient):
             ``Limits.request_seconds`` to respond.
         :raises TimeoutError: the lock was not acquired.
         """
-        return _run(self._lock(Held, path, timeout, ttl, margin_seconds))
+        return _run_in_reactor_thread(
+            self._prepare_lock_acquisition(Held, path, timeout, ttl, margin_seconds)
+        )
 
     def config(
         self,
@@ -399,11 +431,13 @@ class Client(proxies.BaseClient):
             ``validate`` run in the client's thread, and must not block.
         """
         options = {"decode": decode, "defaults": defaults, "validate": validate}
-        return _run(self._config(Config, path, timeout, **options))
+        return _run_in_reactor_thread(
+            self._prepare_config_watch(Config, path, timeout, **options)
+        )
 
     def sync(self) -> tuple[str, ...]:
         """Discover the endpoints of all members, and return the updated list."""
-        return _run(self._request(v3.Client.sync))
+        return _run_in_reactor_thread(self._prepare_request(v3.Client.sync))
 
     def close(self) -> None:
         """
@@ -411,7 +445,7 @@ class Client(proxies.BaseClient):
 
         Locks and leases that are still held expire after their TTL.
         """
-        _run(self._close())
+        _run_in_reactor_thread(self._prepare_close())
 
     def __enter__(self) -> Self:
         return self

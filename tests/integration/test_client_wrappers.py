@@ -103,7 +103,7 @@ def contenders(client, lock="lock"):
 
 
 def open_watches(client):
-    return len(client._target._failover._long_polls)
+    return len(client._twisted_object._failover._long_polls)
 
 
 def revoke(client, held):
@@ -284,7 +284,7 @@ def test_asyncio_client_keeps_no_descriptors_for_closed_event_loops(settings, ru
 
 def test_blocked_event_loop_never_blocks_the_reactor_thread_or_loses_results():
     async def main():
-        mailbox, delivered = aio._mailbox(asyncio.get_running_loop()), []
+        mailbox, delivered = aio._mailbox_for_loop(asyncio.get_running_loop()), []
         for number in numbers:
             mailbox.put(partial(delivered.append, number))
         done = asyncio.Event()
