@@ -61,37 +61,46 @@ R = TypeVar("R", bound="_Resource[Any]")
 
 class _EventLoopMailbox:
     """
-    Runs functions from the reactor thread in an event loop.
+    Lets the reactor thread schedule functions in an asyncio event loop.
 
-    This does the work of ``loop.call_soon_threadsafe``, but reads a pipe once instead
-    of a socket twice. That saves 28 of 566 microseconds per client call (paired).
+    It replaces ``loop.call_soon_threadsafe``, which reads a socket twice per wakeup, by
+    one read of a pipe. In a benchmark, that saved 28 of 566 microseconds per client
+    call.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop  # Keep the loop's ID in ``_mailboxes`` from being reused.
+        # Keep the event loop alive, so that no other loop can get the ``id()`` under
+        # which this mailbox is stored in ``_mailboxes``.
+        self._loop = loop
         self._functions: deque[Callable[[], object]] = deque()
         self._reader, self._writer = os.pipe()
         for descriptor in (self._reader, self._writer):
             os.set_blocking(descriptor, False)
             weakref.finalize(self, os.close, descriptor).atexit = False
-        # Use an empty context, or the loop would retain the first caller's variables.
+        # Register the reader in an empty contextvars context. Otherwise the event loop
+        # would keep the first caller's context variables alive.
         Context().run(loop.add_reader, self._reader, self._run_queued_functions)
 
     def put(self, function: Callable[[], object]) -> None:
-        """Queue a function. If the event loop is closed, it never runs."""
+        """
+        Queue a function to run in the event loop. It never runs if the loop is closed.
+        """
         self._functions.append(function)
-        with suppress(BlockingIOError):  # A full pipe wakes the loop anyway.
+        # If the pipe is full, the event loop already has a wakeup pending.
+        with suppress(BlockingIOError):
             os.write(self._writer, b"x")
 
     def _run_queued_functions(self) -> None:
-        # After a KeyboardInterrupt, the loop can call this twice for one event.
+        # The wakeup pipe may be empty: after a KeyboardInterrupt, the event loop can
+        # call this method twice for one wakeup.
         with suppress(BlockingIOError):
             os.read(self._reader, 4096)
         while self._functions:
             self._functions.popleft()()
 
 
-# The keys are IDs of event loops. A loop keeps its mailbox alive until it is closed.
+# The mailbox of each asyncio event loop, by the loop's ``id()``. Weak references are
+# enough, because a loop refers to its mailbox until the loop is closed.
 _mailboxes: Final = weakref.WeakValueDictionary[int, _EventLoopMailbox]()
 
 

@@ -97,7 +97,11 @@ class ReactorThread:
             logging.getLogger("kvd.client").log(level, "%s", formatEvent(event))
 
     def _wait_for_releases_at_exit(self) -> None:
-        """At exit, wait for pending releases of locks and leases, as after Ctrl-C."""
+        """
+        At interpreter exit, wait for locks and leases that are still being released.
+
+        Such releases are pending after Ctrl-C, for example.
+        """
         finished = threading.Event()
 
         def signal_when_released() -> None:
@@ -212,7 +216,9 @@ class Call(Generic[T]):
         session = self._session
         if session.is_closed:
             return fail(CancelledError())
-        # Only a wait can acquire something that must be released at exit.
+        # Register the client, so that its pending releases are awaited at interpreter
+        # exit. Plain requests need not do this, because they acquire no locks or
+        # leases.
         session.thread.retries.add(session.client.retries)
         pending = maybeDeferred(self._start)
         session.waits.add(pending)

@@ -33,7 +33,8 @@ from kvd.base.twisted_compat import epoll_internals
 # Poll for at most this long, so that timers fire soon after the machine wakes from
 # suspend. A poll's timeout does not count the time spent suspended.
 _POLL_SECONDS_MAX: Final = 1.0
-_CONNECT_SECONDS_MIN: Final = 0.5  # the minimum connection timeout per IP address
+# The minimum connection timeout for each IP address of a host.
+_CONNECT_SECONDS_MIN: Final = 0.5
 _log_failures: Final = Logger().failureHandler("internal error in the client's thread")
 
 
@@ -49,7 +50,7 @@ class PrivateReactor(PollReactor):
 
     def wake_when_idle(self, wake: Callable[[], object]) -> None:
         """
-        Defer ``wake``, which wakes another thread, until the reactor is about to poll.
+        Call ``wake``, which wakes another thread, just before the reactor next polls.
 
         If that thread were woken any earlier, it would only go back to sleep to wait
         for the GIL.
@@ -57,7 +58,7 @@ class PrivateReactor(PollReactor):
         self._wakeups.append(wake)
 
     def run_forever(self) -> None:
-        """Like ``run()``, but without registering as Twisted's global I/O thread."""
+        """Run this reactor without registering it as Twisted's global I/O thread."""
         # Start the pool for DNS lookups from this daemon thread, so that its threads
         # are daemons too.
         self.getThreadPool().start()
@@ -71,17 +72,18 @@ class PrivateReactor(PollReactor):
 
     def _poll(self, seconds: float | None) -> None:
         """
-        Like ``doIteration()``, but without a logging context for each event.
+        Wait for I/O and handle it, like ``doIteration()`` but with less overhead.
 
-        This saved 50 of 1,330 microseconds per client call in a paired benchmark on a
-        busy machine, which offsets part of the cost of switching threads.
+        It skips the logging context that Twisted sets up for each event. In a
+        benchmark, that saved 50 of 1,330 microseconds per client call.
         """
         if self._internals is None:
             self.doIteration(seconds)
             return
         poller, selectables, handle, _ = self._internals
         for descriptor, event in poller.poll(seconds and seconds * 1000):
-            # An earlier handler in this loop may have removed the descriptor.
+            # The handler of an earlier event may have removed this file descriptor from
+            # the reactor.
             if descriptor in selectables:
                 handle(selectables[descriptor], descriptor, event)
 
@@ -90,10 +92,10 @@ class PrivateReactor(PollReactor):
 @attrs.frozen
 class PrivateEndpoint:
     """
-    Tries a host's addresses in order, and divides the timeout among them.
+    A TCP client endpoint that tries each IP address of a host in turn.
 
-    This replaces ``HostnameEndpoint``, whose ``LoopingCall`` installs the global
-    reactor.
+    The connection timeout is divided among the addresses. This replaces
+    ``HostnameEndpoint``, whose ``LoopingCall`` installs the global reactor.
     """
 
     _reactor: Reactor

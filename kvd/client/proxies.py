@@ -87,7 +87,8 @@ def copy_signature(
     if parameters[-1].kind is inspect.Parameter.VAR_KEYWORD:
         parameters[1:] = list(twisted.parameters.values())[1:]
     returns = returns or twisted.return_annotation.removeprefix("Deferred[")[:-1]
-    # Sphinx resolves these names as text, and kvd.testing has a Member too.
+    # Qualify the name ``Member`` for the documentation. Sphinx could not resolve it
+    # otherwise, because kvd.testing has a class with the same name.
     returns = returns.replace("[Member,", "[kvd.client.Member,")
     signature = inspect.Signature(parameters, return_annotation=returns)
     vars(wrapper)["__signature__"] = signature
@@ -110,10 +111,7 @@ class Proxy(Generic[X]):
     def _prepare_request(
         self, method: Callable[..., Deferred[T]], /, *args: object, **kwargs: object
     ) -> Call[T]:
-        """
-        Prepare a call in the reactor thread that is limited by the client's request
-        timeouts.
-        """
+        """Prepare a reactor-thread call that the client's request timeouts limit."""
         return Call(
             self._session, partial(method, self._twisted_object, *args, **kwargs)
         )
@@ -383,7 +381,9 @@ class BaseHeldLock(BaseOwnership[Held]):
         self, method: Callable[[Held], Deferred[None]]
     ) -> Callable[[Held], Deferred[None]]:
         """
-        Record that ``method`` releases the lock on purpose, so LockLost is not raised.
+        Return ``method``, and note that the caller is releasing the lock itself.
+
+        The end of the ``with`` block then does not raise :class:`LockLost`.
         """
         self._is_released_on_purpose = True
         return method
@@ -455,10 +455,7 @@ class BaseStream(AutoClosingResource[Stream[T]]):
 
 @attrs.define(eq=False, repr=False)
 class WatchedDirectory(Generic[Live]):
-    """
-    A self-updating list of service instances or configuration settings, and a count of
-    its changes.
-    """
+    """A watched list of service instances or settings, and a count of its changes."""
 
     directory: Live = attrs.field(init=False)
     changes: int = 0
@@ -467,8 +464,7 @@ class WatchedDirectory(Generic[Live]):
 
     def on_change(self, *_: object) -> None:
         """
-        Count an update of the watched service instances or settings, and wake the
-        streams that wait for one.
+        Count a change to the watched directory, and wake the streams waiting for one.
         """
         self.changes += 1
         self.waiters.fire(None)
@@ -526,10 +522,7 @@ class _SnapshotStream(Stream[T]):
 class BaseWatchedDirectory(AutoClosingResource[WatchedDirectory[Live]]):
     @property
     def age_seconds(self) -> float:
-        """
-        The seconds since the local copy of the service instances or settings was last
-        known to be current.
-        """
+        """The seconds since the local copy of the data was last known to be current."""
         return self._twisted_object.directory.age_seconds
 
     @property
