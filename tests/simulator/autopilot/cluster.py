@@ -94,7 +94,7 @@ class Service(MemoryService):
     def _on_fatal_error(self, error):
         if isinstance(error, Quarantined):
             self._host.cluster.counts["removed_member_restarted"] += 1
-            self._end()
+            self._exit_process()
         else:
             super()._on_fatal_error(error)
 
