@@ -87,7 +87,7 @@ def test_unreadable_data_directory_is_reported():
 
 
 class QuietProcess(Process):
-    def prepare(self, *, sockets_each=1):
+    def prepare(self, *, sockets_per_client=1):
         self.output.append("prepare")
 
 

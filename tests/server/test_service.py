@@ -175,7 +175,7 @@ class Process:
         self.output.append(level)
         return True
 
-    def prepare(self, *, sockets_each=1):
+    def prepare(self, *, sockets_per_client=1):
         self.output.append("prepare")
         return self.capacity
 

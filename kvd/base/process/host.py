@@ -56,11 +56,11 @@ _LAG_SECONDS: Final = exponential_bounds(0.001, 12)
 class Process(Protocol):
     """The interface through which a service controls the process that hosts it."""
 
-    def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
+    def prepare(self, *, sockets_per_client: int = 1) -> ConnectionLimits | None:
         """
         Configure the process at startup, before any timers are scheduled.
 
-        :param sockets_each: the number of sockets per client. A proxy needs two,
+        :param sockets_per_client: the number of sockets per client. A proxy needs two,
             because it also connects to a member.
         :returns: reduced connection limits if file descriptors are scarce, otherwise
             None.
@@ -144,7 +144,7 @@ class Embedded:
         self._set_log_level(level)
         return True
 
-    def prepare(self, *, sockets_each: int = 1) -> None:
+    def prepare(self, *, sockets_per_client: int = 1) -> None:
         """
         Do nothing, because the application configures the process.
 
@@ -224,18 +224,18 @@ class Standalone:
         self._hangups: list[Callable[[], None]] = [self._logs.reopen]
         self.iteration_times: Histogram | None = None
 
-    def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
+    def prepare(self, *, sockets_per_client: int = 1) -> ConnectionLimits | None:
         # prepare() is called a second time if a member falls back to proxy mode. Only
         # the file descriptor limit changes then.
         if self._prepared:
-            return self._reserve_descriptors(sockets_each)
+            return self._reserve_descriptors(sockets_per_client)
         self._prepared = True
         problems: tuple[str, ...] = ()
         try:
             self._logs.begin()
         except ConfigError as error:
             problems = error.problems
-        connection_limits = self._reserve_descriptors(sockets_each)
+        connection_limits = self._reserve_descriptors(sockets_per_client)
         use_monotonic_clock(self._reactor)
         align_timers(self._reactor)
         self._install_signal_handlers()
@@ -331,14 +331,17 @@ class Standalone:
             signal.signal(number, self._signal_received)
         signal.signal(signal.SIGHUP, self._sighup_received)
 
-    def _reserve_descriptors(self, sockets_each: int) -> ConnectionLimits | None:
+    def _reserve_descriptors(self, sockets_per_client: int) -> ConnectionLimits | None:
         clients, handshakes = self._connections_max, self._handshakes_max
-        wanted = clients * sockets_each + handshakes + RESERVED_DESCRIPTORS
+        wanted = clients * sockets_per_client + handshakes + RESERVED_DESCRIPTORS
         had = raise_descriptor_limit(wanted, self._limits)
         if had >= wanted:
             return None
         connection_limits = divide_descriptors(
-            had, clients=clients, handshakes=handshakes, sockets_per_client=sockets_each
+            had,
+            clients=clients,
+            handshakes=handshakes,
+            sockets_per_client=sockets_per_client,
         )
         if connection_limits.clients < clients:
             self._log.warn(

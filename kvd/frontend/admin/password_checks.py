@@ -22,7 +22,7 @@ from kvd.errors import Unavailable, UnavailableReason
 
 _NICENESS = 10
 _NAME_MAX = 256  # user names are truncated to this length in queue keys
-_SUSPECTS_MAX = 4096  # limit on tracked addresses and users with a failed login
+_FAILED_LOGINS_MAX = 4096  # limit on tracked addresses and users with a failed login
 _T = TypeVar("_T")
 
 
@@ -111,7 +111,7 @@ class PasswordChecks:
         # The number of queued password checks for each client address and each user
         # name.
         self._shares: Counter[tuple[str, str]] = Counter()
-        self._suspects: OrderedDict[tuple[str, str], None] = OrderedDict()
+        self._failed_logins: OrderedDict[tuple[str, str], None] = OrderedDict()
 
     def __len__(self) -> int:
         """Return the number of queued password checks."""
@@ -155,15 +155,15 @@ class PasswordChecks:
         name have low priority.
         """
         for identity in _address_and_user_keys(key):
-            self._suspects.pop(identity, None)
+            self._failed_logins.pop(identity, None)
             if not is_correct:
-                self._suspects[identity] = None
-        while len(self._suspects) > _SUSPECTS_MAX:
-            self._suspects.popitem(last=False)
+                self._failed_logins[identity] = None
+        while len(self._failed_logins) > _FAILED_LOGINS_MAX:
+            self._failed_logins.popitem(last=False)
 
     def _had_recent_failed_login(self, key: QueueKey) -> bool:
         return any(
-            identity in self._suspects for identity in _address_and_user_keys(key)
+            identity in self._failed_logins for identity in _address_and_user_keys(key)
         )
 
     def _start_pending_checks(self) -> None:

@@ -46,7 +46,7 @@ class LiveChanges:
         self._second = 0
         # event list lines sent to the browser in the current second
         self._lines_sent = 0
-        self._folds: dict[str, ChangeSummary] = {}
+        self._summaries: dict[str, ChangeSummary] = {}
         self._budget_bytes = _BURST_BYTES
 
     def select_readable_changes(self, changes: Sequence[Change]) -> list[Change]:
@@ -86,12 +86,12 @@ class LiveChanges:
         if second != self._second:
             self._second = second
             self._lines_sent = 0
-            self._folds = {}
-        folds = self._folds
+            self._summaries = {}
+        summaries = self._summaries
         grown: dict[str, ChangeSummary] = {}
         rest: list[Change] = []
         for change in reversed(changes):
-            known = folds.get(parent_directory(root, change[3]))
+            known = summaries.get(parent_directory(root, change[3]))
             if known is None:
                 rest.append(change)
             else:
@@ -102,11 +102,11 @@ class LiveChanges:
         for line in summarize_changes(root, rest, lines_max=lines_max):
             if not isinstance(line, ChangeSummary):
                 single.append(line)
-            elif line.path in folds:
-                folds[line.path].add(line)
-                grown[line.path] = folds[line.path]
+            elif line.path in summaries:
+                summaries[line.path].add(line)
+                grown[line.path] = summaries[line.path]
             else:
-                folds[line.path] = grown[line.path] = line
+                summaries[line.path] = grown[line.path] = line
                 self._lines_sent += 1
         self._lines_sent += len(single)
         return sorted([*single, *grown.values()], key=last_index_of, reverse=True)

@@ -84,13 +84,13 @@ class PortService(MultiService):
         """Start all components. Implementations must call :meth:`_prepare` first."""
         raise NotImplementedError
 
-    def _prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
+    def _prepare(self, *, sockets_per_client: int = 1) -> ConnectionLimits | None:
         """
         Set up the process, logging and TLS. See :meth:`Process.prepare`.
 
         :raises ConfigError: the configuration cannot be applied.
         """
-        limits = self._process.prepare(sockets_each=sockets_each)
+        limits = self._process.prepare(sockets_per_client=sockets_per_client)
         self._watchdog.start()
         log_startup_banner(self._log, self._source, self._warnings)
         self._log_configuration()

@@ -149,7 +149,7 @@ class ProxyService(PortService):
 
     async def _start(self) -> None:
         # Each forwarded request needs two sockets: one to the client, one to a member.
-        capacity = self._prepare(sockets_each=2)
+        capacity = self._prepare(sockets_per_client=2)
         if capacity is not None:
             self._port.limit_connections(capacity.clients)
         problems = self._ports.open()

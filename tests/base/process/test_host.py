@@ -177,7 +177,7 @@ def test_preparing_the_process_again_for_proxy_mode_only_raises_the_descriptor_l
     process = Standalone(reactor, connections_max=1000, limits=limits)
     assert process.prepare() is None
     observers = list(globalLogPublisher._observers)
-    assert process.prepare(sockets_each=2) is None
+    assert process.prepare(sockets_per_client=2) is None
     atexit.unregister(process._set_exit_status)
     assert soft == [1500, 2500]
     assert globalLogPublisher._observers == observers

@@ -17,7 +17,7 @@ class CheckHarness:
     def __init__(self, running_max: int = 1, waiting_max: int = 10) -> None:
         self.order: list[str] = []
         self.running: list[tuple[object, Deferred]] = []
-        self.refused: list[str] = []
+        self.rejected: list[str] = []
         self.checks = PasswordChecks(
             threads=self, running_max=running_max, waiting_max=waiting_max
         )
@@ -33,11 +33,11 @@ class CheckHarness:
             return name
 
         response = self.checks.run(call, QueueKey(address, user))
-        return response.addErrback(self._refused, name)
+        return response.addErrback(self._on_rejected, name)
 
-    def _refused(self, failure, name: str) -> None:
+    def _on_rejected(self, failure, name: str) -> None:
         failure.trap(Unavailable, CancelledError)
-        self.refused.append(name)
+        self.rejected.append(name)
 
     def finish(self) -> None:
         while self.running:
@@ -108,7 +108,7 @@ def test_number_of_tracked_failed_logins_is_limited():
         harness.checks.record_login_result(
             QueueKey(f"a{number}", f"u{number}"), is_correct=False
         )
-    assert len(harness.checks._suspects) == 4096
+    assert len(harness.checks._failed_logins) == 4096
     assert not harness.checks._had_recent_failed_login(QueueKey("a0", "u0"))
     assert harness.checks._had_recent_failed_login(QueueKey("a4999", "u4999"))
 
@@ -119,9 +119,9 @@ def test_full_queue_drops_a_password_check_of_a_client_with_a_failed_login():
     harness.submit("running", "z", "z")
     for number in range(4):
         harness.submit(f"guess{number}", "bad", f"u{number}")
-    assert harness.refused == ["guess3"]  # ranks no better than the waiting checks
+    assert harness.rejected == ["guess3"]  # ranks no better than the waiting checks
     harness.submit("good", "b", "bob")
-    assert len(harness.refused) == 2
+    assert len(harness.rejected) == 2
     harness.finish()
     assert harness.order[:2] == ["running", "good"]
 
@@ -134,16 +134,16 @@ def test_full_queue_drops_a_password_check_from_the_address_that_queued_most():
         harness.submit(f"flood{number}", "a", f"u{number}")
     harness.submit("good", "b", "bob")
     harness.submit("flood3", "a", "u9")
-    assert len(harness.refused) == 2
-    assert "good" not in harness.refused
-    assert "flood3" in harness.refused
+    assert len(harness.rejected) == 2
+    assert "good" not in harness.rejected
+    assert "flood3" in harness.rejected
 
 
 def test_full_queue_rejects_a_new_password_check_if_all_clients_have_equal_priority():
     harness = CheckHarness(waiting_max=1)
     for name in ("running", "first", "second"):
         harness.submit(name, name, name)
-    assert harness.refused == ["second"]
+    assert harness.rejected == ["second"]
 
 
 def test_canceling_a_password_check_removes_it_only_if_it_has_not_started():
@@ -155,7 +155,7 @@ def test_canceling_a_password_check_removes_it_only_if_it_has_not_started():
     assert len(harness.checks) == 1
     harness.finish()
     assert harness.order == ["running", "waiting0"]
-    assert sorted(harness.refused) == ["running", "waiting1"]
+    assert sorted(harness.rejected) == ["running", "waiting1"]
 
 
 def test_exception_in_a_password_check_fails_only_its_own_request():
@@ -174,10 +174,10 @@ def test_exception_in_a_password_check_fails_only_its_own_request():
 class LookupCountingDict(OrderedDict):
     """An ``OrderedDict`` that counts membership tests."""
 
-    asked = 0
+    lookups = 0
 
     def __contains__(self, key) -> bool:
-        self.asked += 1
+        self.lookups += 1
         return super().__contains__(key)
 
 
@@ -187,10 +187,12 @@ def test_failed_login_flood_is_rejected_without_scanning_the_queue():
     harness.submit("running", "z", "z")
     for number in range(100):
         harness.submit(f"guess{number}", "bad", f"u{number}")
-    looks = harness.checks._suspects = LookupCountingDict(harness.checks._suspects)
+    failed_logins = harness.checks._failed_logins = LookupCountingDict(
+        harness.checks._failed_logins
+    )
     harness.submit("one more", "bad", "y")
-    assert harness.refused == ["one more"]
-    assert looks.asked <= 2
+    assert harness.rejected == ["one more"]
+    assert failed_logins.lookups <= 2
 
 
 def test_retry_of_a_dropped_password_check_cannot_exceed_the_queue_limit():
@@ -208,7 +210,7 @@ def test_retry_of_a_dropped_password_check_cannot_exceed_the_queue_limit():
         response.addErrback(lambda _, name=f"flood{number}": again(name))
     harness.submit("good", "b", "bob")
     assert waiting == [3, 3]
-    assert harness.refused == ["flood0 again"]
+    assert harness.rejected == ["flood0 again"]
 
 
 def test_finished_password_checks_leave_no_per_client_state():

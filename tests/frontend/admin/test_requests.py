@@ -317,7 +317,7 @@ LEVELS = [
     ('{"Level":"x","level":"TRACE"}', "debug"),
     (' {"a":[1],"Level":"t","Level":null}', "debug"),
 ]
-REFUSED = [
+INVALID_LEVELS = [
     ("", "Invalid json body"),
     ("[1]", "Invalid json body"),
     ('"DEBUG"', "Invalid json body"),
@@ -346,7 +346,7 @@ def test_put_to_the_log_config_endpoint_changes_the_log_level(port, body, level)
     assert port.diagnostics.levels == [level]
 
 
-@pytest.mark.parametrize(("body", "message"), REFUSED)
+@pytest.mark.parametrize(("body", "message"), INVALID_LEVELS)
 def test_invalid_log_level_returns_400(port, read, body, message):
     (response,) = read(put(port, body)[0])
     assert (response.status, response["Content-Type"]) == (400, "application/json")

@@ -182,7 +182,7 @@ def test_http2_request_dropped_to_free_memory_gets_429_and_is_not_applied(member
     shed_now(member)
     client.h2.send_data(stream_id, rest, end_stream=True)
     client.iterate()
-    response = client.answers[stream_id]
+    response = client.responses[stream_id]
     assert (response.status, response.head["retry-after"]) == (429, "1")
     assert SHED in response.body.decode()
     assert written(member) == before
@@ -205,7 +205,7 @@ def test_http_write_already_in_the_raft_log_is_reset_instead_of_getting_429(
         client.send(stream_id, rest, last=True)
         shed_now(member)
         client.iterate()
-        response = client.answers[stream_id]
+        response = client.responses[stream_id]
         assert (response.header_blocks, response.reset) == ([], frames.INTERNAL_ERROR)
     member.harness.worker.release()
     member.settle()

@@ -22,7 +22,7 @@ kvd_follower_lag_entries{To="b"} 4
 # TYPE process_resident_memory_bytes gauge
 process_resident_memory_bytes 6.9e+07
 """
-ANSWERS = {
+RESPONSES = {
     (URL, "/health"): json_response({"health": "true"}),
     (URL, "/debug/vars"): json_response(
         {
@@ -47,7 +47,7 @@ ANSWERS = {
 
 def observed(changes=None, without=()):
     responses = {
-        **ANSWERS,
+        **RESPONSES,
         **{(URL, target): a for target, a in (changes or {}).items()},
     }
     for target in without:
@@ -93,7 +93,7 @@ def test_sum_of_a_metric_is_none_if_the_metrics_endpoint_is_unavailable():
 
 
 def test_member_that_refuses_all_connections_is_unreachable():
-    seen = observed(without=[target for _, target in ANSWERS])
+    seen = observed(without=[target for _, target in RESPONSES])
     assert not seen.is_reachable
     assert seen.problem == "http://m1/health: connection refused"
 
@@ -148,7 +148,7 @@ def test_invalid_metrics_text_parses_as_empty():
 
 
 def test_member_id_is_fetched_from_debug_vars():
-    assert make_survey(ANSWERS)._fetch_member_id(URL) == "a1"
+    assert make_survey(RESPONSES)._fetch_member_id(URL) == "a1"
     for other in (
         json_response({}),
         json_response({"raft.status": {"id": 5}}),

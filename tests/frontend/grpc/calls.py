@@ -70,7 +70,7 @@ class GrpcPort(Port):
             **options,
         )
 
-    def _answer(self, caller: Caller, request: Any, response: Any) -> Any:
+    def _respond(self, caller: Caller, request: Any, response: Any) -> Any:
         self.callers.append(caller)
         self.requests.append(request)
         if isinstance(response, Exception):
@@ -78,10 +78,10 @@ class GrpcPort(Port):
         return response
 
     def _put(self, caller: Caller, request: pb.PutRequest) -> Any:
-        return self._answer(caller, request, self.put_result)
+        return self._respond(caller, request, self.put_result)
 
     def _range(self, caller: Caller, request: pb.RangeRequest) -> Any:
-        return self._answer(caller, request, self.range_result)
+        return self._respond(caller, request, self.range_result)
 
     def _watch(self, caller: Caller, outlet: ResponseOutlet) -> FakeWatchStream:
         self.callers.append(caller)
@@ -116,7 +116,7 @@ class GrpcClient(Http2Client):
         stream_id = self.open(path, *fields)
         data = request if isinstance(request, bytes) else request.SerializeToString()
         self.send(stream_id, framed(data), last=True)
-        return self.answers[stream_id]
+        return self.responses[stream_id]
 
 
 def grpc_status(response: StreamResponse) -> tuple[int, str]:

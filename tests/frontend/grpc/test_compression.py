@@ -23,7 +23,7 @@ def compressed(message):
 def put(client, data):
     stream_id = client.open(PUT, GZIP)
     client.send(stream_id, data, last=True)
-    return client.answers[stream_id]
+    return client.responses[stream_id]
 
 
 @pytest.mark.parametrize(

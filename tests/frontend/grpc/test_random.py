@@ -52,7 +52,7 @@ STEPS = st.one_of(
     st.tuples(st.just("reset"), st.integers(0, 5)),
     st.tuples(st.just("window"), st.integers(0, 5), st.sampled_from([1, 70, 90_000])),
     st.tuples(st.just("setting"), st.sampled_from([0, 10, 65_535, 1 << 20])),
-    st.tuples(st.just("answer"), st.booleans()),
+    st.tuples(st.just("respond"), st.booleans()),
     st.tuples(st.just("event"), st.sampled_from([1, 30_000, 90_000])),
     st.tuples(st.just("end"), st.booleans()),
     st.tuples(st.just("time"), st.sampled_from([0, 0, 0.05, 0.3, 2.0])),
@@ -67,14 +67,14 @@ class RandomScenario:
     def __init__(self, waits: bool, budget_bytes: int, is_busy: bool) -> None:
         self.waiting: list[Deferred] = []
         self.port = GrpcPort(body_timeout=1000, client_memory_bytes=budget_bytes)
-        self.port._answer = self.answer
+        self.port._respond = self.respond
         self.waits = waits
         self.client = RawClient(self.port)
         self.next_id = 1
         if is_busy:
             self.port.cost_seconds = ticking_clock(4)
 
-    def answer(self, _caller: object, _request: object, response: object) -> object:
+    def respond(self, _caller: object, _request: object, response: object) -> object:
         if not self.waits:
             return response
         self.waiting.append(Deferred(lambda _: None))
@@ -106,7 +106,7 @@ class RandomScenario:
         content = SETTING.pack(frames.INITIAL_WINDOW_SIZE, size)
         self.send(frame(frames.SETTINGS, 0, 0, content))
 
-    def do_answer(self, succeeds: bool) -> None:
+    def do_respond(self, succeeds: bool) -> None:
         waiting = [item for item in self.waiting if not item.called]
         if waiting and succeeds:
             chunks = ChunkedMessage(100_000, iter([b"x" * 10_000] * 10))

@@ -32,9 +32,9 @@ COMPLETIONS = {
 class SlowPort(GrpcPort):
     """A port on whose clock every unary request takes over a millisecond."""
 
-    def _answer(self, caller, request, response):
+    def _respond(self, caller, request, response):
         self.clock.rightNow += REQUEST_SECONDS
-        return super()._answer(caller, request, response)
+        return super()._respond(caller, request, response)
 
 
 def open_stream_frames(stream_id, path, body):

@@ -37,14 +37,14 @@ def test_bidirectional_stream_receives_requests_and_sends_responses_independentl
     watch.outlet.send(b"one")
     watch.outlet.send(b"two")
     client.iterate()
-    assert messages(client.answers[stream]) == [b"one", b"two"]
+    assert messages(client.responses[stream]) == [b"one", b"two"]
     client.send(stream, b"", last=True)
     assert watch.notified == ["half closed"]
     watch.outlet.send(b"three")
     watch.outlet.end()
     client.iterate()
-    assert messages(client.answers[stream]) == [b"one", b"two", b"three"]
-    assert grpc_status(client.answers[stream]) == (0, "")
+    assert messages(client.responses[stream]) == [b"one", b"two", b"three"]
+    assert grpc_status(client.responses[stream]) == (0, "")
 
 
 def test_responses_from_one_reactor_iteration_are_sent_in_one_socket_write(
@@ -59,7 +59,7 @@ def test_responses_from_one_reactor_iteration_are_sent_in_one_socket_write(
     for _ in range(100):
         watch.outlet.send(b"event")
     client.iterate()
-    assert messages(client.answers[stream]) == [b"event"] * 100
+    assert messages(client.responses[stream]) == [b"event"] * 100
     assert len(written) == 1
 
 
@@ -107,18 +107,18 @@ def test_server_streaming_call_rejects_a_second_request(client, port):
     stream = client.open(OBSERVE)
     client.send(stream, framed(b""))
     (observation,) = port.watches
-    assert not client.answers[stream].ended
+    assert not client.responses[stream].ended
     client.send(stream, framed(b""))
     assert len(observation.requests) == 1
     assert observation.notified == ["stop"]
-    assert grpc_status(client.answers[stream]) == (13, MULTIPLE_REQUESTS.text)
+    assert grpc_status(client.responses[stream]) == (13, MULTIPLE_REQUESTS.text)
 
 
 def test_server_streaming_call_without_a_request_is_rejected(client, port):
     stream = client.open(OBSERVE)
     client.send(stream, b"", last=True)
     assert port.watches[0].notified == ["stop"]
-    assert grpc_status(client.answers[stream]) == (13, MISSING_REQUEST.text)
+    assert grpc_status(client.responses[stream]) == (13, MISSING_REQUEST.text)
 
 
 def test_canceling_a_streaming_call_stops_its_handler(client, port):
@@ -134,17 +134,17 @@ def test_canceling_a_streaming_call_stops_its_handler(client, port):
 def test_streaming_call_reports_an_error_raised_at_its_start_or_after_a_response(
     client, port
 ):
-    def refuse(_outlet):
+    def reject(_outlet):
         raise RequestRejected(NO_LEADER)
 
-    port.opening = refuse
-    assert grpc_status(client.answers[client.open(WATCH)]) == (14, NO_LEADER.text)
+    port.opening = reject
+    assert grpc_status(client.responses[client.open(WATCH)]) == (14, NO_LEADER.text)
     port.opening = None
     stream = client.open(WATCH)
     port.watches[0].outlet.send(b"one")
     port.watches[0].outlet.end(NO_LEADER)
     client.iterate()
-    assert grpc_status(client.answers[stream]) == (14, NO_LEADER.text)
+    assert grpc_status(client.responses[stream]) == (14, NO_LEADER.text)
 
 
 def test_slow_reading_client_applies_backpressure_to_the_streaming_service(port):
@@ -163,7 +163,7 @@ def test_slow_reading_client_applies_backpressure_to_the_streaming_service(port)
     client.h2.increment_flow_control_window(1 << 24, stream)
     client.settle()
     assert watch.notified == ["resume"]
-    assert len(messages(client.answers[stream])) == sent
+    assert len(messages(client.responses[stream])) == sent
 
 
 def test_graceful_shutdown_ends_streams_and_sends_goaway(client, port):
@@ -192,19 +192,19 @@ def test_service_exception_ends_only_its_own_call(client, port, logged_failures)
         raise RuntimeError("a bug")
 
     port.opening = fail
-    assert grpc_status(client.answers[client.open(WATCH)])[0] == 13
+    assert grpc_status(client.responses[client.open(WATCH)])[0] == 13
     port.opening = None
     stream = client.open(WATCH)
     port.watches[-1].on_request = fail
     client.send(stream, REQUEST)
-    assert grpc_status(client.answers[stream])[0] == 13
+    assert grpc_status(client.responses[stream])[0] == 13
     assert port.watches[-1].notified == ["stop"]
     stream = client.open(WATCH)
     port.watches[-1].busy = busy = Deferred()
     client.send(stream, REQUEST)
     busy.errback(RuntimeError("another"))
     client.iterate()
-    assert grpc_status(client.answers[stream])[0] == 13
+    assert grpc_status(client.responses[stream])[0] == 13
     assert len(logged_failures) == 3
     logged_failures.clear()
     assert grpc_status(client.call(PUT, b"")) == (0, "")
@@ -216,7 +216,7 @@ def test_asynchronous_failure_of_a_streaming_handler_ends_the_call(client, port)
     client.send(stream, REQUEST)
     busy.errback(RequestRejected(NO_LEADER))
     client.iterate()
-    assert grpc_status(client.answers[stream]) == (14, NO_LEADER.text)
+    assert grpc_status(client.responses[stream]) == (14, NO_LEADER.text)
     late = client.open(WATCH)
     port.watches[1].busy = busy = Deferred()
     client.send(late, REQUEST)
@@ -230,11 +230,11 @@ def test_malformed_messages_end_the_call(client, port):
     for data in (b"\1\0\0\0\0", b"\0\xff\0\0\0", framed(b"\xff")):
         stream = client.open(WATCH)
         client.send(stream, data)
-        assert grpc_status(client.answers[stream])[0] in {8, 13}
+        assert grpc_status(client.responses[stream])[0] in {8, 13}
         assert port.watches[-1].notified == ["stop"]
     stream = client.open(WATCH)
     client.send(stream, REQUEST[:7], last=True)
-    assert grpc_status(client.answers[stream])[0] == 13
+    assert grpc_status(client.responses[stream])[0] == 13
 
 
 def test_chunked_response_keeps_its_order_among_other_responses(client, port):
@@ -245,7 +245,7 @@ def test_chunked_response_keeps_its_order_among_other_responses(client, port):
     outlet.send(b"last")
     outlet.end()
     client.settle()
-    response = client.answers[stream]
+    response = client.responses[stream]
     assert [len(item) for item in messages(response)] == [5, 90_000, 4]
     assert grpc_status(response) == (0, "")
 
@@ -254,7 +254,7 @@ def test_streaming_call_fails_when_its_deadline_expires(client, port):
     stream = client.open(WATCH, ("grpc-timeout", "1S"))
     port.clock.advance(1.2)
     client.iterate()
-    assert grpc_status(client.answers[stream])[0] == 4
+    assert grpc_status(client.responses[stream])[0] == 4
     assert port.watches[0].notified == ["stop"]
 
 
@@ -267,8 +267,8 @@ def test_incomplete_message_times_out():
     for _ in range(25):
         port.clock.advance(1)
     client.iterate()
-    assert grpc_status(client.answers[half])[0] == 4
-    assert not client.answers[whole].ended
+    assert grpc_status(client.responses[half])[0] == 4
+    assert not client.responses[whole].ended
 
 
 def test_reaching_the_concurrent_stream_limit_is_counted_and_logged_once():

@@ -46,7 +46,7 @@ def test_request_message_may_span_several_http2_frames(client, port, size):
     for at in range(0, len(body), size):
         client.send(stream, body[at : at + size])
     client.send(stream, b"", last=True)
-    assert grpc_status(client.answers[stream]) == (0, "")
+    assert grpc_status(client.responses[stream]) == (0, "")
     assert port.requests == [pb.PutRequest(key=b"abc")]
 
 
@@ -62,7 +62,7 @@ def test_large_request_and_response_respect_flow_control(client, port):
 def test_oversized_message_is_rejected_by_its_length_prefix(client):
     stream = client.open(PUT)
     client.send(stream, b"\0" + (3 << 20).to_bytes(4) + b"x")
-    assert grpc_status(client.answers[stream]) == (
+    assert grpc_status(client.responses[stream]) == (
         8,
         "grpc: received message larger than max (3145728 vs. 2097152)",
     )
@@ -97,14 +97,14 @@ def test_unknown_compression_is_unimplemented(client):
     assert grpc_status(client.call(PUT, b"", ("grpc-encoding", "identity"))) == (0, "")
     stream = client.open(PUT)
     client.send(stream, b"\1\0\0\0\0", last=True)
-    assert grpc_status(client.answers[stream])[0] == 13
+    assert grpc_status(client.responses[stream])[0] == 13
 
 
 def test_call_without_exactly_one_complete_request_is_rejected(client):
     for body in (b"", b"\0\0", framed(b"") + b"\0"):
         stream = client.open(PUT)
         client.send(stream, body, last=True)
-        assert grpc_status(client.answers[stream])[0] == 13
+        assert grpc_status(client.responses[stream])[0] == 13
 
 
 def test_error_message_is_percent_encoded(client, port):

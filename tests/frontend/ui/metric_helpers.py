@@ -31,7 +31,7 @@ class UiCluster:
         self.ahead_seconds = ahead_seconds or {}
         self.more_metrics = {}
         self.world = World(count, **settings).start()
-        self.pages, self.syncs, self.lags, self.figures = {}, {}, {}, {}
+        self.pages, self.syncs, self.lags, self.web_uis = {}, {}, {}, {}
         for one in self.world.all():
             if one.member_id not in older:
                 self.open(one.member_id)
@@ -54,7 +54,7 @@ class UiCluster:
             clock=self.world.clock,
             wall_time_ns=lambda: self.now_ns(member_id),
         )
-        self.figures[member_id] = figures = WebUi(
+        self.web_uis[member_id] = web_ui = WebUi(
             member=member,
             port=None,
             lease_seconds=None,
@@ -63,8 +63,8 @@ class UiCluster:
             sync=lambda: self.syncs[member_id],
             loop_lag=self.lags[member_id],
         )
-        figures.start()
-        self.pages[member_id] = figures.cluster
+        web_ui.start()
+        self.pages[member_id] = web_ui.cluster
 
     def now_ns(self, member_id=0):
         ahead = self.ahead_seconds.get(member_id, 0)
@@ -72,7 +72,7 @@ class UiCluster:
 
     def stop(self, member_id):
         self.world[member_id].stop()
-        self.figures[member_id].stop()
+        self.web_uis[member_id].stop()
 
     def restart(self, member_id):
         self.world[member_id].start()

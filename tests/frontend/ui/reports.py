@@ -40,4 +40,8 @@ def report(*spans, began=3600, **other):
     return MemberReport(**(known | other))
 
 
-LEADS, HEARD, MISSED = PeerState.LEADS, PeerState.CONNECTED, PeerState.DISCONNECTED
+LEADS, CONNECTED, DISCONNECTED = (
+    PeerState.LEADS,
+    PeerState.CONNECTED,
+    PeerState.DISCONNECTED,
+)

@@ -6,7 +6,7 @@ from kvd.frontend.ui.cluster_events import build_cluster_events, explain_lost_le
 from kvd.frontend.ui.member_history import Incident, IncidentRecord
 from kvd.frontend.ui.metric_rings import SampledMetric, Samples
 from kvd.frontend.ui.timelines import build_timelines, merge_leaderships
-from tests.frontend.ui.reports import HEARD, LEADS, MISSED, ago, report
+from tests.frontend.ui.reports import CONNECTED, DISCONNECTED, LEADS, ago, report
 
 NAMES = {1: "etcd-1", 2: "etcd-2", 3: "etcd-3"}
 
@@ -50,7 +50,9 @@ def test_events_keep_the_name_of_a_removed_member():
 
 def test_outage_and_recovery_of_a_member_produce_events():
     seen = report(
-        (HEARD, 3, 0, 900, 60), (MISSED, 3, 0, 60, 48), (HEARD, 3, 0, 48, None)
+        (CONNECTED, 3, 0, 900, 60),
+        (DISCONNECTED, 3, 0, 60, 48),
+        (CONNECTED, 3, 0, 48, None),
     )
     notes = [
         IncidentRecord(ago(47), Incident.RECONNECTED, 3, 412),

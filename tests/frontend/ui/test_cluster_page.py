@@ -60,7 +60,7 @@ def test_every_member_reports_a_healthy_cluster_as_healthy():
         (follower,) = {1, 2, 3} - {leader, 2} or {3}
         assert (rows[follower]["round_trip_ms"], rows[follower]["behind"]) == (0.5, 0)
         series = result["series"]
-        assert sum(sery or 0 for sery in series["writes"]) * 10 >= 30
+        assert sum(sample or 0 for sample in series["writes"]) * 10 >= 30
         assert series["peaks"]["sync_ms"]["member"] == "m2"
         assert timeline_states(result, f"m{leader}")[-1] == "leads"
 

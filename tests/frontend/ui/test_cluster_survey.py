@@ -40,8 +40,8 @@ class Surveys:
             self.surveys[one.member_id] = survey
 
     def poll_members(self, window):
-        looking = Deferred.fromCoroutine(self.surveys[1].poll_members(window))
-        return self.world.result(looking)
+        polling = Deferred.fromCoroutine(self.surveys[1].poll_members(window))
+        return self.world.result(polling)
 
 
 def test_long_ranges_of_metric_samples_are_fetched_from_peers_in_chunks():
@@ -54,11 +54,11 @@ def test_long_ranges_of_metric_samples_are_fetched_from_peers_in_chunks():
 def test_member_delays_its_status_report_until_its_lazy_imports_have_finished():
     imports = FakeImports()
     surveys = Surveys(imports)
-    looking = Deferred.fromCoroutine(surveys.surveys[1].poll_members(SampleWindow()))
+    polling = Deferred.fromCoroutine(surveys.surveys[1].poll_members(SampleWindow()))
     surveys.world.run(1)
-    assert not looking.called
+    assert not polling.called
     imports.finish()
-    assert all(item.report for item in surveys.world.result(looking).values())
+    assert all(item.report for item in surveys.world.result(polling).values())
 
 
 def test_concurrent_polls_share_one_round_of_peer_queries():

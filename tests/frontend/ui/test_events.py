@@ -14,10 +14,10 @@ NOW_MS = NOW_NS // 10**6
 
 def event_paths(result):
     return [
-        (apply_auth_change["path"], apply_auth_change["count"])
-        if "folded" in apply_auth_change
-        else apply_auth_change["path"]
-        for apply_auth_change in result["changes"]
+        (change["path"], apply_auth_change["count"])
+        if "folded" in change
+        else change["path"]
+        for change in result["changes"]
     ]
 
 
@@ -40,12 +40,12 @@ def test_events_are_listed_newest_first_with_old_and_new_values(page):
     assert result["index"] == 3
     assert [
         (
-            apply_auth_change["index"],
-            apply_auth_change["kind"],
-            apply_auth_change.get("old"),
-            apply_auth_change.get("new"),
+            change["index"],
+            change["kind"],
+            change.get("old"),
+            change.get("new"),
         )
-        for apply_auth_change in result["changes"]
+        for change in result["changes"]
     ] == [(3, "deleted", "2", None), (2, "set", "1", "2"), (1, "created", None, "1")]
     assert result["rate"] == [[NOW_MS, 3]]
     assert result["busiest"] == [{"path": "/a", "count": 3}]
@@ -71,8 +71,8 @@ def test_burst_of_events_is_collapsed_into_a_summary_expandable_by_index_range(p
         page.put_now(f"/queue/{number}", "x")
     result = page.api("events", below="/")
     assert event_paths(result) == [("/queue", 300), "/config/a"]
-    fold = result["changes"][0]
-    inner = {"below": fold["path"], "from_": fold["from"], "to": fold["to"]}
+    summary = result["changes"][0]
+    inner = {"below": summary["path"], "from_": summary["from"], "to": summary["to"]}
     opened = page.api("events", limit=100, **inner)
     assert opened["more"]
     assert event_paths(opened) == [f"/queue/{number}" for number in range(299, 199, -1)]
@@ -93,9 +93,7 @@ def test_events_from_the_same_second_are_never_split_across_pages(page):
             break
         assert len(result["changes"]) == 16
         before = {"before": found[-1]["index"]}
-    assert [apply_auth_change["index"] for apply_auth_change in found] == list(
-        range(120, 0, -1)
-    )
+    assert [change["index"] for change in found] == list(range(120, 0, -1))
 
 
 def test_at_most_eight_busiest_directories_are_listed(page):

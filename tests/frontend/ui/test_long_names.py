@@ -5,14 +5,14 @@ import pytest
 from tests.frontend.ui.page import parse_events
 from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
-ANSWER_MAX = 5 << 20  # JSON takes up to six bytes per character
+RESPONSE_BYTES_MAX = 5 << 20  # JSON takes up to six bytes per character
 LONG = "\x01" * 60_000
 DEEP = "a/" * 500_000
 
 
 def rows_of(page, name, **params):
     output = page.request_api(name, **params)
-    assert len(output.body) < ANSWER_MAX
+    assert len(output.body) < RESPONSE_BYTES_MAX
     return page.api(name, **params)
 
 
@@ -69,7 +69,7 @@ def test_long_names_reduce_the_number_of_search_results(page):
     for number in range(50):
         page.put_v3(f"{number:03}{LONG}", "v")
     output = page.request_api("search", root="v3", for_="0")
-    assert len(output.body) < 2 * ANSWER_MAX
+    assert len(output.body) < 2 * RESPONSE_BYTES_MAX
     event, end = parse_events(output.body)[-1]
     assert (event, end["more"]) == ("end", True)
 

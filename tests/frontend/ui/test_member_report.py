@@ -8,7 +8,7 @@ import pytest
 from kvd.errors import PeerError
 from kvd.frontend.ui.member_history import Incident, IncidentRecord, PeerStateInterval
 from kvd.frontend.ui.member_report import decode_report, encode_report
-from tests.frontend.ui.reports import LEADS, MISSED, NOW, ago, report
+from tests.frontend.ui.reports import DISCONNECTED, LEADS, NOW, ago, report
 
 NOTE = IncidentRecord(ago(5), Incident.SNAPSHOT, 1, 14)
 
@@ -16,7 +16,7 @@ NOTE = IncidentRecord(ago(5), Incident.SNAPSHOT, 1, 14)
 def known():
     return report(
         (LEADS, 1, 7, 60, None),
-        (MISSED, 3, 0, 60, 50),
+        (DISCONNECTED, 3, 0, 60, 50),
         metrics={("a", (("To", "1f"),)): 1.5},
         notes=[NOTE],
     )
@@ -62,7 +62,7 @@ def test_report_times_are_shifted_by_the_clock_offset():
     assert (moved.now, moved.began) == (NOW - 2000, ago(3602))
     assert moved.spans == [
         PeerStateInterval(LEADS, 1, 7, ago(62)),
-        PeerStateInterval(MISSED, 3, 0, ago(62), ago(52)),
+        PeerStateInterval(DISCONNECTED, 3, 0, ago(62), ago(52)),
     ]
     assert moved.notes == [attrs.evolve(NOTE, time=ago(7))]
     assert known().adjust_for_clock_offset(0) == known()

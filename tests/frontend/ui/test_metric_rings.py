@@ -20,11 +20,11 @@ NOON = 1_766_188_800  # a multiple of 60
 
 
 def sample(**known):
-    return [known.get(figure.name.lower(), nan) for figure in SampledMetric]
+    return [known.get(metric.name.lower(), nan) for metric in SampledMetric]
 
 
-def values(rings, figure, *, step=1, first, count):
-    found = rings.read(SampleWindow(step, first, count)).values_of(figure)
+def values(rings, metric, *, step=1, first, count):
+    found = rings.read(SampleWindow(step, first, count)).values_of(metric)
     return [None if isnan(item) else round(item, 3) for item in found]
 
 
@@ -110,13 +110,13 @@ def test_decoded_sample_chunks_concatenate_in_order():
     assert whole.values_of(SampledMetric.LOOP_MS) == [0.5] * 6
 
 
-@pytest.mark.parametrize("figures", [2, len(SampledMetric) + 2])
-def test_samples_from_a_peer_with_more_or_fewer_metrics_can_be_decoded(figures):
-    data = Samples(1, NOON, ((1.0, 2.0),) * figures).encode()
+@pytest.mark.parametrize("metrics", [2, len(SampledMetric) + 2])
+def test_samples_from_a_peer_with_more_or_fewer_metrics_can_be_decoded(metrics):
+    data = Samples(1, NOON, ((1.0, 2.0),) * metrics).encode()
     read = decode_samples(data, SampleWindow(1, NOON, 2))
     assert len(read.columns) == len(SampledMetric)
     assert read.values_of(SampledMetric.SYNC_MS) == [1.0, 2.0]
-    assert isnan(read.values_of(SampledMetric.LEADS)[0]) == (figures == 2)
+    assert isnan(read.values_of(SampledMetric.LEADS)[0]) == (metrics == 2)
 
 
 @pytest.mark.parametrize(("data", "count"), [(b"123", 1), (b"", 0)])

@@ -76,11 +76,11 @@ class FakeSampledMember:
         for _ in range(seconds):
             self.clock.advance(1)
 
-    def sample(self, figure):
+    def sample(self, metric):
         """Return the newest sampled value of a metric."""
         second = NOON + int(self.clock.seconds())
         read = self.sampler.rings.read(SampleWindow(1, second, 1))
-        return read.values_of(figure)[0]
+        return read.values_of(metric)[0]
 
     def notes(self):
         return [

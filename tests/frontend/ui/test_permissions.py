@@ -219,8 +219,8 @@ def users(page):
         do(role_add=AuthRoleAddRequest(name=role))
         for key, end in ranges:
             grant = Permission(key=key, range_end=end, permType=Permission.READ)
-            apply_auth_change = AuthRoleGrantPermissionRequest(name=role, perm=grant)
-            do(role_grant_permission=apply_auth_change)
+            request = AuthRoleGrantPermissionRequest(name=role, perm=grant)
+            do(role_grant_permission=request)
     for user, role in {
         "bob": "some",
         "cat": "root",
@@ -362,15 +362,15 @@ def test_web_ui_requests_do_not_change_v2_store_stats(guarded):
 
 
 def test_listing_filter_agrees_with_the_permission_check_on_each_path():
-    sight = ReadableTree(
+    readable = ReadableTree(
         Permissions((*PATTERNS, "/web/b*", "/web/b", "/web*x", "/x/*/y"), None)
     )
     names = ["a", "b", "ba", "begin", "beg", "deep", "er", "one", "sl", "web", "*"]
     for path in ("/", "/deep", "/deep/er", "/web", "/begin", "/x", "/sl", "/none"):
-        seen = sight.visible_names_in(path)
+        seen = readable.visible_names_in(path)
         for name in names:
             whole = f"{path.rstrip('/')}/{name}"
-            assert is_visible(name, seen) == sight.can_list(whole), whole
+            assert is_visible(name, seen) == readable.can_list(whole), whole
     assert WHOLE_TREE.visible_names_in("/") is None
 
 
@@ -388,9 +388,11 @@ def test_web_ui_can_read_exactly_the_paths_that_a_v2_get_may_read(patterns, path
 
 
 def test_filtering_by_many_permission_patterns_is_fast():
-    sight = ReadableTree(Permissions(tuple(f"/team/{n}/*" for n in range(300)), None))
+    readable = ReadableTree(
+        Permissions(tuple(f"/team/{n}/*" for n in range(300)), None)
+    )
     changes = [(1, 0, "set", f"/queue/{n}", None, None, 0, 0) for n in range(4096)]
-    scope = ChangeFilter("v2", "/", sight)
+    scope = ChangeFilter("v2", "/", readable)
     assert iteration_ms(lambda: scope.filter_readable(changes)) < ITERATION_MAX_MS
 
 

@@ -23,7 +23,7 @@ from tests.reactor_timing import longest_iteration_ms
 
 NAMES = [f"key-{number * 7919 % 100_000:05}" for number in range(100_000)]
 # The 5 ms budget plus noise from a busy machine. Real regressions take far longer.
-TURN_MAX_MS = 15
+ITERATION_LIMIT_MS = 15
 
 
 @pytest.fixture(scope="module")
@@ -50,16 +50,16 @@ def v3():
 
 
 def longest(make_steps):
-    def run(turn):
+    def run(measure_iteration):
         clock = Clock()
         done = admission_control(clock, ticking_clock(1)).scheduler.queue_generator(
             make_steps()
         )
         while not done.called:
             call = clock.calls.pop(0)
-            turn(partial(call.func, *call.args))
+            measure_iteration(partial(call.func, *call.args))
 
-    return longest_iteration_ms(run, limit=TURN_MAX_MS)
+    return longest_iteration_ms(run, limit=ITERATION_LIMIT_MS)
 
 
 def searched(found):
@@ -71,16 +71,20 @@ def searched(found):
 def test_listing_a_large_directory_does_not_block_the_reactor(v2, v3, options):
     query = ListingQuery("/big", **options)
     assert (
-        longest(lambda: V2Tree(v2, int).list_children(query, WHOLE_TREE)) < TURN_MAX_MS
+        longest(lambda: V2Tree(v2, int).list_children(query, WHOLE_TREE))
+        < ITERATION_LIMIT_MS
     )
     query = ListingQuery("big/", **options)
-    assert longest(lambda: V3Tree(v3).list_children(query)) < TURN_MAX_MS
+    assert longest(lambda: V3Tree(v3).list_children(query)) < ITERATION_LIMIT_MS
 
 
 def test_listing_filtered_by_permissions_does_not_block_the_reactor(v2):
-    sight = ReadableTree(Permissions(("/big/key-1*", "/big/key-20000"), None))
+    readable = ReadableTree(Permissions(("/big/key-1*", "/big/key-20000"), None))
     query = ListingQuery("/big")
-    assert longest(lambda: V2Tree(v2, int).list_children(query, sight)) < TURN_MAX_MS
+    assert (
+        longest(lambda: V2Tree(v2, int).list_children(query, readable))
+        < ITERATION_LIMIT_MS
+    )
 
 
 @pytest.mark.parametrize("wanted", ["nothing", "big"])
@@ -91,8 +95,8 @@ def test_searching_a_large_store_does_not_block_the_reactor(v2, v3, wanted):
     def in_v3():
         yield from searched(search_v3(v3, wanted.encode(), b""))
 
-    assert longest(in_v2) < TURN_MAX_MS
-    assert longest(in_v3) < TURN_MAX_MS
+    assert longest(in_v2) < ITERATION_LIMIT_MS
+    assert longest(in_v3) < ITERATION_LIMIT_MS
 
 
 def test_summarizing_a_burst_of_changes_does_not_block_the_reactor():
@@ -109,4 +113,4 @@ def test_summarizing_a_burst_of_changes_does_not_block_the_reactor():
         assert not lines.finish_page()
         assert sum(map(change_count_of, lines.found)) == 20_000
 
-    assert longest(folded) < 3 * TURN_MAX_MS
+    assert longest(folded) < 3 * ITERATION_LIMIT_MS

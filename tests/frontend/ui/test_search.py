@@ -10,13 +10,13 @@ from tests.frontend.ui.page import parse_events
 
 def search(page, **params):
     """Run a search, and return the matching paths and the ``end`` event."""
-    said = page.request_api("search", **params)
-    assert said["Content-Type"] == "text/event-stream"
-    told = parse_events(said.body)
-    hits = [value for event, value in told if event == "hit"]
-    assert told[-1][0] == "end"
+    reply = page.request_api("search", **params)
+    assert reply["Content-Type"] == "text/event-stream"
+    events = parse_events(reply.body)
+    hits = [value for event, value in events if event == "hit"]
+    assert events[-1][0] == "end"
     paths = [hit["path"] + ("/" if hit["dir"] else "") for hit in hits]
-    return paths, told[-1][1]
+    return paths, events[-1][1]
 
 
 @pytest.fixture
@@ -85,8 +85,8 @@ def test_search_returns_at_most_200_results(page):
 def test_long_search_reports_progress(page):
     for number in range(60_000):
         page.put_now(f"/d/{number}", "v")
-    told = parse_events(page.request_api("search", for_="none").body)
-    (progress,) = [value for event, value in told if event == "progress"]
+    events = parse_events(page.request_api("search", for_="none").body)
+    (progress,) = [value for event, value in events if event == "progress"]
     assert 50_000 <= progress["searched"] < 60_000
 
 

@@ -157,10 +157,10 @@ def test_rapid_key_changes_are_summarized_in_few_stream_messages(live):
         for message in messages
         for line in message["changes"]
     }
-    folds = [line for line in last.values() if "folded" in line]
-    assert {line["path"] for line in folds} == {"/queue"}
-    assert sum(line["count"] for line in folds) == 5000
-    assert len(last) - len(folds) == 5
+    summaries = [line for line in last.values() if "folded" in line]
+    assert {line["path"] for line in summaries} == {"/queue"}
+    assert sum(line["count"] for line in summaries) == 5000
+    assert len(last) - len(summaries) == 5
 
 
 def test_stream_summarizes_changes_in_many_directories_as_one_cumulative_line(live):
@@ -170,9 +170,9 @@ def test_stream_summarizes_changes_in_many_directories_as_one_cumulative_line(li
         for number in range(50):
             live.put_now(f"/{number}/{tick}", "x")
         live.clock.advance(0.1)
-    folds = [message["changes"][0] for message in tab.changes()]
-    assert {(fold["path"], fold["from"]) for fold in folds} == {("/", 1)}
-    assert sum(fold["count"] for fold in folds[-1:]) >= 140
+    summaries = [message["changes"][0] for message in tab.changes()]
+    assert {(summary["path"], summary["from"]) for summary in summaries} == {("/", 1)}
+    assert sum(summary["count"] for summary in summaries[-1:]) >= 140
 
 
 def test_long_names_and_values_stay_within_the_bandwidth_limit(live):
@@ -327,7 +327,7 @@ def test_long_key_names_reduce_how_many_past_changes_a_resumed_stream_replays(li
         live.put_now("/" + "\x01" * 60_000, "x")
         live.clock.advance(1)
     (value,) = Tab(live, "below=/&after=1").changes()
-    assert [apply_auth_change["index"] for apply_auth_change in value["changes"]] == [
+    assert [change["index"] for change in value["changes"]] == [
         50,
         49,
         48,

@@ -7,7 +7,7 @@ from kvd.frontend.ui.timelines import (
     clip_timeline,
     merge_leaderships,
 )
-from tests.frontend.ui.reports import HEARD, LEADS, MISSED, NOW, ago, report
+from tests.frontend.ui.reports import CONNECTED, DISCONNECTED, LEADS, NOW, ago, report
 
 
 def shown(members, reports):
@@ -26,7 +26,9 @@ def test_restarted_member_gets_its_earlier_state_history_from_peers():
     reports = {
         1: report((LEADS, 1, 7, 60, None), began=60),
         2: report(
-            (LEADS, 1, 6, 3600, 90), (MISSED, 1, 0, 90, 50), (LEADS, 1, 7, 59, None)
+            (LEADS, 1, 6, 3600, 90),
+            (DISCONNECTED, 1, 0, 90, 50),
+            (LEADS, 1, 7, 59, None),
         ),
     }
     assert shown({1: False, 2: False}, reports) == {
@@ -46,21 +48,23 @@ def test_leaders_period_in_the_timeline_ends_when_the_next_leader_is_elected():
 def test_member_is_unreachable_only_while_no_peer_is_connected_to_it():
     reports = {
         1: report(
-            (HEARD, 3, 0, 3600, 50), (MISSED, 3, 0, 50, 20), (HEARD, 3, 0, 20, None)
+            (CONNECTED, 3, 0, 3600, 50),
+            (DISCONNECTED, 3, 0, 50, 20),
+            (CONNECTED, 3, 0, 20, None),
         ),
-        2: report((HEARD, 3, 0, 3600, 45), (MISSED, 3, 0, 45, None)),
+        2: report((CONNECTED, 3, 0, 3600, 45), (DISCONNECTED, 3, 0, 45, None)),
     }
     lane = shown({3: False}, reports)[3]
     assert lane == [("follows", 3600, 45), ("silent", 45, 20), ("follows", 20, 0)]
 
 
 def test_peers_are_not_marked_unreachable_right_after_startup():
-    starting = report((MISSED, 2, 0, 3600, 3599), (HEARD, 2, 0, 3599, None))
+    starting = report((DISCONNECTED, 2, 0, 3600, 3599), (CONNECTED, 2, 0, 3599, None))
     assert shown({2: False}, {1: starting})[2] == [("follows", 3599, 0)]
 
 
 def test_state_of_a_member_on_an_older_release_is_unknown_unless_it_is_leader():
-    seen = report((HEARD, 2, 0, 3600, None), (LEADS, 2, 7, 600, 60))
+    seen = report((CONNECTED, 2, 0, 3600, None), (LEADS, 2, 7, 600, 60))
     lane = shown({2: True}, {1: seen})[2]
     assert lane == [("unknown", 3600, 600), ("leads", 600, 60), ("unknown", 60, 0)]
 

@@ -501,14 +501,14 @@ class UnblockedOutlet:
     is_blocked = False
 
     def __init__(self) -> None:
-        self.pieces: list[bytes] = []
+        self.fragments: list[bytes] = []
         self.ended = False
 
     def send(self, chunk: bytes) -> None:
-        self.pieces.append(chunk)
+        self.fragments.append(chunk)
 
     def end(self, last: bytes = b"") -> None:
-        self.pieces.append(last)
+        self.fragments.append(last)
         self.ended = True
 
     def abort(self) -> None:
@@ -529,7 +529,7 @@ def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
     stream = opened.begin(outlet)
     assert outlet.ended == (events > 5)
     if not outlet.ended:
-        assert len(outlet.pieces) == events
+        assert len(outlet.fragments) == events
         stream.stop()
         stream.stop()
     stream.finish()

@@ -29,7 +29,7 @@ class FakeMachine:
             operation
         )
 
-    def check_entry_permission(self, request, _asked):
+    def check_entry_permission(self, request, _operation):
         return PERMISSION_DENIED if request.requester.user == "intruder" else None
 
     def _changed(self, lease_id):

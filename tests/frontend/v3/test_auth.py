@@ -423,9 +423,9 @@ def test_watcher_denied_permission_does_not_end_its_watch_stream(cluster):
     assert not outlet.responses
     cluster.member.iterate()
     assert waiting.called
-    (refused,) = outlet.responses
-    assert (refused.created, refused.canceled, refused.watch_id) == (True, True, -1)
-    assert refused.cancel_reason == (
+    (denial,) = outlet.responses
+    assert (denial.created, denial.canceled, denial.watch_id) == (True, True, -1)
+    assert denial.cancel_reason == (
         "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
     )
     assert stream.on_request(watch(cluster, b"/w/1")) is None

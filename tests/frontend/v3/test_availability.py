@@ -142,10 +142,10 @@ def test_require_leader_stream_closes_after_three_election_timeouts_without_lead
 
 
 def test_leader_loss_closes_open_streams_but_skips_those_rejected_earlier(availability):
-    def refuse(_caller, _outlet):
+    def reject(_caller, _outlet):
         raise RequestRejected(NOT_CAPABLE)
 
-    opened = availability.wrap_rpcs({STREAM: Rpc(STREAM, open_=refuse)})[STREAM].open
+    opened = availability.wrap_rpcs({STREAM: Rpc(STREAM, open_=reject)})[STREAM].open
     for _ in range(3):
         with pytest.raises(RequestRejected, match="not capable"):
             opened(REQUIRES_LEADER, Outlet())

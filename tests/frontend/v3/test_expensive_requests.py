@@ -213,11 +213,11 @@ def test_no_request_blocks_the_reactor_for_long_however_it_is_structured(path):
 
 @pytest.mark.parametrize("operation", [b"", b"\x22\x02\x12\x00"])
 def test_audit_examines_a_bounded_part_of_a_rejected_transaction(tmp_path, operation):
-    def refuse(_caller, _request):
+    def reject(_caller, _request):
         raise RequestRejected(rpc_errors.TOO_MANY_OPS)
 
     lines, path = AuditLines(tmp_path), "/etcdserverpb.KV/Txn"
-    (rpc,) = Audit(lines.log, V3()).wrap_rpcs({path: Rpc(path, unary=refuse)}).values()
+    (rpc,) = Audit(lines.log, V3()).wrap_rpcs({path: Rpc(path, unary=reject)}).values()
     field = b"\x12%c%b" % (len(operation), operation)
     txn = TxnRequest.FromString(field * ((1 << 20) // len(field)))
 

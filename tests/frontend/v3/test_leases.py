@@ -443,11 +443,11 @@ def test_renewal_requested_in_a_renewal_callback_is_sent_in_the_next_batch(
     numbers = LeaseRequestBatcher(service.context, "lease-renew")
     responses = []
 
-    def ask_again(number):
+    def request_again(number):
         responses.append(number)
         numbers.request(7).addCallback(responses.append)
 
-    service.after_reading.read(lambda: numbers.request(7).addCallback(ask_again))
+    service.after_reading.read(lambda: numbers.request(7).addCallback(request_again))
     assert responses == [0]
     service.member.clock.advance(0)
     assert responses == [0, 0]

@@ -90,7 +90,7 @@ def test_idle_grpc_stream_keeps_no_request_buffer_in_memory(member, path):
         stream_id = client.open(path)
         client.send(stream_id, framed(body))
         client.settle()
-        assert not client.answers[stream_id].ended
+        assert not client.responses[stream_id].ended
 
     open_stream()
     assert retained_bytes(open_stream) < PADDING_BYTES / 3

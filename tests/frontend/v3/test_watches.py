@@ -45,10 +45,10 @@ class WatchHarness:
     """A store and a watch call, with shorthand methods for writing and watching."""
 
     def __init__(self, **options):
-        self.asked = ServiceHarness(watchers_max=600, **options)
-        self.v3 = self.asked.v3
-        self.clock = self.asked.clock
-        self.service = Watches(self.asked.context, self.asked.authorization)
+        self.services = ServiceHarness(watchers_max=600, **options)
+        self.v3 = self.services.v3
+        self.clock = self.services.clock
+        self.service = Watches(self.services.context, self.services.authorization)
         self.service.response_bytes_max = 100
         self.outlet, self.call = self.open()
 

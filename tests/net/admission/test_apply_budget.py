@@ -5,62 +5,62 @@ from twisted.internet.defer import CancelledError
 from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS
 
 
-def acquire(member, flow, tickets, count=1, least_seconds=0.0):
+def acquire(member, flow, permits, count=1, least_seconds=0.0):
     previous = member.scheduler.switch_flow(flow)
     waiting = [member.control.apply_budget.acquire(least_seconds) for _ in range(count)]
     member.scheduler.switch_flow(previous)
-    return [deferred.addCallback(tickets.append) for deferred in waiting]
+    return [deferred.addCallback(permits.append) for deferred in waiting]
 
 
 def test_several_cheap_proposals_may_be_in_flight_at_once(
     member,
 ):
-    tickets = []
-    acquire(member, member.flow("10.0.0.1"), tickets, 100)
-    assert 8 < len(tickets) <= 16
+    permits = []
+    acquire(member, member.flow("10.0.0.1"), permits, 100)
+    assert 8 < len(permits) <= 16
 
 
 def test_proposals_that_exceed_the_apply_time_budget_run_one_at_a_time(
     member,
 ):
-    tickets = []
+    permits = []
     acquire(
         member,
         member.flow("10.0.0.1"),
-        tickets,
+        permits,
         3,
         least_seconds=10 * APPLY_BUDGET_SECONDS,
     )
-    assert len(tickets) == 1
-    tickets.pop().release()
+    assert len(permits) == 1
+    permits.pop().release()
     member.iterate()
-    assert len(tickets) == 1
+    assert len(permits) == 1
 
 
 def test_fewer_proposals_are_admitted_after_one_was_slow_to_apply(member):
-    flow, tickets = member.flow("10.0.0.1"), []
-    acquire(member, flow, tickets, 100)
+    flow, permits = member.flow("10.0.0.1"), []
+    acquire(member, flow, permits, 100)
     flow.apply_seconds = APPLY_BUDGET_SECONDS
-    while tickets:
-        tickets.pop().release()
+    while permits:
+        permits.pop().release()
     member.iterate()
-    assert len(tickets) == 1
+    assert len(permits) == 1
 
 
 def test_waiting_proposals_of_different_clients_are_admitted_round_robin(member):
-    heavy, light, tickets = member.flow("10.0.0.1"), member.flow("10.0.0.2"), []
-    acquire(member, heavy, tickets, 100, APPLY_BUDGET_SECONDS)
-    acquire(member, light, tickets, 1, APPLY_BUDGET_SECONDS)
+    heavy, light, permits = member.flow("10.0.0.1"), member.flow("10.0.0.2"), []
+    acquire(member, heavy, permits, 100, APPLY_BUDGET_SECONDS)
+    acquire(member, light, permits, 1, APPLY_BUDGET_SECONDS)
     for _ in range(2):
-        tickets.pop().release()
+        permits.pop().release()
         member.iterate()
-    assert [ticket.flow for ticket in tickets] == [light]
+    assert [permit.flow for permit in permits] == [light]
 
 
 def test_canceling_a_waiting_proposal_admits_the_next_one(member):
-    flow, tickets = member.flow("10.0.0.1"), []
-    _, second, _ = acquire(member, flow, tickets, 3, APPLY_BUDGET_SECONDS)
-    tickets.pop().release()
+    flow, permits = member.flow("10.0.0.1"), []
+    _, second, _ = acquire(member, flow, permits, 3, APPLY_BUDGET_SECONDS)
+    permits.pop().release()
     second.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     member.iterate()
-    assert len(tickets) == 1
+    assert len(permits) == 1

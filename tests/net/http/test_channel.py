@@ -405,7 +405,7 @@ def test_idle_connection_is_closed_when_client_half_closes(port):
         ("GET", 0, b""),
     ],
 )
-def test_request_cut_off_by_a_half_close_gets_an_error_or_no_response(
+def test_request_cut_off_by_a_half_close_is_answered_if_its_request_line_arrived(
     port, read, sent, status, cause
 ):
     client = port.connect().send(sent)

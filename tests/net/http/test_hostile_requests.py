@@ -193,8 +193,10 @@ def test_long_user_name_is_truncated_in_failed_login_records(port):
     enable_auth(port)
     name = b64encode(b"a" * 100_000 + b":pw")
     port.fetch(get(b"/v2/keys/a", b"Authorization: Basic " + name + b"\r\n"))
-    suspects = port.site._keys._authorization._authentication._checks._suspects
-    assert max(len(name) for _, name in suspects) == 256
+    failed_logins = (
+        port.site._keys._authorization._authentication._checks._failed_logins
+    )
+    assert max(len(name) for _, name in failed_logins) == 256
 
 
 BODY = {"/v2/members": 64 << 10, "/v2/auth/users/a": MIB, "/v2/auth/roles/a": MIB}

@@ -4,7 +4,7 @@ import pytest
 
 from kvd.net.http.exchange import PendingResponse, Response, as_value_or_deferred
 
-ANSWER = Response(200, b"", b"x")
+RESPONSE = Response(200, b"", b"x")
 
 
 @pytest.fixture
@@ -17,10 +17,10 @@ def test_pending_response_is_delivered_to_its_listener_only_once(pending):
     pending, canceled = pending
     received = []
     pending.set_listener(received.append)
-    pending.deliver(ANSWER)
-    pending.deliver(ANSWER)
+    pending.deliver(RESPONSE)
+    pending.deliver(RESPONSE)
     pending.cancel()
-    assert received == [ANSWER]
+    assert received == [RESPONSE]
     assert canceled == [], "the response was already delivered"
 
 
@@ -29,16 +29,16 @@ def test_canceled_pending_response_is_not_delivered(pending):
     received = []
     pending.set_listener(received.append)
     pending.cancel()
-    pending.deliver(ANSWER)
+    pending.deliver(RESPONSE)
     assert (received, canceled) == ([], [True])
 
 
 def test_pending_response_can_be_converted_to_a_deferred(pending):
     pending, _ = pending
     deferred = as_value_or_deferred(pending)
-    pending.deliver(ANSWER)
-    assert deferred.result is ANSWER
-    assert as_value_or_deferred(ANSWER) is ANSWER
+    pending.deliver(RESPONSE)
+    assert deferred.result is RESPONSE
+    assert as_value_or_deferred(RESPONSE) is RESPONSE
 
 
 def test_canceling_the_deferred_cancels_the_pending_response(pending):

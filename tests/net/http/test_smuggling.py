@@ -13,7 +13,7 @@ CHUNKED = b"Transfer-Encoding: chunked\r\n"
 BODY = b"7\r\nvalue=a\r\n0\r\n\r\n"
 NEXT = b"GET /v2/keys/smuggled HTTP/1.1\r\nHost: kvd\r\n\r\n"
 # The possible outcomes.
-REFUSED = "refused: no request is seen, the connection ends"
+REJECTED = "rejected: no request is seen, the connection ends"
 CODED = "refused: 501, the connection ends"
 FORM = "answered 400, the connection ends"
 LAST = "answered, then the connection ends"
@@ -49,13 +49,13 @@ CASES = [
         b"Transfer-Encoding: chunked;a=b\r\n\r\n" + BODY,
         CODED,
     ),
-    ("a coding with a space", b"Transfer-Encoding : chunked\r\n\r\n" + BODY, REFUSED),
+    ("a coding with a space", b"Transfer-Encoding : chunked\r\n\r\n" + BODY, REJECTED),
     ("a coding folded", b"Transfer-Encoding:\r\n chunked\r\n\r\n" + BODY, OPEN),
     ("a coding in capitals", b"TRANSFER-ENCODING: CHUNKED\r\n\r\n" + BODY, OPEN),
     (
         "two different lengths",
         b"Content-Length: 7\r\nContent-Length: 8\r\n\r\nvalue=a",
-        REFUSED,
+        REJECTED,
     ),
     (
         "two equal lengths",
@@ -65,19 +65,19 @@ CASES = [
     (
         "an empty and a full length",
         b"Content-Length:\r\nContent-Length: 7\r\n\r\nvalue=a",
-        REFUSED,
+        REJECTED,
     ),
-    ("a list of lengths", b"Content-Length: 7, 7\r\n\r\nvalue=a", REFUSED),
-    ("a length with a sign", b"Content-Length: +7\r\n\r\nvalue=a", REFUSED),
-    ("a negative length", b"Content-Length: -1\r\n\r\nvalue=a", REFUSED),
-    ("a length in hexadecimal", b"Content-Length: 0x7\r\n\r\nvalue=a", REFUSED),
-    ("a length with an underscore", b"Content-Length: 1_0\r\n\r\nvalue=a", REFUSED),
-    ("a length with a space", b"Content-Length : 7\r\n\r\nvalue=a", REFUSED),
-    ("a length with a NUL", b"Content-Length: 7\x00\r\n\r\nvalue=a", REFUSED),
+    ("a list of lengths", b"Content-Length: 7, 7\r\n\r\nvalue=a", REJECTED),
+    ("a length with a sign", b"Content-Length: +7\r\n\r\nvalue=a", REJECTED),
+    ("a negative length", b"Content-Length: -1\r\n\r\nvalue=a", REJECTED),
+    ("a length in hexadecimal", b"Content-Length: 0x7\r\n\r\nvalue=a", REJECTED),
+    ("a length with an underscore", b"Content-Length: 1_0\r\n\r\nvalue=a", REJECTED),
+    ("a length with a space", b"Content-Length : 7\r\n\r\nvalue=a", REJECTED),
+    ("a length with a NUL", b"Content-Length: 7\x00\r\n\r\nvalue=a", REJECTED),
     (
         "a length of 2^64",
         b"Content-Length: 18446744073709551616\r\n\r\nvalue=a",
-        REFUSED,
+        REJECTED,
     ),
     ("a length with zeros", b"Content-Length: 007\r\n\r\nvalue=a", OPEN),
     ("chunk sizes with a sign", CHUNKED + b"\r\n+7\r\nvalue=a\r\n0\r\n\r\n", FORM),
@@ -119,7 +119,7 @@ def test_ambiguous_framing_cannot_smuggle_a_request(
         port.settle()
     statuses = [response.status for response in read(client.output)]
     expected = {
-        REFUSED: [400],
+        REJECTED: [400],
         CODED: [501],
         FORM: [400],
         LAST: [201],
@@ -128,7 +128,7 @@ def test_ambiguous_framing_cannot_smuggle_a_request(
     assert statuses == expected
     assert client.end == ("open" if how == OPEN else client.end)
     assert client.end != "open" or how == OPEN
-    stored = [] if how in {REFUSED, CODED, FORM} else ["a"]
+    stored = [] if how in {REJECTED, CODED, FORM} else ["a"]
     listing = port.request("GET", "/v2/keys").body.decode()
     assert [
         name for name in ("a", "smuggled") if f'"key":"/{name}"' in listing

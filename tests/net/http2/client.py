@@ -44,7 +44,7 @@ class Http2Client:
         self.port = port
         self.client = Client(port, address)
         self.h2 = H2Connection(H2Configuration(header_encoding="utf-8"))
-        self.answers: dict[int, StreamResponse] = {}
+        self.responses: dict[int, StreamResponse] = {}
         self.goaways: list[tuple[int, int]] = []
         self.pongs: list[bytes] = []
         self.consumes = consumes  # whether to replenish flow-control windows
@@ -98,19 +98,19 @@ class Http2Client:
                 self._response_for(event).reset = event.error_code
 
     def _response_for(self, event: events.Event) -> StreamResponse:
-        return self.answers.setdefault(event.stream_id, StreamResponse())
+        return self.responses.setdefault(event.stream_id, StreamResponse())
 
     def begin(self, fields: Fields, *, last: bool = False) -> int:
         """Send request headers on a new stream, and return its ID."""
         stream_id = self.h2.get_next_available_stream_id()
-        self.answers[stream_id] = StreamResponse()
+        self.responses[stream_id] = StreamResponse()
         self.h2.send_headers(stream_id, fields, end_stream=last)
         self.iterate()
         return stream_id
 
     def send(self, stream_id: int, data: bytes, *, last: bool = False) -> None:
         """Send a body within the flow-control windows, stopping if the stream ends."""
-        while not self.answers[stream_id].ended:
+        while not self.responses[stream_id].ended:
             size = min(
                 self.h2.local_flow_control_window(stream_id),
                 self.h2.max_outbound_frame_size,
@@ -143,4 +143,4 @@ class Http2Client:
         if body:
             self.send(stream_id, body, last=True)
         self.settle()
-        return self.answers[stream_id]
+        return self.responses[stream_id]

@@ -72,8 +72,8 @@ FRAMES = st.one_of(
         [
             b"",
             *(
-                frames.SETTING.pack(*each)
-                for each in (
+                frames.SETTING.pack(*setting)
+                for setting in (
                     (2, 0),
                     (2, 2),
                     (3, 5),

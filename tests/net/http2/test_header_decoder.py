@@ -34,7 +34,7 @@ def test_decoder_round_trips_blocks_from_the_hpack_encoder(blocks):
         assert ours.decode(sent) == [(name, value) for name, value, _ in fields]
 
 
-PIECES = st.one_of(
+FRAGMENTS = st.one_of(
     st.binary(max_size=6),
     st.sampled_from([b"\x82", b"\xbe", b"\x40\1a\1b", b"\x00\1a\1b", b"\x3f\xe1\x1f"]),
     st.sampled_from([b"\x20", b"\xff\x00", b"\x7f\x00\1a", b"\x41\x8c" + b"\xff" * 12]),
@@ -46,7 +46,7 @@ RESIZED_OFTEN = re.compile(rb"(?:[ ->]|\?[\x80-\xff]*[\0-\x7f]){3}")
 
 
 @settings(max_examples=200, deadline=None)
-@given(st.lists(st.lists(PIECES, max_size=6).map(b"".join), max_size=4))
+@given(st.lists(st.lists(FRAGMENTS, max_size=6).map(b"".join), max_size=4))
 def test_decoder_agrees_with_hpack_on_random_blocks(blocks):
     ours, library = decoder(), Decoder(max_header_list_size=1 << 20)
     for block in blocks:

@@ -57,10 +57,10 @@ def test_long_poll_responds_when_the_key_changes(client):
         last=True,
     )
     client.settle()
-    assert not client.answers[stream].ended
+    assert not client.responses[stream].ended
     client.fetch("PUT", "/v2/keys/a", b"value=1", FORM)
-    assert client.answers[stream].ended
-    assert json.loads(client.answers[stream].body)["action"] == "set"
+    assert client.responses[stream].ended
+    assert json.loads(client.responses[stream].body)["action"] == "set"
 
 
 def test_resetting_the_stream_cancels_its_watch(client, port):
@@ -76,7 +76,7 @@ def test_resetting_the_stream_cancels_its_watch(client, port):
     client.settle()
     for value in (b"value=1", b"value=2"):
         client.fetch("PUT", "/v2/keys/a", value, FORM)
-    assert client.answers[stream].body.count(b'"action":"set"') == 2
+    assert client.responses[stream].body.count(b'"action":"set"') == 2
     assert port.site.calls
     client.h2.reset_stream(stream)
     client.iterate()
@@ -117,7 +117,7 @@ def test_http2_request_needs_no_authority(make_port, host):
         client.h2.config.validate_outbound_headers = False
         stream = client.begin(head, last=True)
         client.settle()
-        assert client.answers[stream].status == status
+        assert client.responses[stream].status == status
 
 
 def test_http1_still_requires_host_after_http2_request_without_one(port):
@@ -147,15 +147,15 @@ def test_expect_100_continue_gets_an_interim_response(client):
         ("expect", "100-continue"),
     ]
     stream = client.begin(fields)
-    assert client.answers[stream].header_blocks == [{":status": "100"}]
+    assert client.responses[stream].header_blocks == [{":status": "100"}]
     client.send(stream, b"value=1", last=True)
     client.settle()
-    assert client.answers[stream].header_blocks[1][":status"] == "201"
+    assert client.responses[stream].header_blocks[1][":status"] == "201"
     # As in etcd, only HTTP/1 rejects other expectations.
     other = client.begin([*fields[:-1], ("expect", "something")])
     client.send(other, b"value=1", last=True)
     client.settle()
-    assert client.answers[other].status == 200
+    assert client.responses[other].status == 200
 
 
 def test_request_beyond_the_concurrent_request_limit_gets_503(make_port):
@@ -186,7 +186,7 @@ def test_overdue_request_body_gets_408(make_port):
     for _ in range(12):
         port.clock.advance(1)
     client.iterate()
-    assert client.answers[stream].status == 408
+    assert client.responses[stream].status == 408
     assert client.fetch("GET", "/version").status == 200
 
 

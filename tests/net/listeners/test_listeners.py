@@ -43,11 +43,11 @@ class Port:
 class Reactor(MemoryReactorClock):
     def __init__(self):
         super().__init__()
-        self.asked = []
+        self.requested = []
         self.opened = []
 
     def listenTCP(self, port, factory, backlog=50, interface=""):
-        self.asked.append((interface, port))
+        self.requested.append((interface, port))
         if port == 1:
             raise CannotListenError(interface, port, OSError(errno.EACCES, "no"))
         if port == 2:
@@ -57,7 +57,7 @@ class Reactor(MemoryReactorClock):
         return self.opened[-1]
 
     def listenUNIX(self, path, factory, backlog=50, mode=0o666):
-        self.asked.append((path, oct(mode)))
+        self.requested.append((path, oct(mode)))
         if "/none/" in path:
             cause = OSError(errno.ENOENT, "No such file or directory")
             raise CannotListenError(None, path, cause)
@@ -70,7 +70,7 @@ def test_no_connection_is_accepted_before_a_factory_is_set():
     reactor = Reactor()
     ports = ListenerGroup(reactor, "option", ("http://localhost:5", "http://[::1]:6"))
     assert ports.open() == []
-    assert reactor.asked == [("127.0.0.1", 5), ("::1", 6)]
+    assert reactor.requested == [("127.0.0.1", 5), ("::1", 6)]
     assert [port.reading for port in reactor.opened] == [False, False]
     outer = reactor.opened[0].factory
     assert outer.buildProtocol(None) is None
@@ -120,7 +120,7 @@ def test_each_port_that_fails_to_open_gives_an_error_message():
 def test_ipv6_address_with_a_zone_can_be_listened_on():
     reactor = Reactor()
     assert ListenerGroup(reactor, "urls", ("http://[fe80::5%25lo]:7",)).open() == []
-    assert reactor.asked == [("fe80::5%lo", 7)]
+    assert reactor.requested == [("fe80::5%lo", 7)]
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_unix_socket_is_accessible_only_to_its_owner(tmp_path):
     path = str(tmp_path / "kvd.sock")
     ports = ListenerGroup(reactor, "listen-client-urls", (f"unix://{path}",))
     assert ports.open() == []
-    assert reactor.asked == [(path, "0o600")]
+    assert reactor.requested == [(path, "0o600")]
     assert not reactor.opened[0].reading
     ports.close()
     # The socket file is recreated, because Twisted removes it when the port closes.
@@ -206,7 +206,7 @@ def test_http_and_https_urls_with_one_address_share_a_port(order):
     opened = {
         port: getattr(item.factory, "name", "http")
         for (_, port), item in zip(
-            [item for item in reactor.asked if item[1] != "0o600"],
+            [item for item in reactor.requested if item[1] != "0o600"],
             reactor.opened,
             strict=True,
         )

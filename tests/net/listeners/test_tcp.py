@@ -446,13 +446,13 @@ def test_large_response_is_not_batched(harness) -> None:
 def test_broadcast_to_many_connections_is_flushed_in_batches(harness) -> None:
     others = [harness.accept() for _ in range(40)]
 
-    def tell(_: object) -> None:
+    def broadcast(_: object) -> None:
         for _, _, connection in others:
             connection.write(b"event")
         notified.append(sum(bool(socket.taken) for socket, _, _ in others))
 
     notified: list[int] = []
-    socket, _, _ = harness.accept(Echo(tell))
+    socket, _, _ = harness.accept(Echo(broadcast))
     socket.unread.append(b"x")
     harness.reactor.readable()
     assert notified == [31]  # the first batch was the response and 15 events
@@ -506,9 +506,9 @@ def test_buffered_response_and_a_later_write_are_both_sent_before_closing(
 def test_buffered_write_reaches_a_client_that_closes_in_the_same_reactor_iteration(
     harness,
 ) -> None:
-    teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"event")))
+    trigger, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"event")))
     harness.poller.registered.reverse()
-    teller.unread.append(b"x")
+    trigger.unread.append(b"x")
     harness.socket.unread.append(b"")
     harness.reactor.readable()
     assert harness.protocol.lost
@@ -627,9 +627,9 @@ def test_producer_exception_aborts_only_its_own_connection(
 def test_buffered_write_keeps_its_order_with_writes_in_the_next_iteration(
     harness,
 ) -> None:
-    teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"two ")))
+    trigger, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"two ")))
     harness.connection.write(b"one ")  # as if triggered by a peer message
-    teller.unread.append(b"x")
+    trigger.unread.append(b"x")
     harness.reactor.readable()
     harness.connection.write(b"three")
     harness.finish_iteration()
@@ -640,9 +640,9 @@ def test_buffered_write_is_sent_before_a_large_write_in_the_next_iteration(
     harness,
 ) -> None:
     long = b"x" * 20_000
-    teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(long)))
+    trigger, _, _ = harness.accept(Echo(lambda _: harness.connection.write(long)))
     harness.connection.write(b"one ")
-    teller.unread.append(b"x")
+    trigger.unread.append(b"x")
     harness.reactor.readable()
     harness.finish_iteration()
     assert harness.socket.taken == b"one " + long

@@ -38,8 +38,8 @@ GET = b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
 class Process(MemberProcess):
-    def prepare(self, *, sockets_each=1):
-        self.output.append(("prepare", sockets_each))
+    def prepare(self, *, sockets_per_client=1):
+        self.output.append(("prepare", sockets_per_client))
         return self.capacity
 
 
@@ -295,7 +295,7 @@ def test_startup_fails_if_the_peer_url_file_is_unreadable(harness):
 
 def test_startup_fails_on_an_unexpected_exception(harness, logged_failures):
     class Failing(Process):
-        def prepare(self, *, sockets_each=1):
+        def prepare(self, *, sockets_per_client=1):
             raise ZeroDivisionError
 
     harness.process_kind = Failing
