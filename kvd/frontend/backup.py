@@ -62,7 +62,9 @@ class BackupApi:
         return StreamedResponse(200, _HEADERS, writer, cors=False)
 
     def _start_writing(self, lines: Iterator[bytes], outlet: BodySink) -> BodyWriter:
-        """Send a backup, unless the history that it retains threatens the quota."""
+        """
+        Stream a backup. Abort it if the history that it retains could exceed the quota.
+        """
         port, source = self._port, self._source
         writer = BodyWriter(port.scheduler, lines, _HELD_BYTES, outlet)
         pinned = RevisionPinningReads(source.v3, source.clock, port.settings)

@@ -195,8 +195,8 @@ class ClientPort(HttpPort):
         their Klein routes directly. ``docs/design/http.rst`` has the measurements.
         """
         path = line.path
-        # Check inline whether all Host headers are allowed, as they usually are.
-        # Calling the method for that would cost as much as the rest of the routing.
+        # Skip the Host check in the usual case that all hosts are allowed. The method
+        # call would cost as much as the rest of the routing.
         rejecting_handler = (
             None if self.any_host else self.disallowed_host_handler(line, fields)
         )
@@ -277,13 +277,14 @@ class ClientPort(HttpPort):
 
     def _is_cross_origin_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """
-        Return whether a request must be rejected as a write from another site's web
-        page, because it carries no password that will be checked.
+        Return whether to reject a request as a possible cross-site request forgery.
 
-        While authentication is enabled, an ``Authorization`` header is either valid or
-        rejected later. Without that header, the request comes from a guest, or from a
-        browser whose client certificate says nothing about the page that sent it.
-        Changing the log level never requires a user.
+        A cross-origin write is allowed only if it has an ``Authorization`` header that
+        will be
+        verified. A client certificate is not enough, because a browser sends it on
+        behalf of
+        any page. Changing the log level requires no user, so it is never allowed
+        cross-origin.
         """
         path = line.path
         if line.method in {"GET", "HEAD"} and path != _TOKENS:

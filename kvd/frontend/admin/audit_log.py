@@ -199,8 +199,8 @@ class AuditLog:
         self._lines: list[bytes] = []
         self._new_bytes = 0  # total bytes of the audit lines in self._lines
         self._batch = b""  # the audit lines that the worker thread is writing
-        # Bytes of audit lines for successful and for unsuccessful requests. One pair of
-        # counters covers the batch being written, and the other the whole buffer.
+        # Bytes of audit lines, counted separately for successful and unsuccessful
+        # requests: first for the batch being written, then for the whole buffer.
         self._batch_bytes = self._batch_error_bytes = 0
         self._waiting_bytes = self._error_bytes = 0
         self._errors: dict[_ErrorKey, _ErrorLineRateLimit] = {}
@@ -355,8 +355,7 @@ class AuditLog:
         self, lines: Iterator[str], size: int, user: str, address: str
     ) -> None:
         """
-        Write the further lines of an audit record that lists too many keys for one
-        line, as fast as the disk allows.
+        Write the remaining lines of a multi-line audit record, as buffer space allows.
 
         :param lines: yields the ``fields`` of each line; see :meth:`write`.
         :param size: the memory that ``lines`` holds, in bytes.

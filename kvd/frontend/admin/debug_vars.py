@@ -40,7 +40,7 @@ def _raft_status_json(status: RaftStatus) -> str:
         f'{state.capitalize()}"}}'
         for member_id, (match, after, state) in sorted(progress.items())
     )
-    # Spell the Raft role as etcd does, such as "PreCandidate".
+    # Use etcd's spelling of the Raft role, such as "PreCandidate".
     role = status.role.name.title().replace("_", "")
     return (
         f'{{"id":"{status.member_id:x}","term":{status.term},'

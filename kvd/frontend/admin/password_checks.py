@@ -142,8 +142,8 @@ class PasswordChecks:
         self._shares.update(_address_and_user_keys(key))
         self._start_pending_checks()
         if dropped is not None:
-            # Fail the password check that was dropped from the full queue only now,
-            # because its errback may queue another check.
+            # Fail the dropped password check last, because its errback may queue
+            # another check.
             dropped.deferred.errback(_queue_full_error())
         return deferred
 
@@ -196,8 +196,10 @@ class PasswordChecks:
 
     def _eviction_rank(self, key: QueueKey) -> tuple[bool, int]:
         """
-        Rank a client's queue of password checks. When too many checks are waiting, one
-        is dropped from the queue with the highest rank.
+        Return a sort key for choosing the queue that loses a password check on
+        overflow.
+
+        The queue with the highest key loses its newest check.
         """
         return self._had_recent_failed_login(key), max(
             self._shares[identity] for identity in _address_and_user_keys(key)

@@ -111,8 +111,8 @@ def handle_readyz(
     """
     status = member.node.status()
     differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
-    # Autopilot keeps members beyond the wanted number of voters as learners. They serve
-    # all requests, as read replicas do, so both count as ready.
+    # A learner is also ready if it is a read replica or an autopilot standby, because
+    # those serve all requests.
     own_id = member.node.member_id
     serves_all = member.config.autopilot or member.cluster.is_read_replica(own_id)
     is_learner = own_id in status.raft.configuration.learners and not serves_all

@@ -22,7 +22,7 @@ _WINDOW_SECONDS: Final = 2.0  # minimum time between two stored usage samples
 _SAMPLE_SECONDS_MAX: Final = 120.0
 _STEP_PRINCIPALS: Final = 200
 
-Row: TypeAlias = dict[str, Any]  # a JSON object
+Row: TypeAlias = dict[str, Any]  # one client's usage, as a JSON object
 
 
 class _UsageSample(NamedTuple):

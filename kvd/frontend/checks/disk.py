@@ -133,8 +133,8 @@ def _latency_finding(seen: str, seconds: float) -> Finding:
             "move data-dir or wal-dir to a faster disk; every write waits for fsync, "
             "and a slow disk can trigger leader elections",
         )
-    # Warn above 16 ms rather than 10 ms, because the latency may be a histogram
-    # bucket's upper bound, and the bucket that contains 10 ms ends at 16 ms.
+    # The warning threshold is 16 ms rather than etcd's recommended 10 ms, because the
+    # latency comes from a histogram whose nearest bucket ends at 16 ms.
     if seconds > 1.6 * SLOW_SECONDS:
         return warning(
             seen, "use a faster or dedicated disk; every write waits for fsync"

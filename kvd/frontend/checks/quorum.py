@@ -9,8 +9,8 @@ from typing import Final
 from kvd.frontend.checks.findings import Finding, ok, problem, warning
 from kvd.frontend.checks.observations import Observation, format_bytes, replication_lag
 
-# A leader retains this many Raft entries after a snapshot, so a follower that lags by
-# more may need a snapshot to catch up.
+# The number of Raft entries that a leader retains after a snapshot. A follower that
+# lags by more may need a snapshot to catch up.
 LAG_ENTRIES_MAX: Final = 5_000
 NOT_REACHED: Final = (
     "check that the member is running and that its client URLs are reachable from here"

@@ -376,7 +376,7 @@ def _request_type_label(method: str) -> str:
 
 def _v2_write_count(stats: StoreStats, counter_name: str) -> int:
     """
-    Count the v2 writes of one kind that this member applied, as etcd's metrics do.
+    Return the number of applied v2 writes of one action, counted as etcd does.
 
     If a create fails because a parent is a key, etcd's metrics count two creates, while
     the store statistics count one create and one set.

@@ -124,8 +124,8 @@ class StoreHistory:
         self.queues: dict[str, _DirectoryQueue] = {}
         self.evicted_until_ms = 0
         self.lost = 0
-        # When to add the next entry to the table that maps store indexes to times. It
-        # starts at 1, so that an unknown time (0) is never added.
+        # The time at which to record the next (store index, time) pair. It starts at 1
+        # so that a change with an unknown time (0) is never recorded.
         self._due_ms = 1
         self._is_after_gap = False
 
@@ -295,8 +295,8 @@ class ChangeHistory:
 
     def last_missing_index(self, root: Root, path: str) -> int:
         """
-        Return the highest store index whose change below a path may have been evicted
-        or missed, or 0 if there is none.
+        Return the newest store index at which a change below this path may be missing
+        from the history, or 0 if none is missing.
         """
         store_history = self.store_history(root)
         return max(
@@ -461,11 +461,12 @@ class ChangeHistory:
 
     def _evict_until_within_limit(self) -> None:
         """
-        Shrink the history to its size limit by evicting the oldest changes of the
-        largest per-directory queues, at most half a queue at a time.
+        Evict old changes from the largest directory queues until the history fits its
+        limit.
 
-        Queues within a factor of two of the longest count as equally long, and are
-        trimmed in the order in which they were created.
+        At most half of a queue is evicted at a time. Queues within a factor of two of
+        the
+        longest are trimmed in the order in which they were created.
         """
         headroom = min(self._bytes_max // 16, _EVICTION_BYTES_MAX)
         wanted = self.used_bytes + headroom - self._bytes_max

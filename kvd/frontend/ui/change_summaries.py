@@ -3,7 +3,7 @@ Merges many similar key changes into one summary line for the web UI, and keeps 
 changes separate.
 
 Changes are grouped by parent directory, starting with the busiest directory. If too
-many lines remain, folding repeats one level higher::
+many lines remain, the grouping is repeated one level higher::
 
     /queue/1 created  /queue/1 deleted  /config/a set  /queue/2 created ...
     -> /queue: 212 events (108 created, 104 deleted)   /config/a set

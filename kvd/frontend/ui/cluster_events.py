@@ -166,8 +166,8 @@ def _longest_stall_or_fsync_near(
     step_ms = samples.step_seconds * 1000
     slowest = 0.0
     for slot, duration_ms in enumerate(samples.values_of(metric), samples.first):
-        # A metric sample records only the interval in which a slow fsync or stall
-        # ended, so allow for its having ended at any time in that interval.
+        # A metric sample tells only in which interval a slow fsync or stall ended, so
+        # assume that it could have ended at any time in that interval.
         end = (slot + 1) * step_ms
         if (
             duration_ms > slowest

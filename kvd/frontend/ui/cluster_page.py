@@ -193,8 +193,7 @@ class ClusterPage:
 
     def _summarize_health(self, seen: ClusterOverview) -> HealthSummary:
         """
-        Summarize the cluster's health, taking the checks of ``kvctl check`` into
-        account.
+        Summarize the cluster's health, including the results of the health checks.
 
         Failed checks are reported only if the cluster otherwise looks healthy. The
         slow-disk check is left out, because it covers all fsyncs since the member

@@ -61,8 +61,8 @@ def _default_api_to_show(member: MemberContext, viewer: Viewer) -> str:
     has_v2 = viewer.permissions.read and isinstance(top, Directory) and len(top)
     v3_keys = viewer.readable_v3_keys
     if v3_keys is None:
-        # Open the v3 view, which asks an anonymous user to sign in, unless that user
-        # can read some v2 keys.
+        # Default to the v3 view, which prompts an anonymous user to sign in, unless
+        # that user can read some v2 keys.
         must_sign_in = not viewer.user and member.v3.accounts.enabled
         return "v3" if must_sign_in and not has_v2 else "v2"
     is_v2_user = viewer.user and not viewer.user_of_v3

@@ -38,8 +38,8 @@ _LIMIT_MAX: Final = 200
 # approximate limit on the total length of the values in one response
 _TEXT_MAX: Final = 1 << 20
 _DIRECTORIES_MAX: Final = 8
-# While one second's key changes are being collected, they are merged into summary rows
-# whenever there are more than this many, to bound memory.
+# Maximum number of unsummarized key changes to hold in memory while one second's
+# changes are collected. Beyond it, they are merged into summary rows.
 _WAITING_MAX: Final = 1000
 
 
@@ -253,8 +253,8 @@ class EventListBuilder:
             if self._kinds and classify_change(change) not in self._kinds:
                 continue
             second = 0 if self._single else change[1] // 1000
-            # Group changes by index instead of by second if they have no timestamp, or
-            # if the viewer asked to see each change separately.
+            # Normally changes are grouped by second. Group by index instead if they
+            # have no timestamp, or if the user wants to see each change.
             if not second:
                 second = -change[0]
             if second != self._second:

@@ -13,8 +13,8 @@ the v2 and v3 stores take 64 KB together.
 """
 
 STEP_MS: Final = 60_000
-# When the index-to-time table is downsampled, the entries that remain are spaced at
-# their age divided by this number.
+# Controls downsampling: entries of a given age are kept about age / this number apart,
+# so older entries are sparser.
 _AGE_DIVISOR: Final = 128
 
 

@@ -41,8 +41,7 @@ class Incident(Enum):
     RECONNECTED = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"
-    # Members being added, promoted and demoted is recorded only if autopilot is
-    # enabled.
+    # The following membership changes are recorded only if autopilot is enabled.
     ADDED = "added"
     PROMOTED = "promoted"
     DEMOTED = "demoted"

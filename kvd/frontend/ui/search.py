@@ -29,8 +29,8 @@ from kvd.store.v2.tree import Directory, expand_directory_chain
 HITS_MAX: Final = 200
 _STEP_WORK: Final = 2048
 _DIRECTORY_WORK: Final = 16
-# The estimated cost of scanning one batch of a v2 directory's children for
-# subdirectories, relative to the cost of matching one key name.
+# The CPU cost of scanning one batch of directory entries for subdirectories, measured
+# in key name comparisons.
 _PASSED_WORK: Final = 512
 _BATCH_KEYS: Final = 256
 _PATHS_SIZE_MAX: Final = 1 << 20
@@ -47,10 +47,10 @@ Hit: TypeAlias = tuple[str, bool]
 
 SearchSteps: TypeAlias = Iterator[tuple[int, int, list[Hit]]]
 """
-The progress of a key search. Each item gives the number of names just scanned, the
-estimated cost of that, and the matches among them.
+A generator that searches keys in batches.
 
-Costs are relative to scanning one typical name in a large directory.
+For each batch, it yields the number of names scanned, the estimated CPU cost (1 per
+typical name), and the matches.
 """
 
 

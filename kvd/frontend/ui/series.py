@@ -18,7 +18,7 @@ from kvd.frontend.ui.metric_rings import (
 POINTS_MAX: Final = 720
 """A chart that would exceed this many points uses a coarser resolution, if any."""
 UNFINISHED_MS: Final = 1_500
-"""Charts end this long before now, because some members have no newer samples yet."""
+"""Charts omit the most recent seconds, for which some members have no samples yet."""
 
 
 def choose_sample_window(begin: int, end: int, *, now: int) -> SampleWindow:

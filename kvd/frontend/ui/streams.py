@@ -248,8 +248,8 @@ class LiveUpdateStreams:
     @property
     def _current_permissions_version(self) -> tuple[int, object]:
         """A value that changes whenever any user's permissions change."""
-        # The v3 auth revision cannot be used here, because enabling authentication does
-        # not change it.
+        # Do not rely on the v3 auth revision, because enabling authentication does not
+        # change it.
         return self._member.auth.index, self._member.v3.accounts.stamp
 
     def _close_all_streams(self) -> None:

@@ -187,8 +187,8 @@ class AuthApi:
             return self._user_response(name, request)
         if request.method == "PUT":
             return self._put_user(by, name, request)
-        # Count a store read, because etcd reads its auth-enabled flag here to check
-        # whether root may be removed.
+        # Count a read in the store statistics to match etcd, which reads its
+        # auth-enabled flag here.
         self._count_store_read(self._member.auth.written)
         return self._propose_change(request, by, RemoveUser(name))
 
@@ -224,7 +224,9 @@ class AuthApi:
         if not form.roles and self._get_user(name) is not None and not updates:
             self._count_store_read(
                 True
-            )  # Count another read, as etcd makes one before updating a user.
+                # Count another read in the store statistics to match etcd, which reads a
+                # user before updating it.
+            )
 
         def propose_user(password_hash: str) -> Deferred[AnyResponse]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
@@ -272,7 +274,8 @@ class AuthApi:
         self, request: Request, by: Principal, *, on: bool
     ) -> Deferred[AnyResponse]:
         auth = self._member.auth
-        # Count two store reads, because etcd reads its auth-enabled flag twice here.
+        # Count two reads in the store statistics to match etcd, which reads its
+        # auth-enabled flag twice here.
         for _ in range(2):
             self._count_store_read(auth.written)
         if on and not auth.enabled and self._get_user(ROOT) is not None:
@@ -404,7 +407,7 @@ class AuthApi:
 
     def _get_role(self, name: str) -> Role | None:
         role = self._member.auth.role(name)
-        # etcd does not store the root role, so it counts no read for it
+        # As in etcd, the built-in root role does not count as a store read.
         if name != ROOT:
             self._count_store_read(role is not None)
         return role

@@ -99,7 +99,8 @@ class Keys:
             b"Content-Type: application/json\r\n"
             b"X-Etcd-Cluster-Id: %b\r\n" % self._cluster_id.encode("ascii")
         )
-        # The cached response headers, and the indexes and term that they contain.
+        # The cached X-Etcd-Index and X-Raft-* response headers, and the values they
+        # encode.
         self._headers = b""
         self._etcd_index = self._raft_index = self._raft_term = -1
 
@@ -220,8 +221,8 @@ class Keys:
         if method == "GET":
             if params.quorum:
                 if principal is not None and not params.wait:
-                    # Add the request to the metrics only after authorization, because
-                    # they exclude denied requests.
+                    # Count the request only now, because the request metrics exclude
+                    # denied requests.
                     self._received["QGET"] += 1
                 return self._read("QGET", path, params, timing.started_at, timing)
             if params.wait:

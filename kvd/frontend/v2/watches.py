@@ -231,8 +231,9 @@ class Watch:
 
     def resume(self) -> None:
         """Send the queued events, now that the client is reading again."""
-        # Whenever the client has read everything, it is sent up to STEP_BYTES more
-        # without checking for backpressure again. This is the rest of that allowance.
+        # The number of bytes that may still be sent before checking again whether the
+        # client is reading. It is reset to STEP_BYTES whenever the client has caught
+        # up.
         left = 0
         while (outlet := self._outlet) is not None and (
             left > 0 or not outlet.is_blocked

@@ -129,7 +129,8 @@ class Call:
         self._parsed_request: Request | None = None
         self._pending_response: Deferred[AnyResponse] | None = None
         self._stream: BodyProducer | None = None
-        # For a request from an embedding site: its body, and later its paused response.
+        # Memory reserved for a request from an embedding Twisted site: first for its
+        # body, and later for its response if that is paused.
         self._memory: MemoryReservation | None = None
         self._finished = False
         self.is_blocked = False

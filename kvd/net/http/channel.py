@@ -369,9 +369,8 @@ class Connection:
                 if parsed is None:
                     break
                 self._start_request(parsed.handler, parsed.request, unread=parsed.last)
-                # Check whether to yield the CPU to other clients only between pipelined
-                # requests. Clients that do not pipeline then avoid the cost of reading
-                # the clock.
+                # Check the CPU time limit only between pipelined requests, so that
+                # other clients avoid the cost of reading the clock.
                 if is_pipelined and self._must_yield_cpu():
                     self._yield_to_other_clients()
                     break

@@ -224,8 +224,7 @@ class HttpPort(Factory):
 
     def track_connection(self, client: Client) -> Flow:
         """
-        Start tracking a new connection's CPU time and memory, and return the ``Flow``
-        that records them.
+        Start tracking a new connection's CPU time and memory use for admission control.
         """
         return self.admission.track_connection(
             client.address, client.names, is_auth_enabled=self.is_auth_enabled

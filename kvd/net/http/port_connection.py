@@ -35,8 +35,7 @@ class PortConnection(Protocol):
 
     def time_out(self) -> None:
         """
-        Handle an expired timeout: a request took too long to arrive, or the connection
-        to close.
+        Handle a timeout while waiting for a request or for the connection to close.
         """
 
     def drain(self) -> None:

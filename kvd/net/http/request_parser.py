@@ -162,8 +162,8 @@ class RequestParser:
             end = buffer.find(b"\r\n\r\n", at + self._scanned)
             head = bytes(buffer[at:end]) if end >= 0 else b""
         else:
-            # Usually the request starts the buffer, and partition() costs half as much
-            # as find() and a slice.
+            # Fast path for a request at the start of the buffer: partition() takes half
+            # the time of find() and a slice.
             head, found, _ = buffer.partition(b"\r\n\r\n")
             end = len(head) if found else -1
         if end < 0 or len(head) > settings.header_bytes_max:
@@ -329,8 +329,8 @@ class RequestParser:
         """
         body = self._body
         if body is not None:
-            # When a request body is truncated, Go responds with "Connection: close",
-            # unless it was reading a body of known length.
+            # Match Go, which sends "Connection: close" after a truncated request body
+            # unless it was reading a body with a Content-Length.
             is_delimited = body.chunked is not None or not body.wanted
             cut_off = self._complete_request(body, b"", "unexpected EOF")
             return cut_off._replace(last=is_delimited)

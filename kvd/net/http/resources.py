@@ -70,8 +70,7 @@ class _IRequestContext(Interface):
 
 class _RequestContext:
     """
-    Links a ``twisted.web`` request to the request as kvd parsed it, and to the Deferred
-    for its response.
+    Links a ``twisted.web`` request to kvd's own request object and its response.
 
     :ivar running: the result of the route. Canceling ``response`` cancels it.
     """
@@ -155,7 +154,7 @@ def kvd_request_of(request: Request) -> exchange.Request:
     Return kvd's own request object for a ``twisted.web`` request, with its client and
     its size-limited body.
 
-    This form follows Go's rules for paths, queries and forms. It is used by
+    That object follows Go's rules for paths, queries and forms. It is used by
     authentication, the audit log, and the handlers that can also be called without
     Klein.
     """

@@ -94,8 +94,8 @@ def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
             context.use_certificate(material.chain[0])
             for certificate in material.chain[1:]:
                 context.add_extra_chain_cert(certificate)
-            # The cast lists two key types, but Ed25519 and any other that OpenSSL
-            # supports also work.
+            # The cast names only two key types, but any type that OpenSSL supports
+            # works.
             key = cast("rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey", material.key)
             context.use_privatekey(key)
             context.check_privatekey()

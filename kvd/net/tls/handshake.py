@@ -35,9 +35,8 @@ from kvd.net.tls.rejections import CertificateNotAllowed, VerifiedConnection, er
 
 BYTES_MAX: Final = 16 << 20
 """
-The approximate memory limit for all oversized handshakes on one port.
-
-Without it, OpenSSL would buffer 100 KiB or more for each handshake.
+The approximate total memory that one port allows for unusually large TLS handshakes.
+Without a limit, OpenSSL would buffer 100 KiB or more for each.
 """
 
 CLOSED_BY_PEER: Final = "the connection was closed during the handshake"
