@@ -54,7 +54,7 @@ def observed(changes=None, without=()):
         del responses[URL, target]
     who = make_member("m1")
     found = DiscoveredCluster([who], {who.member_id: URL}, {})
-    (seen,) = make_survey(responses).observe(found)
+    (seen,) = make_survey(responses).fetch_statuses(found)
     return seen
 
 

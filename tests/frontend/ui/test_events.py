@@ -14,9 +14,7 @@ NOW_MS = NOW_NS // 10**6
 
 def event_paths(result):
     return [
-        (change["path"], change["count"])
-        if "folded" in change
-        else change["path"]
+        (change["path"], change["count"]) if "folded" in change else change["path"]
         for change in result["changes"]
     ]
 
