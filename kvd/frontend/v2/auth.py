@@ -222,11 +222,8 @@ class AuthApi:
                 400, "User JSON contains both roles and grant/revoke"
             )
         if not form.roles and self._get_user(name) is not None and not updates:
-            self._count_store_read(
-                True
-                # Count another read in the store statistics to match etcd, which reads a
-                # user before updating it.
-            )
+            # Count another store read, as etcd reads a user before updating it.
+            self._count_store_read(True)
 
         def propose_user(password_hash: str) -> Deferred[AnyResponse]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
