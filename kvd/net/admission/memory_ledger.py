@@ -274,7 +274,10 @@ class MemoryLedger:
         elif change < 0:
             self._released_bytes -= change
             if 4 * self._released_bytes > self.budget_bytes:
-                self._collect_garbage()
+                # Wait until the request that released the memory is gone. If it
+                # survived this collection, only a rare full one would free it.
+                self._released_bytes = 0
+                self._clock.callLater(0, self._collect_garbage)
 
     def _collect_garbage(self) -> None:
         """
@@ -283,7 +286,6 @@ class MemoryLedger:
         The traceback of a failed request puts its body into a cycle inside Twisted.
         Python starts a collection after a number of objects, however large they are.
         """
-        self._released_bytes = 0
         if gc.isenabled():
             gc.collect(1)
 

@@ -1,5 +1,7 @@
 """One client cannot take a member's memory or its Raft log away from the others."""
 
+import gc
+import json
 import tracemalloc
 
 import pytest
@@ -344,3 +346,26 @@ def test_waiting_call_counts_all_copies_of_its_large_request(start_member, metho
     member.settle()
     assert not any(call.unsent or call.fields for call in calls)
     assert heap_bytes() - before < 1.3 * member.ledger.used_bytes
+
+
+def test_failed_large_requests_are_freed_without_a_full_garbage_collection(
+    start_member,
+):
+    """A collection during a failure would move its cycle to the oldest generation."""
+    member = start_member(client_memory_bytes=2 * MIB)
+    client = Client(member, "attacker")
+    body = json.dumps({"value": "A" * 600 * KIB})
+    request = f"POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}"
+    request += f"\r\n\r\n{body}"
+    thresholds = gc.get_threshold()
+    gc.set_threshold(10**9)  # Only the ledger starts collections.
+    try:
+        before = heap_bytes()
+        for _ in range(20):
+            for at in range(0, len(request), 32 * KIB):
+                client.send(request[at : at + 32 * KIB])
+                member.settle()
+            assert b"key is not provided" in client.output
+        assert heap_bytes() - before < 4 * MIB
+    finally:
+        gc.set_threshold(*thresholds)

@@ -243,4 +243,5 @@ def test_releasing_a_large_memory_reservation_triggers_garbage_collection(member
     reservation.resize(BUDGET // 2 - MIB)
     assert reference() is not None
     reservation.release()
+    member.iterate()
     assert reference() is None
