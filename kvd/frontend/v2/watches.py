@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from itertools import tee
 from typing import Final, TypeAlias
 
 from twisted.logger import Logger
@@ -30,6 +29,37 @@ size.
 _SEND_COST_DIVISOR = 16
 
 
+class _ChunkLink:
+    """A node in a linked list of chunks. The last node has no chunk yet."""
+
+    def __init__(self) -> None:
+        self.chunk = b""
+        self.next: _ChunkLink | None = None
+
+
+class _SharedChunks:
+    """
+    One watcher's iterator over a list of chunks, which it extends from their source.
+
+    ``itertools.tee`` does the same, but frees its items only in blocks of 57.
+    """
+
+    def __init__(self, source: Iterator[bytes], link: _ChunkLink) -> None:
+        self._source = source
+        self._link = link
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self
+
+    def __next__(self) -> bytes:
+        link = self._link
+        if link.next is None:
+            link.chunk = next(self._source)
+            link.next = _ChunkLink()
+        self._link = link.next
+        return link.chunk
+
+
 class ChunkedEvent:
     """
     A large watch event, whose JSON is rendered in chunks and shared by all watchers.
@@ -42,12 +72,12 @@ class ChunkedEvent:
 
     def __init__(self, chunks: Iterator[bytes], size: int) -> None:
         self._chunks = chunks
+        self._first = _ChunkLink()
         self.size = size
 
     def iter_chunks(self) -> Iterator[bytes]:
         """Return a new iterator over the event's JSON chunks, for one more watcher."""
-        self._chunks, chunks = tee(self._chunks)
-        return chunks
+        return _SharedChunks(self._chunks, self._first)
 
 
 Rendered: TypeAlias = bytes | ChunkedEvent

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+import weakref
 
 import pytest
 
@@ -535,3 +536,17 @@ def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
     stream.finish()
     assert port.v2.stats.watchers == 0
     assert port.site._keys._watches.watcher_count == 0
+
+
+def test_chunk_of_a_large_event_is_freed_once_every_watcher_has_sent_it():
+    class Chunk(bytearray):
+        """Unlike bytes, this can be weakly referenced."""
+
+    event = ChunkedEvent((Chunk(b"%d" % number) for number in range(3)), 3)
+    fast, slow = event.iter_chunks(), event.iter_chunks()
+    del event
+    first = weakref.ref(next(fast))
+    assert list(fast) == [b"1", b"2"]
+    assert next(slow) is first()
+    assert next(slow) == b"1"
+    assert first() is None
