@@ -63,7 +63,10 @@ class BackupApi:
 
     def _start_writing(self, lines: Iterator[bytes], outlet: BodySink) -> BodyWriter:
         """
-        Stream a backup. Abort it if the history that it retains could exceed the quota.
+        Stream a backup to the client.
+
+        A running backup keeps compaction from freeing old revisions. It is aborted if
+        those could exceed ``quota-backend-bytes``.
         """
         port, source = self._port, self._source
         writer = BodyWriter(port.scheduler, lines, _HELD_BYTES, outlet)

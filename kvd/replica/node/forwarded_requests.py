@@ -57,12 +57,12 @@ class ForwardedRequests:
         self, message: Propose, *, is_transferring: bool, in_doubt: bool = False
     ) -> Propose | None:
         """
-        Return the forwarded proposals that Raft should receive now, or None.
+        Return the forwarded proposals that Raft should receive now, or None if none.
 
-        During a leadership transfer, requests are queued for the next leader. Requests
-        for which the disk has no space are dropped silently, since a leader with a full
-        disk is about to step down. In both cases, a membership change is rejected
-        explicitly, so that its client can retry.
+        During a leadership transfer, ordinary requests are queued for the next leader.
+        If the disk is full, they are dropped silently, since the leader is about to
+        step down. Membership changes are neither queued nor dropped: they are rejected,
+        so that their clients can retry.
 
         :param in_doubt: this process was paused, so another leader may have been
             elected. Requests other than membership changes are then queued too.

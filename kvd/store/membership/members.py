@@ -66,7 +66,7 @@ class RejectionReason(Enum):
     LAST_VOTER = "the cluster would have no voting members left"
     # The v2 API reports an undecodable request as HTTP 500.
     UNDECODABLE = "the request cannot be decoded"
-    # Only the v3 API can exceed the learner limit, so that has no v2 HTTP status.
+    # This reason needs no v2 HTTP status, because only the v3 API adds learners.
     TOO_MANY_LEARNERS = "the cluster already has max-learners learners"
     # Only the v3 API can request a promotion.
     READ_REPLICA = "a read replica cannot be promoted"

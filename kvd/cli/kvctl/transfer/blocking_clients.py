@@ -105,7 +105,7 @@ class BlockingClusterClients(ClusterClients):
 
 def connect_cluster(context: Context) -> tuple[Cluster, tuple[str, str] | None]:
     """
-    Connect to the cluster, and return it with the credentials for v3 logins, if any.
+    Connect to the cluster. Return the connection, and any v3 user name and password.
 
     :raises CommandError: if the cluster is unreachable or the flags are invalid.
     """
