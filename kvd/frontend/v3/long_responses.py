@@ -163,7 +163,7 @@ def make_abortable(result: Deferred[Any], error: Rejection) -> Callable[[], None
     """Return a function that cancels ``result`` and makes it fail with ``error``."""
     is_aborted = False
 
-    def translate_cancellation(failure: Failure) -> Failure:
+    def replace_cancellation_with_error(failure: Failure) -> Failure:
         if is_aborted and isinstance(failure.value, CancelledError):
             raise RequestRejected(error)
         return failure
@@ -173,7 +173,7 @@ def make_abortable(result: Deferred[Any], error: Rejection) -> Callable[[], None
         is_aborted = True
         result.cancel()
 
-    result.addErrback(translate_cancellation)
+    result.addErrback(replace_cancellation_with_error)
     return abort
 
 

@@ -166,12 +166,12 @@ class Scheduler:
         self.current, self.since = flow, now
         return previous
 
-    def try_start_timing(self, flow: Flow) -> bool:
+    def try_enter_flow(self, flow: Flow) -> bool:
         """
         Start measuring a connection's CPU time, or return False if its work must be
         queued.
 
-        It must be queued if another connection is running. :meth:`stop_timing` stops
+        It must be queued if another connection is running. :meth:`leave_flow` stops
         the timing. This combines :meth:`can_run_now` and :meth:`switch_flow` for the
         common case. In pure Python, calling those instead adds 3 % to a v2 GET.
         """
@@ -183,8 +183,8 @@ class Scheduler:
             return True
         return False
 
-    def stop_timing(self, flow: Flow) -> None:
-        """Add the CPU time since :meth:`try_start_timing` to the connection's total."""
+    def leave_flow(self, flow: Flow) -> None:
+        """Add the CPU time since :meth:`try_enter_flow` to the connection's total."""
         seconds = self._seconds() - self.since
         self.current = None
         flow.cpu_seconds += seconds

@@ -148,11 +148,11 @@ class Connection:
             self._limit_read_ahead()
             if self._on_input is not None:
                 self._on_input()
-        elif self._scheduler.try_start_timing(self._flow):
+        elif self._scheduler.try_enter_flow(self._flow):
             try:
                 self._serve_requests()
             finally:
-                self._scheduler.stop_timing(self._flow)
+                self._scheduler.leave_flow(self._flow)
         else:
             self._process_requests()
 

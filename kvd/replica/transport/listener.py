@@ -242,9 +242,9 @@ class PeerListener:
             return not self._directory_ids.may_peer_bootstrap(
                 hello.member_id, hello.directory_id
             )
-        return self._has_other_directory_id(hello.member_id, hello.directory_id)
+        return self._is_data_dir_unexpected(hello.member_id, hello.directory_id)
 
-    def _has_other_directory_id(self, member_id: int, directory_id: int) -> bool:
+    def _is_data_dir_unexpected(self, member_id: int, directory_id: int) -> bool:
         return self._directory_ids.id_of(member_id) not in {UNKNOWN, directory_id}
 
     def _is_directory_id_known(self, hello: HelloFields) -> bool:
@@ -298,7 +298,7 @@ class PeerListener:
             if self._is_removed(member_id):
                 self.forget_member(member_id)
         for connection in tuple(self._connections):
-            if self._has_other_directory_id(
+            if self._is_data_dir_unexpected(
                 connection.member_id, connection.directory_id
             ):
                 connection.drop(DIRECTORY_CHANGED_REASON)

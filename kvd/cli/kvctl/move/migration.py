@@ -104,7 +104,7 @@ class Migration:
         self._reported_seconds = self._clock.seconds()
         if self._when_equal:
             self.request_switchover()
-        renew = self._leases.renew
+        renew = self._leases.renew_due_leases
         # If a periodic renewal of the target's leases fails, print the error and
         # continue. Only the final renewal, at the end of the migration, raises errors.
         timers = Timers(
@@ -155,7 +155,7 @@ class Migration:
                 for migrator in watched:
                     margin = REVISION_MARGIN + self._leases.count + expiring
                     await migrator.raise_revision_above_source(margin)
-            await self._leases.renew()
+            await self._leases.renew_due_leases()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
             # Repeat the migration of any store that was written to on the source while
             # the other stores were finishing, or of all stores if a lease expired only

@@ -108,7 +108,7 @@ class LeaseMirror:
         """Stop tracking a lease that no longer exists on the target."""
         self._due.pop(lease_id, None)
 
-    async def renew(self) -> None:
+    async def renew_due_leases(self) -> None:
         """Renew the leases for which a third of the TTL has elapsed."""
         now = self._target.v3.clock.seconds()
         due = [item for item, seconds in self._due.items() if seconds <= now]
