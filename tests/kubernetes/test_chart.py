@@ -27,6 +27,7 @@ BUILT_IN = (
     "networkPolicy.clients[0].podSelector.matchLabels.app=web,"
     "backup.url=s3://bucket/kvd,backup.credentialsSecret=aws,"
     "autopilot.existingSecret=own,podAntiAffinity=preferred,nodeSelector.disk=ssd,"
+    "readReplicaCount=2,"
     "persistence.storageClass=fast,config.quota-backend-bytes=8589934592"
 )
 CUSTOM = (
@@ -59,6 +60,7 @@ def test_chart_passes_helm_lint(values):
     [
         ("replicaCount=2", "replicaCount"),
         ("replicas=3", "replicas"),
+        ("readReplicaCount=-1", "readReplicaCount"),
         ("backup.url=file:///backups", "backup/url"),
         ("config.force-new-cluster=true", "its own cluster"),
         ("image.repository=", "set image.repository"),
@@ -117,11 +119,11 @@ class Release:
 
     @property
     def pods(self):
-        """The current pods of the StatefulSet, by name."""
+        """The current pods of the voters' StatefulSet, by name."""
         return {
             name: pod
             for name, pod in self.kubelet.pods.items()
-            if pod.labels["app.kubernetes.io/component"] == "member"
+            if pod.labels.get("kvd-role") == "voter"
         }
 
     def kubectl(self, *words):
@@ -326,6 +328,32 @@ def test_default_helm_release_bootstraps_and_keeps_its_secret_across_an_upgrade(
     budget = json.loads(release.kubectl("get", "pdb", "kvd", "-o", "json"))["status"]
     assert (budget["expectedPods"], budget["disruptionsAllowed"]) == (3, 1)
     assert "could cost the quorum" in release.helm("replicaCount=1", check=False)
+
+
+def test_read_replicas_join_behind_their_own_service_and_never_vote(release, tmp_path):
+    def addresses(service):
+        with suppress(OSError):
+            host = f"{service}.{release.namespace}.svc.cluster.local"
+            return set(socket.gethostbyname_ex(host)[2])
+        return set()
+
+    release.tls = create_secrets(release, tmp_path)
+    release.helm(f"{BASE},tls.existingSecret=tls,readReplicaCount=1")
+    release.settle(3)
+    voters = release.pods
+    release.helm("readReplicaCount=2")
+    wait_for(lambda: len(addresses("kvd-replica")) == 2, "two ready replicas")
+    assert release.pods == voters
+    assert addresses("kvd") == {pod.address for pod in voters.values()}
+    budget = json.loads(release.kubectl("get", "pdb", "kvd", "-o", "json"))["status"]
+    assert budget["expectedPods"] == 3
+    endpoint = f"https://kvd-replica.{release.namespace}.svc.cluster.local:2379"
+    assert release.kvctl("--endpoints", endpoint, "put", "color", "red") == "OK\n"
+    lose_the_leaders_volume(release)  # No replica may take the lost voter's place.
+    for name in ("kvd-replica-0", "kvd-replica-1"):
+        found = release.query(release.kubelet.pods[name], "kv/range", key=b"color")
+        assert b64decode(found["kvs"][0]["value"]) == b"red"
+    assert len(release.members()) == 5
 
 
 def test_helm_release_with_tls_and_auth_scales_recovers_and_upgrades_under_load(

@@ -4,6 +4,10 @@
 # kubectl scale. An upgrade can remove two members at a time, down to three.
 replicaCount: 3
 
+# The number of read replicas, which serve clients but never vote. They get their own
+# Service, and otherwise use the same values as the voters.
+readReplicaCount: 0
+
 image:
   # Required. Build the image from deploy/Dockerfile, and push it to your registry.
   repository: ""
@@ -84,8 +88,8 @@ networkPolicy:
   # allows everyone.
   clients: []
 
-# "required" runs each member on its own node. "preferred" lets members share a node, so
-# the failure of one node can cost the quorum.
+# "required" runs each voter on its own node. "preferred" lets voters share a node, so
+# the failure of one node can cost the quorum. Read replicas may always share a node.
 podAntiAffinity: required
 topologySpreadConstraints: []
 nodeSelector: {}

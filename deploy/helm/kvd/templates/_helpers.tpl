@@ -15,6 +15,23 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: member
 {{- end }}
 
+{{- define "kvd.voterLabels" -}}
+{{ include "kvd.memberLabels" . }}
+kvd-role: voter
+{{- end }}
+
+{{- define "kvd.replicaLabels" -}}
+{{ include "kvd.memberLabels" . }}
+kvd-role: read-replica
+{{- end }}
+
+{{/* The name of the read replicas' StatefulSet and Service. */}}
+{{- define "kvd.replicaName" -}}
+{{- $name := printf "%s-replica" (include "kvd.name" .) -}}
+{{- if gt (len $name) 52 }}{{ fail "the release name is too long for read replicas; use at most 40 characters" }}{{ end -}}
+{{- $name -}}
+{{- end }}
+
 {{- define "kvd.labels" -}}
 {{ include "kvd.releaseLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}

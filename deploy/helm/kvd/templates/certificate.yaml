@@ -14,10 +14,13 @@ spec:
   usages: [digital signature, key encipherment, server auth, client auth]
   dnsNames:
     - "*.{{ include "kvd.memberDomain" . }}"
-    - {{ include "kvd.clientHost" . }}
-    - {{ $name }}.{{ .Release.Namespace }}.svc
-    - {{ $name }}.{{ .Release.Namespace }}
-    - {{ $name }}
+    {{- /* Always name the replicas' Service, so that adding replicas needs no renewal. */}}
+    {{- range list $name (printf "%s-replica" $name) }}
+    - {{ . }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
+    - {{ . }}.{{ $.Release.Namespace }}.svc
+    - {{ . }}.{{ $.Release.Namespace }}
+    - {{ . }}
+    {{- end }}
     # For kubectl port-forward.
     - localhost
 {{- end }}

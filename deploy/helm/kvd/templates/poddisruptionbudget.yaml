@@ -9,4 +9,4 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "kvd.memberLabels" . | nindent 6 }}
+      {{- include "kvd.voterLabels" . | nindent 6 }}

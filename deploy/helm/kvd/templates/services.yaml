@@ -17,7 +17,7 @@ spec:
     - {name: peer, port: 2380, targetPort: peer}
     - {name: metrics, port: 2381, targetPort: metrics}
 ---
-# Sends clients to the members that are ready.
+# Sends clients to the voters that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -27,6 +27,22 @@ metadata:
     {{- include "kvd.labels" . | nindent 4 }}
 spec:
   selector:
-    {{- include "kvd.memberLabels" . | nindent 4 }}
+    {{- include "kvd.voterLabels" . | nindent 4 }}
   ports:
     - {name: client, port: 2379, targetPort: client}
+{{- if .Values.readReplicaCount }}
+---
+# Sends clients to the read replicas that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kvd.replicaName" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "kvd.replicaLabels" . | nindent 4 }}
+  ports:
+    - {name: client, port: 2379, targetPort: client}
+{{- end }}

@@ -11,15 +11,20 @@
 {{- fail (printf "going from %d to %v members could cost the quorum; set replicaCount to at least %d" $current $.Values.replicaCount $lowest) }}
 {{- end }}
 {{- end }}
+{{- /* The voters and the read replicas share one pod template. */}}
+{{- range $isReplica := ternary (list false true) (list false) (gt (int .Values.readReplicaCount) 0) }}
+{{- with $ }}
+{{- $labels := include (ternary "kvd.replicaLabels" "kvd.voterLabels" $isReplica) . | fromYaml }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ include (ternary "kvd.replicaName" "kvd.name" $isReplica) . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicaCount }}
+  replicas: {{ ternary .Values.readReplicaCount .Values.replicaCount $isReplica }}
   serviceName: {{ $name }}-members
   # No member is ready before the others have started.
   podManagementPolicy: Parallel
@@ -27,11 +32,11 @@ spec:
   minReadySeconds: {{ div (add (mul 3 .Values.electionTimeout) 999) 1000 }}
   selector:
     matchLabels:
-      {{- include "kvd.memberLabels" . | nindent 6 }}
+      {{- toYaml $labels | nindent 6 }}
   template:
     metadata:
       labels:
-        {{- include "kvd.memberLabels" . | nindent 8 }}
+        {{- toYaml $labels | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "kvd.podSettings" . | nindent 6 }}
@@ -39,9 +44,8 @@ spec:
       terminationGracePeriodSeconds: {{ add 15 (mul 3 $requestSeconds) }}
       affinity:
         podAntiAffinity:
-          {{- $labels := include "kvd.memberLabels" . | fromYaml }}
           {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $labels) }}
-          {{- if eq .Values.podAntiAffinity "required" }}
+          {{- if and (eq .Values.podAntiAffinity "required") (not $isReplica) }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - {{ toJson $term }}
           {{- else }}
@@ -64,6 +68,7 @@ spec:
             {{- range $option, $value := .Values.config }}
             {{- $_ := set $options $option $value }}
             {{- end }}
+            {{- $_ := set $options "read-replica" $isReplica }}
             {{- range $option, $value := $options }}
             - name: KVD_{{ $option | upper | replace "-" "_" }}
               {{- /* toJson keeps large numbers out of scientific notation. */}}
@@ -127,3 +132,5 @@ spec:
         resources:
           requests:
             storage: {{ quote .Values.persistence.size }}
+{{- end }}
+{{- end }}
