@@ -27,6 +27,8 @@ spec:
             - sh
             - -euc
             - |
+              # On a busy node, hashing a password can outlast the default timeouts.
+              kvctl() { command kvctl --timeout 30s --total-timeout 60s "$@"; }
               with_password() { printf '%s\n' "$ROOT_PASSWORD" | kvctl "$@"; }
               # kvctl can log in only after authentication is enabled. Every step may
               # have run before, and the final login shows whether they all took effect.
