@@ -38,24 +38,23 @@ PASSES = 3
 START_SECONDS = 600.0  # valgrind is slow, more so on a busy machine
 TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
 # Under valgrind, a member is so slow that timers would add a tenth to the cost of a
-# GET, and per-iteration deadlines would shrink batches from hundreds of requests to a
-# few. This launcher therefore slows the member's clock a hundredfold, using only
-# builtins so that reading it costs the same. SIGUSR1 postpones all periodic work.
-# A member whose ticks stop for a request timeout rejects writes, so that is raised.
+# GET, and time slices would end after a few requests, depending on the machine's load.
+# This launcher therefore slows the member's clock a hundredfold, and SIGUSR1 stops it.
+# The stopped clock is the CPU time of an idle thread, so reading it costs as many
+# instructions as reading the real one.
 PROGRAM = """
-import itertools, operator, signal, time
+import signal, threading, time
 from functools import partial
 from kvd.base.process import host
-slow = map(operator.mul, iter(time.monotonic, None), itertools.repeat(0.01))
-host.use_monotonic_clock = partial(host.use_monotonic_clock, monotonic=slow.__next__)
-from kvd.server import components
-components._REQUEST_SECONDS *= 1000
-def put_off(*_):
+idle = threading.Thread(target=threading.Event().wait, daemon=True)
+idle.start()
+clock = partial(lambda: time.monotonic() / 100)
+host.use_monotonic_clock = partial(host.use_monotonic_clock, monotonic=clock)
+def stop_clock(*_):
     from twisted.internet import reactor
-    reactor.callFromThread(
-        lambda: [call.delay(1e6) for call in reactor.getDelayedCalls()]
-    )
-signal.signal(signal.SIGUSR1, put_off)
+    state = time.clock_gettime, (time.pthread_getcpuclockid(idle.ident),), {}, None
+    reactor.callFromThread(clock.__setstate__, state)
+signal.signal(signal.SIGUSR1, stop_clock)
 from kvd.cli.command import main
 main()
 """
