@@ -429,7 +429,9 @@ class Keys:
     ) -> _ResponseResult:
         if request.serializable:
             return self._serve_range(caller, request)
-        return self._read_linearizably(partial(self._serve_range, caller, request))
+        return self._member.read_index().addCallbacks(
+            lambda _: self._serve_range(caller, request), raise_as_rpc_error
+        )
 
     def _serve_range(self, caller: Caller, request: pb.RangeRequest) -> _ResponseResult:
         self._authorization.check(caller, request)

@@ -169,7 +169,12 @@ class FrameLayer(FrameSender):
                 self._read_window_update(stream_id, content)
             else:
                 self._read_other_frame(kind, stream_id, flags, content)
-            if end - at >= 9 and not self.scheduler.has_time_left():
+            # Read the clock only once for the usual HEADERS and DATA of a request.
+            if (
+                end - at >= 9
+                and (kind != frames.HEADERS or data[at + 3] != frames.DATA)
+                and not self.scheduler.has_time_left()
+            ):
                 self.has_backlog = True
                 break
         if at and self._open_block is None:

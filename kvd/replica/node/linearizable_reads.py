@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 
@@ -15,12 +15,22 @@ from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.timing import RequestTiming
 
 
-class _PendingRead(NamedTuple):
-    result: Deferred[int]
-    started_at: float
-    needs_apply: bool
-    flow: Flow
-    timing: RequestTiming | None
+class _PendingRead:
+    __slots__ = ("flow", "needs_apply", "result", "started_at", "timing")
+
+    def __init__(
+        self,
+        result: Deferred[int],
+        started_at: float,
+        needs_apply: bool,
+        flow: Flow,
+        timing: RequestTiming | None,
+    ) -> None:
+        self.result: Final = result
+        self.started_at: Final = started_at
+        self.needs_apply: Final = needs_apply
+        self.flow: Final = flow
+        self.timing: Final = timing
 
 
 class _ReadIndexRound(NamedTuple):
@@ -150,7 +160,7 @@ class LinearizableReads:
         while self._confirmed and self._confirmed[0][0] <= applied_index:
             _, waiter = self._confirmed.popleft()
             self._count -= 1
-            result, _, _, flow, timing = waiter
+            result, flow, timing = waiter.result, waiter.flow, waiter.timing
             scheduler.switch_flow(flow)
             if timing is not None:
                 timing.confirmed_at, timing.cpu_mark = scheduler.since, flow.cpu_seconds
