@@ -114,7 +114,10 @@ class Keys:
             return reading.addCallback(
                 lambda read: as_value_or_deferred(self.handle(read))
             )
-        started_at = self._seconds() - self._scheduler.waited_seconds
+        # The request had arrived when this unit of work started, so reuse that time.
+        scheduler = self._scheduler
+        now = self._seconds() if scheduler.current is None else scheduler.since
+        started_at = now - scheduler.waited_seconds
         try:
             params = read_params(request)
             path = request.path[len(PREFIX) :].removesuffix("/") or "/"
