@@ -470,13 +470,12 @@ class MemoryLedger:
             for reservation in sorted(
                 self._by_flow.get(flow, ()), key=_cancellation_sort_key
             ):
-                if reservation.cancel is None:
-                    # This reservation's request cannot be canceled, but will finish
-                    # soon. Count its memory as freed, so that smaller requests are not
-                    # canceled instead.
-                    target_bytes += reservation.size
-                elif reservation.size:
+                if reservation.cancel is not None and reservation.size:
                     self._cancel_reservation(reservation, is_shed=True)
+                # Any remaining memory belongs to a request that cannot be canceled, or
+                # to a connection that is still closing. It will be released soon. Count
+                # it as freed, so that smaller requests are not canceled instead.
+                target_bytes += reservation.size
                 if self.used_bytes <= target_bytes:
                     return
                 if self._clock.seconds() >= until:

@@ -369,3 +369,18 @@ def test_failed_large_requests_are_freed_without_a_full_garbage_collection(
         assert heap_bytes() - before < 4 * MIB
     finally:
         gc.set_threshold(*thresholds)
+
+
+def test_other_clients_are_not_shed_while_a_shed_connection_is_still_closing(
+    start_member,
+):
+    member = start_member(client_memory_bytes=MIB)
+    modest, greedy = member.connect("modest"), member.connect("greedy")
+    for client, count in ((modest, 50), (greedy, 400)):
+        for _ in range(count):
+            client.start("Watch")
+    member.settle(lambda: member.ledger.used_bytes > MIB)
+    # Closing a connection now takes one task for each of its streams.
+    member.admission.scheduler.has_time_left = lambda _size=0: False
+    member.settle()
+    assert (greedy.client.end, modest.client.end) == ("aborted", "open")
