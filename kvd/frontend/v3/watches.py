@@ -8,7 +8,7 @@ catches up by reading the history from its position.
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from functools import partial
 from itertools import islice
 from math import inf
@@ -209,9 +209,16 @@ class Watches:
         """Drop the pending progress request of a call that has ended."""
         self._progress_requests.pop(call, None)
 
+    def _schedule_when_synced(
+        self, seconds: float, send: Callable[[], None]
+    ) -> IDelayedCall:
+        """Call ``send`` after a delay, as soon as no events are awaiting delivery."""
+        guarded = partial(_send_progress_or_log_failure, send)
+        return self.clock.callLater(seconds, self.store.call_when_delivered, guarded)
+
     def _schedule_progress_check(self) -> None:
         if self._progress_timer is None:
-            self._progress_timer = self.clock.callLater(
+            self._progress_timer = self._schedule_when_synced(
                 PROGRESS_SECONDS, self._check_progress_requests
             )
 
@@ -238,7 +245,9 @@ class Watches:
         self._last_sent[watcher] = self.clock.seconds()
         if self._notify_timer is None:
             pause = self._progress_seconds / 10
-            self._notify_timer = self.clock.callLater(pause, self._notify_progress)
+            self._notify_timer = self._schedule_when_synced(
+                pause, self._notify_progress
+            )
 
     def reset_idle_time(self, watcher: _OpenWatcher) -> None:
         """Restart a watcher's idle time, because it was just sent a response."""
@@ -263,13 +272,22 @@ class Watches:
             if len(self._last_sent) > WATCHER_BATCH_MAX:
                 pause = 0.0
         if self._last_sent:
-            self._notify_timer = self.clock.callLater(pause, self._notify_progress)
+            self._notify_timer = self._schedule_when_synced(
+                pause, self._notify_progress
+            )
 
     def stop(self) -> None:
         """Cancel the progress timers when the member shuts down."""
         for call in (self._progress_timer, self._notify_timer):
             if call is not None and call.active():
                 call.cancel()
+
+
+def _send_progress_or_log_failure(send: Callable[[], None]) -> None:
+    try:
+        send()
+    except Exception:  # noqa: BLE001 -- a bug must not stop the member
+        _log.failure("internal error while sending watch progress")
 
 
 @attrs.define(eq=False, slots=False)

@@ -199,6 +199,7 @@ class V3:
         self.token_issued: Callable[[str, Principal, int], object] | None = None
         self.lease_expired: Callable[[int, int, int], object] | None = None
         self._live = WatcherGroup(FIRST_REVISION + 1, matches_max=matches_max)
+        self._delivery_callbacks: list[Callable[[], None]] = []
         # Unsynced watchers, split into those slightly behind and those far behind.
         self._slightly_behind = UnsyncedWatchers(matches_max=matches_max)
         self._far_behind = UnsyncedWatchers(matches_max=matches_max)
@@ -906,14 +907,33 @@ class V3:
         :raises WatchersFailed: see :meth:`_deliver_to_watchers`.
         """
         self._stores_with_pending_ranges.clear()
-        store, live = self._store, self._live
-        if is_paused or (
-            live.position > store.revision and not live.has_pending_changes
-        ):
+        if is_paused:
             return False
-        is_publishing = self._deliver_to_watchers(live)
-        self.collect_garbage(GC_STEP_CHANGES)
+        is_publishing = False
+        if self._has_undelivered_changes():
+            is_publishing = self._deliver_to_watchers(self._live)
+            self.collect_garbage(GC_STEP_CHANGES)
+        while self._delivery_callbacks and not is_publishing:
+            self._delivery_callbacks.pop()()
         return is_publishing
+
+    def _has_undelivered_changes(self) -> bool:
+        live = self._live
+        return live.position <= self._store.revision or live.has_pending_changes
+
+    def call_when_delivered(self, callback: Callable[[], None]) -> None:
+        """
+        Call a function once the synced watchers have received every applied change.
+
+        Under steady writes, a timer would never observe that state, because the next
+        entry is applied in the same reactor iteration.
+
+        :param callback: may be called immediately. It must not raise.
+        """
+        if self._has_undelivered_changes():
+            self._delivery_callbacks.append(callback)
+        else:
+            callback()
 
     def watch(
         self, key_range: Interval, *, position: int, callback: Callback
@@ -957,12 +977,7 @@ class V3:
 
     def is_synced(self, watcher: Watcher) -> bool:
         """True if a watcher has received every applied change."""
-        live = self._live
-        return (
-            live.position > self._store.revision
-            and not live.has_pending_changes
-            and live.has(watcher)
-        )
+        return not self._has_undelivered_changes() and self._live.has(watcher)
 
     def notify_unsynced(self) -> bool:
         """

@@ -198,9 +198,11 @@ def test_progress_response_follows_the_events_of_all_watchers(harness):
     harness.request_progress()
     harness.clock.advance(PROGRESS_SECONDS)
     assert harness.outlet.notified == []
-    harness.take_responses()
+    received = harness.take_responses()
     harness.clock.advance(PROGRESS_SECONDS)
-    assert harness.take_responses() == [(-1, "progress 3")]
+    *events, progress = received + harness.take_responses()
+    assert sorted(events) == [(0, "+a2"), (1, "+b3")]
+    assert progress == (-1, "progress 3")
 
 
 def test_progress_response_is_delayed_while_the_client_is_not_reading(harness):

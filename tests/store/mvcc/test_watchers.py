@@ -490,3 +490,21 @@ def test_watcher_added_after_a_delivery_failure_is_unaffected(subject):
     subject.put(b"a")
     deliver_all(subject)
     assert later.received == ["+a3"]
+
+
+def test_delivery_callback_runs_once_when_all_watchers_have_their_events(subject):
+    count = watchers.CALLBACKS_MAX + 1
+    recorders = [RecordingWatcher(subject, b"a") for _ in range(count)]
+    served = []
+
+    def count_served():
+        served.append(sum(len(recorder.received) for recorder in recorders))
+
+    subject.v3.call_when_delivered(count_served)
+    put(subject, b"a")
+    subject.v3.call_when_delivered(count_served)
+    subject.v3.publish(is_paused=True)
+    assert served == [0]
+    deliver_all(subject)
+    deliver_all(subject)
+    assert served == [0, count]
