@@ -15,6 +15,7 @@ from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.frontend.ui.cluster_survey import ClusterSurvey
 from kvd.frontend.ui.local_report import LocalReportBuilder
+from kvd.frontend.ui.member_history import Incident
 from kvd.frontend.ui.member_report import Metrics
 from kvd.frontend.ui.metric_sampler import MetricSampler
 from kvd.frontend.ui.static_files import StaticFiles
@@ -119,6 +120,10 @@ class WebUi:
         self.changes.start()
         self._cluster_status_poller.start()
         self._metric_sampler.start()
+
+    def record_data_set_aside(self) -> None:
+        """Show in the timeline that autopilot has replaced this member's data."""
+        self._metric_sampler.record_incident(Incident.DATA_SET_ASIDE)
 
     def stop(self) -> None:
         """Stop recording key changes and metrics for the web UI."""

@@ -3,6 +3,8 @@
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
+from kvd.config import Config
+from kvd.frontend.ui.member_history import Incident
 from kvd.store.membership.members import derive_member_id
 from tests.simulator.autopilot.bugs import BUGS
 from tests.simulator.autopilot.cluster import AutopilotCluster
@@ -193,6 +195,17 @@ def test_the_autopilot_simulator_detects_the_planted_bug(bug, waiting):
 
 def test_autopilot_recovers_a_member_whose_separate_wal_directory_is_corrupt(waiting):
     one_wal_is_corrupt(waiting, "/wal")
+
+
+def test_web_ui_timeline_shows_that_a_member_moved_its_corrupt_data_aside():
+    cluster = running_cluster()
+    machine = cluster.machines[0]
+    machine.options = {"ui": Config().ui}
+    machine.corrupt_wal()
+    assert cluster.settle()
+    incidents = machine.parts.web_ui._metric_sampler.history.incidents
+    assert incidents[0].incident is Incident.DATA_SET_ASIDE
+    assert incidents[0].member_id == machine.parts.identity.member_id
 
 
 def test_autopilot_keeps_corrupt_data_in_place_while_the_cluster_has_no_quorum():

@@ -98,6 +98,10 @@ _INCIDENT_MESSAGES: Final = {
     Incident.SPACE_RECOVERED: ("room", "{0} has enough disk space again."),
     Incident.NO_VOTES: ("votes", "{0} is campaigning but receives no votes."),
     Incident.CAUGHT_UP: ("back", "{0} has caught up."),
+    Incident.DATA_SET_ASIDE: (
+        "lost",
+        "{0} moved its unusable data aside, and rejoined.",
+    ),
     Incident.ADDED: ("back", "{0} joined the cluster."),
     Incident.PROMOTED: ("back", "{0} was promoted to a voting member."),
     Incident.DEMOTED: ("lost", "{0} was demoted to a learner."),

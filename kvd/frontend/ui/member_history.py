@@ -41,7 +41,8 @@ class Incident(Enum):
     RECONNECTED = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"
-    # The following membership changes are recorded only if autopilot is enabled.
+    # The following are recorded only if autopilot is enabled.
+    DATA_SET_ASIDE = "set-aside"
     ADDED = "added"
     PROMOTED = "promoted"
     DEMOTED = "demoted"

@@ -140,7 +140,7 @@ class MetricSampler:
         # may be an old log entry that is being replayed.
         if status.leader:
             for gone in self._members - others:
-                self._record_incident(Incident.REMOVED, about=gone)
+                self.record_incident(Incident.REMOVED, about=gone)
         if status.is_leader and self._members and self._member.config.autopilot:
             for incident, member_ids in (
                 (Incident.ADDED, others - self._members),
@@ -148,7 +148,7 @@ class MetricSampler:
                 (Incident.DEMOTED, configuration.learners & self._voters),
             ):
                 for member_id in member_ids:
-                    self._record_incident(incident, about=member_id)
+                    self.record_incident(incident, about=member_id)
         self._members, self._voters = others, configuration.voters
         self.history.record_peer_states(
             self._member.now_ms,
@@ -158,9 +158,10 @@ class MetricSampler:
             connected=status.connected,
         )
 
-    def _record_incident(
+    def record_incident(
         self, incident: Incident, number: int = 0, *, about: int = 0
     ) -> None:
+        """Add an event to the timeline, about this member unless ``about`` is an ID."""
         member_id = about or self._node.member_id
         self.history.record_incident(
             IncidentRecord(self._member.now_ms, incident, member_id, number)
@@ -170,14 +171,14 @@ class MetricSampler:
         newest = self._node.snapshots.newest
         index = newest.index if newest is not None else 0
         if newest is not None and self._snapshot_index not in {None, index}:
-            self._record_incident(Incident.SNAPSHOT, self._node.snapshots.newest_bytes)
+            self.record_incident(Incident.SNAPSHOT, self._node.snapshots.newest_bytes)
         self._snapshot_index = index
 
     def _record_disk_space_change(self, *, out_of_space: bool) -> None:
         if out_of_space != self._out_of_space:
             self._out_of_space = out_of_space
             incident = Incident.LOW_SPACE if out_of_space else Incident.SPACE_RECOVERED
-            self._record_incident(incident, self._node.disk_space.free_bytes or 0)
+            self.record_incident(incident, self._node.disk_space.free_bytes or 0)
 
     def _record_failed_election(self, status: MemberStatus) -> None:
         is_campaigning = status.raft.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}
@@ -186,7 +187,7 @@ class MetricSampler:
         elif is_campaigning or self._leaderless_seconds:
             self._leaderless_seconds += 1
             if self._leaderless_seconds == NO_VOTES_SECONDS:
-                self._record_incident(Incident.NO_VOTES, status.raft.term)
+                self.record_incident(Incident.NO_VOTES, status.raft.term)
 
     def _record_reconnections(self, status: MemberStatus) -> None:
         """
@@ -200,13 +201,13 @@ class MetricSampler:
         lags = _follower_lags(status)
         for member_id in status.connected - (before or status.connected):
             if lags.get(member_id, 0) > CAUGHT_UP_LAG_MAX:
-                self._record_incident(
+                self.record_incident(
                     Incident.RECONNECTED, lags[member_id], about=member_id
                 )
                 self._returning.add(member_id)
         for member_id in self._returning & status.connected:
             if lags.get(member_id, 0) <= CAUGHT_UP_LAG_MAX:
-                self._record_incident(Incident.CAUGHT_UP, about=member_id)
+                self.record_incident(Incident.CAUGHT_UP, about=member_id)
                 self._returning.remove(member_id)
 
 

@@ -106,6 +106,7 @@ class Autopilot:
         # read.
         self._tasks: list[Deferred[Any]] = []
         self._is_stopped = False
+        self._has_set_data_aside = False
         self._logged_at: dict[str, float] = {}
 
     # -- Starting ----------------------------------------------------------------------
@@ -140,6 +141,7 @@ class Autopilot:
             path=path,
             why=why,
         )
+        self._has_set_data_aside = True
         return await open_storage()
 
     async def _wait_for_quorum(self, why: str) -> None:
@@ -269,6 +271,8 @@ class Autopilot:
         self._surveyor.report = manager.status_report
         components.transport.set_status_request_handler(self._surveyor.handle_request)
         components.node.promotion.is_wanted = manager.should_promote
+        if self._has_set_data_aside and components.web_ui is not None:
+            components.web_ui.record_data_set_aside()
 
         async def run_periodically(
             work: Callable[[], Awaitable[None]], seconds: float
