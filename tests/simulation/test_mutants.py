@@ -1057,7 +1057,7 @@ def test_simulator_finds_read_that_does_not_wait_for_apply(monkeypatch):  # R24
 
     def confirm(self, context, index):
         original(self, context, index)
-        self.release(1 << 62)
+        self.serve_confirmed_reads(1 << 62)
 
     monkeypatch.setattr(LinearizableReads, "confirm_read_index", confirm)
     expect(
