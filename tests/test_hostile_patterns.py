@@ -115,7 +115,7 @@ WORST = {
     ],
     "kvd.server.options.discovery_types._PRINTABLE": [option("a", " ")],
     "kvd.server.options.discovery_types._SUFFIX": [option("a"), option("a-")],
-    "kvd.replica.storage.tail._SEAL_NAME": [fill("0"), fill("0-")],
+    "kvd.replica.storage.tail._MARKER_NAME": [fill("0"), fill("0-")],
     "kvd.server.options.values._VERSION": [option("1"), option("1.")],
     "kvd.server.options.values._INVALID_PATH_CHARS": [fill("a")],
     "kvd.server.options.values._CONTROL": [option("a")],
