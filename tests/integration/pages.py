@@ -80,6 +80,21 @@ NOT_TYPED: dict[tuple[str, str], str] = {
     ("docs/benchmark.rst", "make bench"): _LONG,
     ("docs/benchmark.rst", 'make bench ETCD="/usr/bin /opt/etcd-3.5"'): _LONG,
     ("docs/benchmark.rst", "make bench LARGE=yes"): _LONG,
+    **{
+        (
+            "docs/benchmark.rst",
+            f"make bench BENCHMARK=/opt/etcd/benchmark{flags}",
+        ): _LONG
+        for flags in (
+            "",
+            ' FLAGS="--quick"',
+            ' FLAGS="--only watch --members 1 --rounds 5"',
+        )
+    },
+    (
+        "docs/read-replicas.rst",
+        "kvctl member add --read-replica replica-1 http://replica-1.example.com:2380",
+    ): "uses an example address; test_learners.py runs it with a real one",
     ("docs/benchmark.rst", "make bench-check"): _LONG,
     ("docs/benchmark.rst", ".venv/bin/python bench/instructions.py --write"): _LONG,
     ("docs/benchmark.rst", ".venv/bin/python bench/run.py --quick"): _LONG,
