@@ -85,6 +85,8 @@ def test_key_tree_supports_keyboard_navigation(visit, member):
     )
     page.keyboard.press("u")
     expect(page).to_have_url(re.compile("#/keys/typed/deep$"))
+    # The URL changes before the page does.
+    expect(page.get_by_role("heading", name="Directory details")).to_be_visible()
     page.keyboard.press("w")
     expect(page).to_have_url(re.compile("#/events.below=%2Ftyped%2Fdeep$"))
 
@@ -323,3 +325,22 @@ def test_v3_user_signs_in_and_restores_an_older_value(visit, guarded):
     shown.get_by_role("button", name="Review").click()
     shown.get_by_role("button", name="Save").click()
     expect(shown.locator(".lines")).to_contain_text("old")
+
+
+def test_shortcuts_work_as_soon_as_a_key_is_shown(member, open_key):
+    put(member, "/prompt/key", "1")
+    opened, _ = open_key("/prompt/key")
+    # A mutation observer runs before the browser paints the parent directory's panel.
+    opened.page.evaluate(
+        """() => {
+          const press = (key) => dispatchEvent(new KeyboardEvent("keydown", { key }));
+          const observer = new MutationObserver(() => {
+            if (!document.querySelector("article a[href$='below=%2Fprompt']")) return;
+            observer.disconnect();
+            press("w");
+          });
+          observer.observe(document.body, { childList: true, subtree: true });
+          press("u");
+        }"""
+    )
+    expect(opened.page).to_have_url(re.compile("#/events.below=%2Fprompt$"))

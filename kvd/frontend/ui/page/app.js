@@ -2,7 +2,7 @@
 import { api, credentials, stream } from "./api.js";
 import { Find } from "./find.js";
 import { decodePath, format, setClock, topOf } from "./format.js";
-import { Icon, go, html, keyboard, render, useCallback, useEffect, useKeys, useMemo, useNow, useRef, useState } from "./parts.js";
+import { Icon, go, html, keyboard, render, useCallback, useEffect, useKeys, useLayoutEffect, useMemo, useNow, useRef, useState } from "./parts.js";
 import { screens } from "./shell.js";
 import "./keys.js";
 import "./cluster.js";
@@ -24,7 +24,7 @@ function readRoute(hash, home) {
 
 function useHash() {
   const [hash, setHash] = useState(location.hash);
-  useEffect(() => {
+  useLayoutEffect(() => {
     const update = () => setHash(location.hash);
     addEventListener("hashchange", update);
     return () => removeEventListener("hashchange", update);

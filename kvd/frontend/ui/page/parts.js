@@ -96,7 +96,8 @@ export const keyboard = {
 export function useKeys(actions) {
   const newest = useRef(actions);
   newest.current = actions;
-  useEffect(() => {
+  // useEffect would run after the next paint, and keys pressed until then would be lost.
+  useLayoutEffect(() => {
     listeners.unshift(newest);
     return () => listeners.splice(listeners.indexOf(newest), 1);
   }, []);
