@@ -44,7 +44,7 @@ class Scenario:
             snapshot_count=random.choice((20, 100_000)),
             snapshot_catchup_entries=5,
         )
-        self.cluster.on_change = self._maybe_kill_leader
+        self.cluster.on_change = self._maybe_interrupt_change
         self._is_calm = False
 
     def run(self) -> Counter[str]:
@@ -75,10 +75,18 @@ class Scenario:
     def _pick(self) -> Machine:
         return self.random.choice(self.cluster.enabled() or self.cluster.machines)
 
-    def _maybe_kill_leader(self, leader: Machine) -> None:
-        if not self._is_calm and self.random.random() < 0.15:
-            self.cluster.counts["leader_killed_during_change"] += 1
-            self.cluster.timeline.after(self.random.uniform(0, 0.01), leader.kill)
+    def _maybe_interrupt_change(self, leader: Machine) -> None:
+        """Sometimes kill the leader, or cut off the processes that are joining."""
+        if self._is_calm:
+            return
+        cluster, chance = self.cluster, self.random.random()
+        joining = [machine for machine in cluster.enabled() if not machine.parts]
+        if chance < 0.15:
+            cluster.counts["leader_killed_during_change"] += 1
+            cluster.timeline.after(self.random.uniform(0, 0.01), leader.kill)
+        elif chance < 0.3 and joining:
+            cluster.counts["joining_process_cut_off"] += 1
+            cluster.partition(joining)
 
     # -- Faults. One that returns False did not occur. ---------------------------------
 
@@ -221,7 +229,7 @@ class Scenario:
             cluster.start(cluster.size)
             return
         members = {record.member_id for record in cluster.newest.members()}
-        if self._has_quorum(members):
+        if self._has_quorum():
             raise Violated("there is no leader, although a quorum has its data")
         for machine in cluster.machines:
             for volume in machine.volumes:
@@ -236,9 +244,21 @@ class Scenario:
     def _was_replaced(self, machine: Machine) -> bool:
         return any(volume.member_id() for volume in machine.volumes)
 
-    def _has_quorum(self, members) -> bool:
-        """Return whether most voters are running. They must then elect a leader."""
+    def _has_quorum(self) -> bool:
+        """
+        Return whether most voters are running. They must then elect a leader.
+
+        That must hold both before and after the latest membership change if the only
+        members that knew of its commit have lost their data.
+        """
         cluster = self.cluster
-        voters = {id_ for id_ in members if not cluster.newest.member(id_).learner}
-        running = {m.parts.identity.member_id for m in cluster.machines if m.parts}
-        return 2 * len(voters & running) > len(voters)
+        running = [machine.parts for machine in cluster.machines if machine.parts]
+        if not running:
+            return False
+        ids = {parts.identity.member_id for parts in running}
+        best_informed = max(running, key=lambda parts: parts.node.applied_index)
+        for membership in (cluster.newest, best_informed.cluster):
+            voters = {it.member_id for it in membership.members() if not it.learner}
+            if 2 * len(voters & ids) <= len(voters):
+                return False
+        return True
