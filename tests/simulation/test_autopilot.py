@@ -332,6 +332,20 @@ def test_autopilot_replaces_a_wiped_read_replica_and_removes_a_dead_one():
     assert len(cluster.newest.members()) == 3
 
 
+def test_process_that_is_removed_before_it_has_joined_joins_under_a_new_id():
+    cluster = running_cluster(dead_member_timeout=4000)
+    joining = cluster.machines[3]
+    # Cut the process off at the moment when the leader adds it.
+    cluster.on_change = lambda _: cluster.partition([joining])
+    joining.start()
+    assert cluster.run_while(lambda: not cluster.newest.removed, 20)
+    assert joining.parts is None
+    cluster.on_change = lambda _: None
+    cluster.partition(())
+    assert cluster.settle()
+    cluster.check_writes()
+
+
 def test_members_rejoin_through_autopilot_after_force_new_cluster():
     cluster = running_cluster()
     survivor, wiped, outdated = cluster.machines[:3]

@@ -79,10 +79,11 @@ class Autopilot:
         self._create_worker = create_worker
         self._peer_ports = peer_ports
         self._on_waiting = on_waiting
+        self._randbelow = environment.randbelow
         # Join under a random member ID, so that a process that has lost its data never
         # reuses an ID that has voted or acknowledged entries (autopilot safety rule 3).
         self._record = MemberRecord(
-            1 + environment.randbelow(_MEMBER_IDS),
+            self._new_member_id(),
             config.name,
             config.initial_advertise_peer_urls,
             (),
@@ -108,6 +109,9 @@ class Autopilot:
         self._is_stopped = False
         self._has_set_data_aside = False
         self._logged_at: dict[str, float] = {}
+
+    def _new_member_id(self) -> int:
+        return 1 + self._randbelow(_MEMBER_IDS)
 
     # -- Starting ----------------------------------------------------------------------
 
@@ -205,6 +209,7 @@ class Autopilot:
             ),
             identity=identity,
             hard_state=opened.recovered.hard_state,
+            new_member_id=self._new_member_id,
         )
         self._surveyor.report = lambda _: newcomer.report
         return await self._poll_peers_until(newcomer.step)

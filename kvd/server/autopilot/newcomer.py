@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import attrs
 from twisted.logger import Logger
@@ -59,6 +59,7 @@ class NewMemberStartup:
         list appears in it only once it is on disk.
     :param identity: the identity on disk, if an earlier start was interrupted.
     :param hard_state: the term and vote on disk.
+    :param new_member_id: returns a random member ID.
     """
 
     _log = Logger()
@@ -68,6 +69,7 @@ class NewMemberStartup:
     report: StatusReport
     _identity: Identity | None
     _hard_state: HardState
+    _new_member_id: Callable[[], int]
 
     async def step(self, survey: SurveyResult) -> tuple[Identity, InitialLog] | str:
         """
@@ -119,6 +121,12 @@ class NewMemberStartup:
                 f"{', '.join(f'{cluster_id:x}' for cluster_id in sorted(clusters))} "
                 "(docs/recovery.rst, Split brain)"
             )
+        # The leader may have added and removed this process while it was unreachable,
+        # and a removed ID is never admitted again.
+        if any(report.has_removed_caller for report in survey.reports):
+            record = attrs.evolve(own, member_id=self._new_member_id())
+            self.report = attrs.evolve(self.report, record=record)
+            return "this member was removed before it joined; trying a new member ID"
         for report in survey.reports:
             if any(record.member_id == own.member_id for record in report.members):
                 await self._store_bootstrap_list(InitialMembers({}))

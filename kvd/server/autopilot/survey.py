@@ -56,8 +56,8 @@ class StatusReport:
     """
     The status report in which a process describes itself and its cluster to peers.
 
-    :ivar record: its own attributes. Until it is a member, the member ID is random and
-        changes at each start.
+    :ivar record: its own attributes. Until it is a member, the member ID is random, and
+        changes at each start or when the cluster removes it.
     :ivar cluster_id: the cluster that it is a member of, or 0.
     :ivar has_data: False only if it holds no data, usable or not, and has seen no peer
         with data.
