@@ -149,7 +149,10 @@ class V3Api:
         # The Lock and Election services access keys with their caller's permissions.
         internal_rpcs = self._with_audit(self.authorization.wrap_rpcs(stored))
         client = ServiceClient(
-            internal_rpcs, self.context.clock, self.context.long_responses
+            internal_rpcs,
+            self.context.clock,
+            self.context.long_responses,
+            self.context.config.max_request_bytes,
         )
         maintenance = Maintenance(self.context, self._export_database)
         services: Rpcs = {

@@ -13,7 +13,13 @@ from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, join_chu
 from kvd.frontend.v3.long_responses import LongResponses
 from kvd.net.admission.control import SHED
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import STOPPED, Rejection, RequestRejected, Status
+from kvd.store.mvcc.rpc_errors import (
+    REQUEST_TOO_LARGE,
+    STOPPED,
+    Rejection,
+    RequestRejected,
+    Status,
+)
 
 T = TypeVar("T", bound=pb.Message)
 R = TypeVar("R")
@@ -34,14 +40,20 @@ class ServiceClient:
 
     :param rpcs: the RPC table, including KV, Lease and Watch. It may be filled in
         later.
+    :param request_bytes_max: the ``max-request-bytes`` option.
     """
 
     def __init__(
-        self, rpcs: Rpcs, clock: IReactorTime, responses: LongResponses
+        self,
+        rpcs: Rpcs,
+        clock: IReactorTime,
+        responses: LongResponses,
+        request_bytes_max: int,
     ) -> None:
         self._rpcs: Final = rpcs
         self._clock: Final = clock
         self._responses: Final = responses
+        self._request_bytes_max: Final = request_bytes_max
 
     def run(self, request: pb.Message, call: Coroutine[Any, Any, R]) -> Deferred[R]:
         """
@@ -53,6 +65,15 @@ class ServiceClient:
         return self._responses.reserve_or_abort(
             size, Deferred.fromCoroutine(call), _SHED
         )
+
+    def check_write_size(self, size: int) -> None:
+        """
+        Check the size of a write, in bytes, before spending time on building it.
+
+        :raises RequestRejected: the KV service would reject the write as too large.
+        """
+        if size > self._request_bytes_max:
+            raise _with_unknown_status(REQUEST_TOO_LARGE)
 
     async def range(self, caller: Caller, request: pb.RangeRequest) -> pb.RangeResponse:
         """Read a range of keys through the KV service."""

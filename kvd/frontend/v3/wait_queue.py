@@ -23,6 +23,9 @@ from kvd.store.mvcc.rpc_errors import LOCK_SESSION_EXPIRED, RequestRejected
 LEASE_SECONDS: Final = 60
 """TTL of the lease that is granted to a client that supplies none."""
 
+# How often the transaction that joins a queue contains the queue's name.
+_NAMES_IN_JOIN: Final = 7
+
 _log: Final = Logger(__name__)
 
 
@@ -53,6 +56,7 @@ class WaitQueue:
 
     async def join(self, *, lease: int, value: bytes) -> QueueEntry:
         """Join the end of the queue, or return the lease's existing entry."""
+        self._client.check_write_size(_NAMES_IN_JOIN * len(self._name) + len(value))
         lease = lease or await self._client.grant_lease(self._caller, LEASE_SECONDS)
         key = b"%b/%x" % (self._name, lease)
         put = pb.PutRequest(key=key, value=value, lease=lease)

@@ -66,7 +66,9 @@ class Cluster(ServiceHarness):
         }
         protect = self.authorization.wrap_rpcs
         locks = Locks(
-            ServiceClient(protect(stored), self.clock, self.context.long_responses)
+            ServiceClient(
+                protect(stored), self.clock, self.context.long_responses, 1 << 20
+            )
         )
         self.rpcs = protect(
             {

@@ -36,7 +36,9 @@ class LockHarness:
         self.clock = Clock()
         admission = AdmissionControl(self.clock, AfterReading(self.clock), Config())
         responses = LongResponses(admission, self.clock)
-        client = ServiceClient(self.store.rpcs, self.clock, responses)
+        client = ServiceClient(
+            self.store.rpcs, self.clock, responses, Config().max_request_bytes
+        )
         self.rpcs = {
             **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
             **coroutine_rpcs("v3electionpb.Election", Elections(client)),
@@ -104,6 +106,14 @@ def calls():
 
 
 # -- locks -----------------------------------------------------------------------------
+
+
+def test_lock_name_that_cannot_fit_into_a_write_is_rejected_before_it_is_copied(calls):
+    # The fake store has no size limit, so only the early check can reject the name.
+    longest = Config().max_request_bytes // 7
+    assert calls.lock(name=bytes(longest)).rejection is None
+    rejection = calls.lock(name=bytes(longest + 1)).rejection
+    assert rejection.text == "etcdserver: request is too large"
 
 
 def test_lock_is_held_by_the_client_with_the_oldest_key(calls):
