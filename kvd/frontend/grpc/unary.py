@@ -53,6 +53,8 @@ _log: Final = Logger(__name__)
 
 # A coroutine that proposes its request also keeps its log entry, parsed and encoded.
 _EXTRA_COPIES: Final = 2
+# The memory of a paused coroutine, and of the traceback that canceling it leaves.
+_COROUTINE_BYTES: Final = 6 << 10
 
 
 class UnaryMethod(StreamReceiver):
@@ -132,7 +134,9 @@ class UnaryMethod(StreamReceiver):
         pending = _PendingCall(self, stream, response, timing)
         stream.receiver = pending
         if self._is_coroutine:
-            layer.count_stream_memory(stream, STREAM_BYTES + _EXTRA_COPIES * len(body))
+            layer.count_stream_memory(
+                stream, _COROUTINE_BYTES + _EXTRA_COPIES * len(body)
+            )
         seconds = parse_grpc_timeout(stream.timeout)
         if seconds is not None:
             self.deadlines.add(pending, seconds)
@@ -218,6 +222,7 @@ class _MultiFrameRequest(StreamReceiver):
         try:
             if self._body is None:
                 self._body = reader.next_message()
+                reader.discard_consumed()
         except RequestRejected as rejected:
             self._method.reject(stream, rejected.rejection)
             return
