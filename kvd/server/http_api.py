@@ -70,9 +70,7 @@ class HttpApi:
         self._member = member = port.member
         self._status = StatusEndpoints(member, port.counts)
         self._members = MembersApi(member, port.authorization)
-        self._auth = AuthApi(
-            member, port.authorization, port.authentication, port.scheduler
-        )
+        self._auth = AuthApi(member, port.authorization, port.authentication)
         self._stats = StatsApi(member, port.started_ns)
         self._imports = ImportApi(member, port.authorization, port.scheduler)
         self._tokens = DiscoveryTokens(

@@ -19,6 +19,7 @@ from kvd.frontend.ui.readable_keys import ReadableKeys, prefix_interval
 from kvd.frontend.ui.v3_tree import decode_key
 from kvd.frontend.ui.values import PREVIEW_CHARACTERS, as_text
 from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.memory_ledger import Stage
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import lease_of, revisions_and_version, value_memoryview
 
@@ -62,7 +63,7 @@ class LeasesEndpoint:
         """List the leases and locks whose ID or key contains the text ``match``."""
         admission = self._admission
         flow = query.request.client.flow or admission.scheduler.current_flow
-        memory = admission.ledger.reserve(flow, None, is_response=True)
+        memory = admission.ledger.reserve(flow, None, stage=Stage.RESPONSE)
         try:
             await memory.acquire(LISTING_BYTES)
             return await self._list_leases(query)

@@ -22,7 +22,6 @@ from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2 import account_json
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import DENIED, Authorization
-from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Request, Response, RouteResult
@@ -84,7 +83,6 @@ class AuthApi:
     _member: MemberContext
     _authorization: Authorization
     _authentication: Authentication
-    _scheduler: Scheduler
 
     def resource(self, request: server.Request) -> IResource:
         """
@@ -383,13 +381,10 @@ class AuthApi:
         self, document: Iterator[str], status: int = 200
     ) -> Response | Deferred[AnyResponse]:
         return whole_or_incremental_response(
-            self._scheduler,
+            self._member.admission,
             status,
             common_responses.JSON + self._member.cluster_id_header,
             join_into_chunks(chain(document, ("\n",))),
-            # The response needs no memory of its own, because it refers to the stored
-            # users and roles instead of copying them.
-            buffered_bytes=0,
         )
 
     # -- reads, counted in the store's statistics as etcd counts them --

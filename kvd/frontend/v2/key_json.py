@@ -127,20 +127,18 @@ def _iter_node_json(root: NodeView, now_ns: int) -> Iterator[str]:
                 yield ",".join(fields) + "}"
             elif data is not None and node.expiration_ns is None:
                 yield separator + _node_json(node, now_ns)
+            elif node.nodes is None:
+                yield separator + _childless_node_json(node, now_ns)
             else:
                 fields = _json_fields_before_children(node, now_ns)
-                if node.nodes is not None:
-                    yield f"{separator}{{{','.join(fields)}"
-                    above.append((children, ending))
-                    children = iter(node.nodes)
-                    ending = (
-                        "".join([f",{field}" for field in _index_json_fields(node)])
-                        + "}"
-                    )
-                    separator = ',"nodes":['
-                    break
-                fields += _index_json_fields(node)
-                yield f"{separator}{{{','.join(fields)}}}"
+                yield f"{separator}{{{','.join(fields)}"
+                above.append((children, ending))
+                children = iter(node.nodes)
+                ending = (
+                    "".join([f",{field}" for field in _index_json_fields(node)]) + "}"
+                )
+                separator = ',"nodes":['
+                break
             separator = ","
         else:
             if not above:
@@ -148,6 +146,11 @@ def _iter_node_json(root: NodeView, now_ns: int) -> Iterator[str]:
             yield f"]{ending}" if separator == "," else ending
             children, ending = above.pop()
             separator = ","
+
+
+def _childless_node_json(node: NodeView, now_ns: int) -> str:
+    fields = _json_fields_before_children(node, now_ns) + _index_json_fields(node)
+    return f"{{{','.join(fields)}}}"
 
 
 def _json_fields_before_children(node: NodeView, now_ns: int) -> list[str]:

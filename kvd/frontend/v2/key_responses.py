@@ -60,6 +60,7 @@ class KeyResponses:
     """Builds the HTTP responses of the v2 keys API."""
 
     def __init__(self, member: MemberContext, scheduler: Scheduler) -> None:
+        self._admission = member.admission
         self._scheduler = scheduler
         self._cluster_id = f"{member.node.cluster_id:x}"
         # Takes a copy-on-write snapshot of the v2 tree. A large response needs one,
@@ -78,7 +79,7 @@ class KeyResponses:
         now_ns = self._wall_time_ns()
         if event.node.nodes is not None:
             return whole_or_incremental_response(
-                self._scheduler,
+                self._admission,
                 status,
                 headers,
                 event_json_chunks(event, now_ns=now_ns),
@@ -93,7 +94,7 @@ class KeyResponses:
         if self._scheduler.has_time_left(size):
             return Response(status, headers, event_json(event, now_ns=now_ns))
         return incremental_response(
-            self._scheduler,
+            self._admission,
             status,
             headers,
             event_json_chunks(event, now_ns=now_ns),
@@ -116,7 +117,7 @@ class KeyResponses:
         headers = error_headers(index, self._cluster_id)
         chunks = error_json_chunks(code, message, cause, index)
         return incremental_response(
-            self._scheduler, status, headers, chunks, buffered_bytes=size
+            self._admission, status, headers, chunks, buffered_bytes=size
         )
 
 

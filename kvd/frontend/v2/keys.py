@@ -163,6 +163,7 @@ class Keys:
             )
         except RequestError as error:
             return self._error_response(method, error)
+        request.free_body()
         write = _PendingWrite(self, parsed)
         self._scheduler.timing = parsed.timing
         try:

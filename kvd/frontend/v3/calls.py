@@ -129,12 +129,14 @@ class ChunkedMessage(NamedTuple):
     :ivar is_nested: a single field spans chunks, so only their concatenation is a valid
         message.
     :ivar written_revision: the revision that the transaction created, or 0 if none.
+    :ivar record_bytes_max: the size of the largest record, or 0 if it is unknown.
     """
 
     size: int
     chunks: Iterator[bytes]
     is_nested: bool = False
     written_revision: int = 0
+    record_bytes_max: int = 0
 
 
 Encoded: TypeAlias = bytes | ChunkedMessage

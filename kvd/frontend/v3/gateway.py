@@ -23,7 +23,6 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
-    CHUNK_BYTES,
     READ_ONLY_TRAITS,
     BadBodyError,
     Caller,
@@ -37,13 +36,20 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.gateway_errors import error_response, translate_gateway_failure
 from kvd.frontend.v3.gateway_stream import SHORT_BYTES, GatewayStream, MoreInput
 from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
-from kvd.frontend.v3.message_json import response_json, response_json_chunks
+from kvd.frontend.v3.message_json import (
+    parsed_bytes,
+    response_json,
+    response_json_chunks,
+)
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.admission.timing import RequestTiming
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Client, Request, Response
-from kvd.net.http.long_responses import whole_or_incremental_response
+from kvd.net.http.long_responses import (
+    incremental_response,
+    whole_or_incremental_response,
+)
 from kvd.net.http.port import HttpPort
 from kvd.store.mvcc.messages import METHODS, Message, Method
 from kvd.store.mvcc.rpc_errors import (
@@ -292,23 +298,25 @@ class Gateway:
     def _render_response(
         self, method: Method, response: Encoded
     ) -> AnyResponse | Deferred[AnyResponse]:
-        kind = method.response
+        kind, admission, size = method.response, self._port.admission, 0
         if isinstance(response, bytes):
             size = len(response)
-            if size <= SHORT_BYTES and self._port.scheduler.has_time_left(size):
+            if size <= SHORT_BYTES and admission.scheduler.has_time_left(size):
                 return Response(200, _HEADERS, response_json(kind, response))
-        else:
-            # A chunked response shares its records with the store, so only one chunk
-            # counts against the client's memory budget. If a field spans several
-            # chunks, the whole response counts, because it is parsed all at once.
-            size = response.size if response.is_nested else CHUNK_BYTES
-            if response.is_nested and response.size > NESTED_BYTES_MAX:
-                raise RequestRejected(
-                    unsendable_response_error(response.written_revision, _TOO_LONG)
-                )
-        chunks = response_json_chunks(kind, response)
-        return whole_or_incremental_response(
-            self._port.scheduler, 200, _HEADERS, chunks, buffered_bytes=size
+            if size <= STEP_BYTES:
+                chunks = response_json_chunks(kind, response)
+                return whole_or_incremental_response(admission, 200, _HEADERS, chunks)
+        elif response.is_nested and response.size > NESTED_BYTES_MAX:
+            raise RequestRejected(
+                unsendable_response_error(response.written_revision, _TOO_LONG)
+            )
+        return incremental_response(
+            admission,
+            200,
+            _HEADERS,
+            response_json_chunks(kind, response),
+            held_bytes=size,
+            rendering_bytes=size + parsed_bytes(response),
         )
 
     # -- streams -----------------------------------------------------------------------

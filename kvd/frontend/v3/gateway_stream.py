@@ -33,6 +33,7 @@ from kvd.frontend.v3.json_body import JsonBody
 from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.memory_ledger import Stage
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.store.mvcc.messages import Message
 from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
@@ -80,7 +81,7 @@ class GatewayStream:
         self._flow: Final = admission.scheduler.current_flow
         # Memory reserved for the JSON chunk that is being rendered.
         self._memory: Final = admission.ledger.reserve(
-            self._flow, self._abort_to_free_memory, is_response=True
+            self._flow, self._abort_to_free_memory, stage=Stage.RENDERING
         )
         # Memory reserved for requests not yet passed to the RPC handler. If the method
         # takes only one request, its memory stays reserved for the whole call.

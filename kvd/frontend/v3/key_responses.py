@@ -145,13 +145,14 @@ def repeated_field_response(
         if total <= copied_max:
             return b"".join((prefix, _encode_repeated_field(tag, batch), tail))
         is_split = total <= _SPLIT_BYTES_MAX and max(map(len, batch)) > CHUNK_BYTES
-    size = len(prefix) + len(tail)
+    size, largest = len(prefix) + len(tail), 0
     for at in range(0, len(items), _STEP_RECORDS):
         batch = _encode_items(items[at : at + _STEP_RECORDS], content)
         size += sum([len(item) + 1 + len(varint(len(item))) for item in batch])
+        largest = max(largest, *map(len, batch))
         yield
     chunks = _iter_repeated_field_chunks(prefix, tag, items, tail, content, is_split)
-    return ChunkedMessage(size, chunks, is_nested=is_split)
+    return ChunkedMessage(size, chunks, is_nested=is_split, record_bytes_max=largest)
 
 
 def _encode_items(

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import Encoded
 from kvd.net.admission.control import SHED, AdmissionControl
-from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
+from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation, Stage
 from kvd.store.mvcc.rpc_errors import (
     Rejection,
     RequestRejected,
@@ -103,7 +103,7 @@ class LongResponses:
         caller must keep for as long as it keeps the result.
         """
         memory = self._ledger.reserve(
-            self._scheduler.current_flow, None, is_response=True
+            self._scheduler.current_flow, None, stage=Stage.RESPONSE
         )
         # The size is only an upper bound. Cap it, so that one response cannot exceed
         # the client memory budget on its own.
@@ -121,7 +121,7 @@ class LongResponses:
         )
         return result.addCallbacks(
             partial(self._pair_result_with_memory, memory),
-            partial(_release_memory, memory),
+            memory.close_and_return,
         )
 
     def reserve_memory_until(self, size: int, result: Deferred[T]) -> Deferred[T]:
@@ -142,7 +142,7 @@ class LongResponses:
         memory = self._ledger.reserve(self._scheduler.current_flow, None)
         memory.resize(size)
         _abort_on_memory_pressure(memory, result, error)
-        return result.addBoth(partial(_release_memory, memory))
+        return result.addBoth(memory.close_and_return)
 
     def _pair_result_with_memory(
         self, memory: MemoryReservation, result: T
@@ -182,11 +182,6 @@ def _abort_on_memory_pressure(
 ) -> None:
     abort = make_abortable(result, error)
     memory.cancel = lambda _is_shed: abort()
-
-
-def _release_memory(memory: MemoryReservation, outcome: T) -> T:
-    memory.close()
-    return outcome
 
 
 def attach_memory(result: tuple[Encoded, AutoReleasedMemory]) -> Encoded:

@@ -14,13 +14,15 @@ from typing import Any, Final, TypeAlias
 
 from google.protobuf.descriptor import FieldDescriptor
 
-from kvd.frontend.v3.calls import Encoded
+from kvd.frontend.v3.calls import CHUNK_BYTES, Encoded, encoded_size, join_chunks
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.json_text import encode, escape_in_chunks, join_into_chunks, quoted
 from kvd.store.mvcc.messages import Message
 
 # The number of bytes of a large value that are base64-encoded in one step.
 _BASE64_BYTES: Final = STEP_BYTES // 4 * 3
+# A value that is being rendered exists in the parsed message, and as a copy.
+_COPIES: Final = 2
 
 # A function that renders one field value as JSON.
 _Write: TypeAlias = Callable[[Any], str]
@@ -44,14 +46,22 @@ def response_json_chunks(kind: type[Message], response: Encoded) -> Iterator[byt
 
     :param kind: the message class of the response.
     """
-    encoded: Iterable[bytes]
-    if isinstance(response, bytes):
-        encoded = (response,)
-    elif response.is_nested:
-        encoded = (b"".join(response.chunks),)
+    return join_into_chunks(_iter_message_json(_parse_lazily(kind, response)))
+
+
+def _parse_lazily(kind: type[Message], response: Encoded) -> Iterator[Message]:
+    """Yield a response as partial messages, without keeping their encoded form."""
+    if isinstance(response, bytes) or response.is_nested:
+        yield kind.FromString(join_chunks(response))
     else:
-        encoded = response.chunks
-    return join_into_chunks(_iter_message_json(map(kind.FromString, encoded)))
+        yield from map(kind.FromString, response.chunks)
+
+
+def parsed_bytes(response: Encoded) -> int:
+    """Return the memory that :func:`response_json_chunks` allocates for parsing."""
+    if isinstance(response, bytes) or response.is_nested:
+        return _COPIES * encoded_size(response)
+    return _COPIES * max(CHUNK_BYTES, response.record_bytes_max)
 
 
 def response_json(kind: type[Message], response: bytes) -> bytes:

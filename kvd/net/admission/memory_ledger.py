@@ -18,14 +18,17 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from kvd.net.admission.principals import Flow, Principal, Task
 from kvd.net.admission.scheduler import Scheduler
+
+T = TypeVar("T")
 
 Cancel: TypeAlias = Callable[[bool], None]
 """
@@ -51,11 +54,24 @@ How long a client may stop sending or reading before its request is canceled, if
 is scarce or the same client is waiting for more memory.
 """
 
+
+class Stage(Enum):
+    """
+    What a request needs memory for, in the order in which it does.
+
+    Each stage has its own queues. A request keeps the memory of one stage while it
+    waits for that of the next, so a shared queue could deadlock.
+    """
+
+    BODY = auto()
+    RESPONSE = auto()
+    RENDERING = auto()
+
+
 # A pending request for memory: its size, and the callback to run once it is granted.
 _Request: TypeAlias = tuple[int, Task]
-# Identifies a queue of requests for memory: the client, and whether the memory is for
-# responses.
-_Queue: TypeAlias = tuple[Principal, bool]
+# Identifies a queue of requests for memory.
+_Queue: TypeAlias = tuple[Principal, Stage]
 
 _SWEEP_SECONDS: Final = 1.0
 # Maximum time per reactor iteration to spend on canceling requests to free memory.
@@ -75,9 +91,7 @@ class MemoryReservation:
         canceled, as with a write in the Raft log.
     :param is_backlog: whether the memory is released without any further request from
         the client. Only such memory may delay the connection's new requests.
-    :param is_response: whether the memory is for a response. Responses wait for memory
-        in their own queue, because a request keeps the memory of its body until it has
-        a response.
+    :param stage: selects the queue in which :meth:`request` waits.
     :ivar size: the reserved bytes.
     :ivar closes_flow: whether canceling this reservation also ends the connection's
         other requests. It is then canceled after theirs, so that they get an error that
@@ -92,13 +106,13 @@ class MemoryReservation:
         flow: Flow,
         cancel: Cancel | None,
         is_backlog: bool,
-        is_response: bool,
+        stage: Stage,
     ) -> None:
         self._ledger: Final = ledger
         self.flow: Final = flow
         self.cancel = cancel
         self.is_backlog: Final = is_backlog
-        self.is_response: Final = is_response
+        self.stage: Final = stage
         self.size = 0
         self.closes_flow = False
         self.progress_at: float | None = None
@@ -186,6 +200,11 @@ class MemoryReservation:
         self.cancel = None
         self._ledger.release(self)
 
+    def close_and_return(self, outcome: T) -> T:
+        """Like :meth:`close`, for use as a Deferred's callback or errback."""
+        self.close()
+        return outcome
+
 
 class MemoryLedger:
     """
@@ -240,10 +259,10 @@ class MemoryLedger:
         cancel: Cancel | None,
         *,
         is_backlog: bool = False,
-        is_response: bool = False,
+        stage: Stage = Stage.BODY,
     ) -> MemoryReservation:
         """Create an empty :class:`MemoryReservation` for a connection."""
-        return MemoryReservation(self, flow, cancel, is_backlog, is_response)
+        return MemoryReservation(self, flow, cancel, is_backlog, stage)
 
     def resize(self, reservation: MemoryReservation, size: int) -> None:
         """
@@ -315,7 +334,7 @@ class MemoryLedger:
             if reservation in self._waiting.get(queue, {}).get(flow, ()):
                 return False
         elif size > SMALL_BYTES:
-            queue = flow.principal, reservation.is_response
+            queue = flow.principal, reservation.stage
             self._requesters[reservation] = queue
             if queue in self._waiting or not self._may_reserve(queue, flow, size):
                 flows = self._waiting.setdefault(queue, {})
@@ -427,8 +446,8 @@ class MemoryLedger:
         Return whether a client has neither sent nor read enough data for too long.
 
         The timeout is shorter if the same client is waiting for more memory. Other
-        clients'
-        waits do not shorten it, or any client could get all slow readers canceled.
+        clients' waits do not shorten it, or any client could get all slow readers
+        canceled.
         """
         since = reservation.progress_at
         if since is None:
@@ -436,8 +455,7 @@ class MemoryLedger:
         principal, waiting = reservation.flow.principal, self._waiting
         is_needed = (
             self.is_memory_scarce
-            or (principal, False) in waiting
-            or (principal, True) in waiting
+            or any((principal, stage) in waiting for stage in Stage)
             # The request for memory may be queued under the client's previous identity,
             # if the client has authenticated since making it.
             or self._requesters.get(reservation) in waiting

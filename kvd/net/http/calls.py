@@ -360,6 +360,8 @@ class Call:
             self._mark_finished()
             self._sink.write_response(response, cors)
             return
+        if self._parsed_request is not None:
+            self._parsed_request.free_body()
         self._sink.write_headers(response.status, response.headers, cors)
         stream = response.begin(self)
         if self.is_finished():

@@ -572,6 +572,7 @@ class Connection:
         self._on_response_complete()
 
     def _open_stream(self, request: Request, response: StreamedResponse) -> None:
+        request.free_body()
         self._chunked = response.length is None and not request.is_http10
         if response.length is None and request.is_http10:
             self._close_after_response = True

@@ -91,10 +91,13 @@ class Request:
         """
         if self.on_applied is None:
             return None
-        # Drop the request body, which may be large: the audit callback keeps the
-        # request alive, possibly after the connection has closed.
-        self.body, self.form = b"", None
+        # The callback keeps the request alive, even after the connection has closed.
+        self.free_body()
         return partial(self.on_applied, self)
+
+    def free_body(self) -> None:
+        """Drop the body, because the request outlives its memory reservation."""
+        self.body, self.form = b"", None
 
 
 class Response(ValueClass):

@@ -107,10 +107,17 @@ def join_into_chunks(texts: Iterable[str]) -> Iterator[bytes]:
         joined.append(text)
         left -= len(text)
         if left <= 0 or len(joined) == _CHUNK_TEXTS_MAX or not text:
-            yield encode("".join(joined))
-            joined.clear()
+            text = ""  # noqa: PLW2901 -- free it while the response is paused
+            yield _take_chunk(joined)
             left = STEP_BYTES
-    yield encode("".join(joined))
+    yield _take_chunk(joined)
+
+
+def _take_chunk(texts: list[str]) -> bytes:
+    """Encode the strings, and empty the list so that a paused response frees them."""
+    chunk = encode("".join(texts))
+    texts.clear()
+    return chunk
 
 
 def escape_in_chunks(data: str | bytes | memoryview | Cause) -> Iterator[str]:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from itertools import chain
 from typing import Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.memory_ledger import Stage
 from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.net.http.response_framing import LENGTH_MAX
@@ -18,12 +20,14 @@ _log: Final = Logger(__name__)
 
 
 def incremental_response(
-    scheduler: Scheduler,
+    admission: AdmissionControl,
     status: int,
     headers: bytes,
     chunks: Iterator[bytes],
     *,
-    buffered_bytes: int,
+    buffered_bytes: int = 0,
+    held_bytes: int = 0,
+    rendering_bytes: int = 0,
     bodiless: bool = False,
 ) -> Deferred[AnyResponse]:
     """
@@ -34,10 +38,19 @@ def incremental_response(
 
     :param chunks: the body. Each chunk must take a bounded time to produce, and may be
         empty.
-    :param buffered_bytes: the memory that stays in use until the last chunk is
-        produced.
+    :param buffered_bytes: the store's memory that ``chunks`` keeps in use. It counts
+        against the client's budget only if the client stops reading.
+    :param held_bytes: the memory that ``chunks`` holds until its first chunk is sent.
+    :param rendering_bytes: the memory that ``chunks`` holds between two chunks.
+        Rendering waits until the client's budget allows it.
     :param bodiless: true for a HEAD request.
     """
+    scheduler, ledger = admission.scheduler, admission.ledger
+    flow = scheduler.current_flow
+    memory = ledger.reserve(flow, None, is_backlog=True, stage=Stage.RENDERING)
+    memory.resize(held_bytes)
+    # One response must not exceed the budget on its own.
+    rendering_bytes = min(rendering_bytes, ledger.budget_bytes // 4)
 
     def render_first_chunks() -> Generator[None, None, AnyResponse]:
         """
@@ -54,24 +67,46 @@ def incremental_response(
             return Response(status, headers, body)
         if bodiless:
             return Response(status, headers, b"", framed=False)
-        writer = partial(BodyWriter, scheduler, chain((body,), chunks), buffered_bytes)
-        return StreamedResponse(status, headers, writer)
+        return StreamedResponse(status, headers, partial(start_writer, body))
 
-    return scheduler.queue_generator(render_first_chunks())
+    def start_writer(body: bytes, outlet: BodySink) -> BodyWriter:
+        writer = BodyWriter(scheduler, _prepend([body], chunks), buffered_bytes, outlet)
+        memory.cancel = lambda _: outlet.abort()
+        # The first chunk stands for the chunks that follow it.
+        memory.resize(rendering_bytes + len(body))
+        writer.stopped.addCallback(memory.close_and_return)
+        return writer
+
+    def release_unless_writing() -> None:
+        if memory.cancel is None:
+            memory.close()
+
+    def finish(outcome: AnyResponse | Failure) -> AnyResponse | Failure:
+        if not isinstance(outcome, StreamedResponse):
+            return memory.close_and_return(outcome)
+        # A transport may drop the response without starting its writer.
+        scheduler.queue_cleanup(release_unless_writing, flow)
+        return outcome
+
+    granted = memory.acquire(rendering_bytes) if rendering_bytes else succeed(None)
+    response: Deferred[AnyResponse] = granted.addCallback(
+        lambda _: scheduler.queue_generator(render_first_chunks(), flow)
+    )
+    return response.addBoth(finish)
 
 
 def whole_or_incremental_response(
-    scheduler: Scheduler,
+    admission: AdmissionControl,
     status: int,
     headers: bytes,
     chunks: Iterator[bytes],
     *,
-    buffered_bytes: int,
+    buffered_bytes: int = 0,
     bodiless: bool = False,
     on_incremental: Callable[[], None] = lambda: None,
 ) -> Response | Deferred[AnyResponse]:
     """
-    Render a small response immediately, or a large one incrementally.
+    Render a small response immediately, or else like :func:`incremental_response`.
 
     The response is immediate if it takes about two chunks at most, and clients have not
     used up their CPU time for this reactor iteration.
@@ -80,19 +115,26 @@ def whole_or_incremental_response(
     """
     body = next(chunks)
     for chunk in chunks:
-        if len(body) > STEP_BYTES or not scheduler.has_time_left(STEP_BYTES):
+        if len(body) > STEP_BYTES or not admission.scheduler.has_time_left(STEP_BYTES):
             on_incremental()
-            rest = chain((body, chunk), chunks)
             return incremental_response(
-                scheduler,
+                admission,
                 status,
                 headers,
-                rest,
+                _prepend([body, chunk], chunks),
                 buffered_bytes=buffered_bytes,
+                held_bytes=len(body) + len(chunk),
                 bodiless=bodiless,
             )
         body += chunk
     return Response(status, headers, body)
+
+
+def _prepend(first: list[bytes], chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Like ``itertools.chain``, but free each of the first chunks once it is used."""
+    while first:
+        yield first.pop(0)
+    yield from chunks
 
 
 class BodyWriter:

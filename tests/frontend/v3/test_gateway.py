@@ -23,6 +23,7 @@ from kvd.store.mvcc.rpc_errors import (
     TIMEOUT,
     RequestRejected,
 )
+from tests.admission import assert_nothing_is_charged, step_clock
 
 RANGE = "/etcdserverpb.KV/Range"
 PUT = "/etcdserverpb.KV/Put"
@@ -247,6 +248,59 @@ def test_large_response_is_rendered_incrementally(port, service):
     assert [base64.b64decode(item["key"]) for item in shown] == [
         item.key for item in kvs
     ]
+
+
+def large_record_response(parsed: list):
+    """Return a response with a 1 MB record, which notes when it is being parsed."""
+    record = pb.RangeResponse(kvs=[pb.KeyValue(value=bytes(10**6))]).SerializeToString()
+
+    def chunks():
+        parsed.append(True)
+        yield record
+
+    return ChunkedMessage(len(record), chunks(), record_bytes_max=len(record))
+
+
+def test_concurrent_large_gateway_responses_wait_for_memory_and_all_complete(
+    make_port, service
+):
+    budget = 16 << 20
+    port = make_port(
+        rpcs={RANGE: Rpc(RANGE, unary=service)}, client_memory_bytes=budget
+    )
+    port.cost_seconds = step_clock()
+    clients, parsed = [port.connect() for _ in range(20)], []
+    for client in clients:
+        service.result = large_record_response(parsed)
+        client.send(post("/v3/kv/range", "{}"))
+    while port.is_due:
+        port.iterate()
+        finished = sum(it.wire.written.endswith(b"0\r\n\r\n") for it in clients)
+        assert (len(parsed) - finished) * 2 * 10**6 <= budget
+    assert [port.read(client.output)[0].status for client in clients] == [200] * 20
+    assert not port.admission.events["shed"]
+    assert port.admission.ledger.used_bytes == 0
+
+
+@pytest.mark.parametrize("iterations", range(4))
+def test_disconnect_at_any_stage_of_a_large_gateway_response_frees_its_memory(
+    make_port, service, iterations
+):
+    port = make_port(
+        rpcs={RANGE: Rpc(RANGE, unary=service)}, client_memory_bytes=16 << 20
+    )
+    port.cost_seconds = step_clock()
+    clients = [port.connect() for _ in range(8)]
+    for client in clients:
+        service.result = large_record_response([])
+        client.send(post("/v3/kv/range", "{}"))
+    for _ in range(4 * iterations):
+        port.iterate()
+    assert port.admission.ledger.used_bytes > 0
+    for client in clients:
+        client.lose()
+    port.settle()
+    assert_nothing_is_charged(port.admission)
 
 
 def test_oversized_transaction_response_is_rejected_with_429_by_the_gateway(

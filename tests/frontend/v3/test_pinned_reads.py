@@ -13,6 +13,7 @@ from kvd.frontend.v3.maintenance import Maintenance
 from kvd.frontend.v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
 from kvd.frontend.v3.quota import Quota
 from kvd.net.admission import memory_ledger
+from kvd.net.admission.memory_ledger import Stage
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
@@ -39,7 +40,7 @@ class Store(ServiceHarness):
     def take_all_memory(self):
         """Make ranges wait until the returned reservation is released."""
         ledger = self.context.admission.ledger
-        memory = ledger.reserve(self.scheduler.current_flow, None, is_response=True)
+        memory = ledger.reserve(self.scheduler.current_flow, None, stage=Stage.RESPONSE)
         memory.acquire(ledger.budget_bytes // 2)
         return memory
 

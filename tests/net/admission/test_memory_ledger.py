@@ -6,7 +6,7 @@ import weakref
 
 import pytest
 
-from kvd.net.admission.memory_ledger import SCARCE_PROGRESS_SECONDS, SMALL_BYTES
+from kvd.net.admission.memory_ledger import SCARCE_PROGRESS_SECONDS, SMALL_BYTES, Stage
 from tests.net.admission.harness import BUDGET, MIB, PROGRESS_SECONDS
 
 
@@ -213,7 +213,7 @@ def test_responses_and_request_bodies_wait_for_memory_in_separate_queues(
     flow = member.flow("10.0.0.1")
     for _ in range(100):
         request(member, flow, "body", MIB)
-    first, second = (member.reserve(flow, "", is_response=True) for _ in range(2))
+    first, second = (member.reserve(flow, "", stage=Stage.RESPONSE) for _ in range(2))
     assert first.acquire(MIB).called
     granted = second.acquire(MIB)
     assert not granted.called

@@ -119,7 +119,8 @@ def test_parser_finds_the_same_requests_as_llhttp(make_port, data):
         path, handler, limit = route(line, fields)
 
         def handled(request):
-            seen.append((line.path + ("?" if line.query else "") + line.query, request))
+            target = line.path + ("?" if line.query else "") + line.query
+            seen.append((target, request.body))
             return handler(request)
 
         return path, handled, limit or 10_000
@@ -128,12 +129,12 @@ def test_parser_finds_the_same_requests_as_llhttp(make_port, data):
     port.connect().send(data)
     for _ in range(10):
         port.settle()
-    assert [len(request.body) for _, request in seen] == [len(b) for b in theirs.bodies]
+    assert [len(body) for _, body in seen] == [len(b) for b in theirs.bodies]
     assert len(seen) == len(theirs.urls)
-    for (target, request), url, body in zip(
+    for (target, received), url, body in zip(
         seen, theirs.urls, theirs.bodies, strict=True
     ):
-        assert request.body == body
+        assert received == body
         if b"%" not in url:
             assert target.encode() == url
 
