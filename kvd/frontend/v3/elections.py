@@ -213,7 +213,9 @@ class _ObserveStream:
             await self._unblocked
 
     def _on_failure(self, failure: Failure) -> None:
-        if self._running is None and isinstance(failure.value, CancelledError):
+        # A canceled read of another service fails with an RPC error.
+        is_canceled = isinstance(failure.value, CancelledError | RequestRejected)
+        if self._running is None and is_canceled:
             return
         self._running = None
         self._outlet.end(translate_failure(failure, "observing an election"))

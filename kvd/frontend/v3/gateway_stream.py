@@ -271,8 +271,11 @@ class GatewayStream:
         Stop the RPC handler and drop unsent responses, because the client has
         disconnected.
         """
-        self._stop_rpc_handler()
+        # Close the call first, because the handler may try to end it as it stops.
+        requests = self._requests
         self._release_resources()
+        if requests is not None:
+            requests.stop()
 
     def finish(self) -> None:
         """End the stream for shutdown, after sending the queued responses."""

@@ -611,6 +611,17 @@ ERROR = (
 )
 
 
+def test_disconnect_before_the_first_response_tolerates_a_handler_that_ends_the_call(
+    port, streams
+):
+    client = port.connect().send(post("/v3/election/observe", "{}"))
+    (stream,) = streams.opened
+    stream.stop = lambda: stream.outlet.end(TIMEOUT)
+    client.lose()
+    port.settle()
+    assert_nothing_is_charged(port.admission)
+
+
 def test_stream_error_before_the_first_response_sets_the_http_status(port, streams):
     streams.rejection = LEASE_NOT_FOUND
     response = call(port, "/v3/watch", CREATE)
