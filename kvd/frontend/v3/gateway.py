@@ -41,13 +41,14 @@ from kvd.frontend.v3.message_json import (
     response_json,
     response_json_chunks,
 )
+from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.admission.timing import RequestTiming
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Client, Request, Response
 from kvd.net.http.long_responses import (
-    incremental_response,
+    streamed_response,
     whole_or_incremental_response,
 )
 from kvd.net.http.port import HttpPort
@@ -282,7 +283,7 @@ class Gateway:
             counts.count_succeeded(timing, self._port.clock.seconds())
             return rendered
 
-        rendered = self._render_response(counts.method, response)
+        rendered = self._render_response(counts.method, response, timing.flow)
         if isinstance(rendered, Deferred):
             return rendered.addCallback(count_success)
         return count_success(rendered)
@@ -296,27 +297,30 @@ class Gateway:
         return error_response(rejection)
 
     def _render_response(
-        self, method: Method, response: Encoded
+        self, method: Method, response: Encoded, flow: Flow
     ) -> AnyResponse | Deferred[AnyResponse]:
-        kind, admission, size = method.response, self._port.admission, 0
+        kind, admission = method.response, self._port.admission
+        size = held_bytes = encoded_size(response)
         if isinstance(response, bytes):
-            size = len(response)
             if size <= SHORT_BYTES and admission.scheduler.has_time_left(size):
                 return Response(200, _HEADERS, response_json(kind, response))
-            if size <= STEP_BYTES:
-                chunks = response_json_chunks(kind, response)
-                return whole_or_incremental_response(admission, 200, _HEADERS, chunks)
-        elif response.is_nested and response.size > NESTED_BYTES_MAX:
+        elif response.is_nested and size > NESTED_BYTES_MAX:
             raise RequestRejected(
                 unsendable_response_error(response.written_revision, _TOO_LONG)
             )
-        return incremental_response(
+        else:
+            held_bytes = 0  # A chunked response shares its records with the store.
+        chunks = response_json_chunks(kind, response)
+        if size <= STEP_BYTES:
+            return whole_or_incremental_response(admission, 200, _HEADERS, chunks)
+        return streamed_response(
             admission,
             200,
             _HEADERS,
-            response_json_chunks(kind, response),
-            held_bytes=size,
-            rendering_bytes=size + parsed_bytes(response),
+            chunks,
+            flow=flow,
+            held_bytes=held_bytes,
+            rendering_bytes=held_bytes + parsed_bytes(response),
         )
 
     # -- streams -----------------------------------------------------------------------

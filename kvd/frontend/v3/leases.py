@@ -77,6 +77,7 @@ class Leases:
         self._failed_keep_alives = 0
         self._next_warning = 0.0
         self._responses = context.long_responses
+        self._scheduler = context.scheduler
         self._randbelow = context.randbelow
         self._quota = quota
         self._authorize = authorize
@@ -141,10 +142,13 @@ class Leases:
 
         The keys are read after the TTL, so the lease may expire between the two reads.
         """
-        lease_id = request.ID
+        lease_id, flow = request.ID, self._scheduler.current_flow
         left = await self.seconds_left(lease_id)
         lease: Lease | None = None
         if left != UNKNOWN:
+            if request.keys:
+                # The leader's response has resumed this call outside the client's flow.
+                await self._scheduler.wait_to_start_request(flow)
             if request.keys or lease_id not in self.machine.leases:
                 await self._member.read_index()
             self._authorize(caller, request)

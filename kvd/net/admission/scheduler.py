@@ -276,11 +276,14 @@ class Scheduler:
             if not flow.is_full:
                 self.resume_delayed_requests(flow)
 
-    def wait_to_start_request(self) -> Deferred[None]:
+    def wait_to_start_request(self, connection: Flow | None = None) -> Deferred[None]:
         """
-        Return a Deferred that fires when the current connection may start a request.
+        Return a Deferred that fires when a connection may start a request.
+
+        :param connection: by default, the one whose work is running. The callbacks of
+            the Deferred are charged to it.
         """
-        flow = self.current_flow
+        flow = connection or self.current_flow
 
         def start() -> None:
             started.callback(None)

@@ -8,15 +8,50 @@ from typing import Final
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.memory_ledger import Stage
+from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.net.http.response_framing import LENGTH_MAX
 
 _log: Final = Logger(__name__)
+
+
+def streamed_response(
+    admission: AdmissionControl,
+    status: int,
+    headers: bytes,
+    chunks: Iterator[bytes],
+    *,
+    flow: Flow,
+    buffered_bytes: int = 0,
+    held_bytes: int = 0,
+    rendering_bytes: int = 0,
+) -> StreamedResponse:
+    """
+    Build a response with chunked encoding, within its client's memory budget.
+
+    :param chunks: the body. Each chunk must take a bounded time to produce, and may be
+        empty.
+    :param flow: the client's connection.
+    :param buffered_bytes: the store's memory that ``chunks`` keeps in use. It counts
+        against the client's budget only if the client stops reading.
+    :param held_bytes: the memory that ``chunks`` holds until its first chunk is sent.
+    :param rendering_bytes: the memory that ``chunks`` holds between two chunks.
+        Rendering waits until the client's budget allows it.
+    """
+    writer = partial(
+        _BudgetedWriter,
+        admission=admission,
+        flow=flow,
+        chunks=chunks,
+        buffered_bytes=buffered_bytes,
+        held_bytes=held_bytes,
+        rendering_bytes=rendering_bytes,
+    )
+    return StreamedResponse(status, headers, writer)
 
 
 def incremental_response(
@@ -26,73 +61,46 @@ def incremental_response(
     chunks: Iterator[bytes],
     *,
     buffered_bytes: int = 0,
-    held_bytes: int = 0,
-    rendering_bytes: int = 0,
     bodiless: bool = False,
+    rendered: bytes = b"",
 ) -> Deferred[AnyResponse]:
     """
     Build a response from an iterator, letting other clients run between chunks.
 
-    As in Go, a short body is sent with ``Content-Length`` and a longer one with chunked
-    encoding.
+    As in Go, a short body is sent with ``Content-Length``. A longer one becomes a
+    :func:`streamed_response`.
 
-    :param chunks: the body. Each chunk must take a bounded time to produce, and may be
-        empty.
-    :param buffered_bytes: the store's memory that ``chunks`` keeps in use. It counts
-        against the client's budget only if the client stops reading.
-    :param held_bytes: the memory that ``chunks`` holds until its first chunk is sent.
-    :param rendering_bytes: the memory that ``chunks`` holds between two chunks.
-        Rendering waits until the client's budget allows it.
     :param bodiless: true for a HEAD request.
+    :param rendered: the start of the body, which precedes ``chunks``.
     """
-    scheduler, ledger = admission.scheduler, admission.ledger
-    flow = scheduler.current_flow
-    memory = ledger.reserve(flow, None, is_backlog=True, stage=Stage.RENDERING)
-    memory.resize(held_bytes)
-    # One response must not exceed the budget on its own.
-    rendering_bytes = min(rendering_bytes, ledger.budget_bytes // 4)
 
-    def render_first_chunks() -> Generator[None, None, AnyResponse]:
-        """
-        Render the start of the body, until it ends or is too long to be sent with
-        ``Content-Length``.
-        """
-        body = b""
-        for chunk in chunks:
-            body += chunk
-            if len(body) > LENGTH_MAX:
-                break
+    def render_first_chunks(body: bytes) -> Generator[None, None, AnyResponse]:
+        """Render the body until it ends, or is too long for ``Content-Length``."""
+        while len(body) <= LENGTH_MAX:
             yield
-        else:
-            return Response(status, headers, body)
+            chunk = next(chunks, None)
+            if chunk is None:
+                return Response(status, headers, body)
+            body += chunk
         if bodiless:
             return Response(status, headers, b"", framed=False)
-        return StreamedResponse(status, headers, partial(start_writer, body))
+        return streamed_response(
+            admission,
+            status,
+            headers,
+            _prepend([body], chunks),
+            flow=admission.scheduler.current_flow,
+            buffered_bytes=buffered_bytes,
+            held_bytes=len(body),
+        )
 
-    def start_writer(body: bytes, outlet: BodySink) -> BodyWriter:
-        writer = BodyWriter(scheduler, _prepend([body], chunks), buffered_bytes, outlet)
-        memory.cancel = lambda _: outlet.abort()
-        # The first chunk stands for the chunks that follow it.
-        memory.resize(rendering_bytes + len(body))
-        writer.stopped.addCallback(memory.close_and_return)
-        return writer
-
-    def release_unless_writing() -> None:
-        if memory.cancel is None:
-            memory.close()
-
-    def finish(outcome: AnyResponse | Failure) -> AnyResponse | Failure:
-        if not isinstance(outcome, StreamedResponse):
-            return memory.close_and_return(outcome)
-        # A transport may drop the response without starting its writer.
-        scheduler.queue_cleanup(release_unless_writing, flow)
-        return outcome
-
-    granted = memory.acquire(rendering_bytes) if rendering_bytes else succeed(None)
-    response: Deferred[AnyResponse] = granted.addCallback(
-        lambda _: scheduler.queue_generator(render_first_chunks(), flow)
-    )
-    return response.addBoth(finish)
+    steps = render_first_chunks(rendered)
+    try:
+        # A long start must not wait for CPU time before its memory is counted.
+        next(steps)
+    except StopIteration as finished:
+        return succeed(finished.value)
+    return admission.scheduler.queue_generator(steps)
 
 
 def whole_or_incremental_response(
@@ -121,10 +129,10 @@ def whole_or_incremental_response(
                 admission,
                 status,
                 headers,
-                _prepend([body, chunk], chunks),
+                chunks,
                 buffered_bytes=buffered_bytes,
-                held_bytes=len(body) + len(chunk),
                 bodiless=bodiless,
+                rendered=body + chunk,
             )
         body += chunk
     return Response(status, headers, body)
@@ -141,6 +149,7 @@ class BodyWriter:
     """
     Writes a large response body one chunk at a time, while the client keeps reading.
 
+    :param flow: the connection to charge, by default the one whose work is running.
     :ivar buffered_bytes: the memory that stays in use until the last chunk is written.
     :ivar stopped: fires when the body is complete or has been abandoned.
     """
@@ -153,12 +162,14 @@ class BodyWriter:
         chunks: Iterator[bytes],
         buffered_bytes: int,
         outlet: BodySink,
+        flow: Flow | None = None,
     ) -> None:
         self.buffered_bytes = buffered_bytes
         self.stopped: Deferred[None] = Deferred()
         self._scheduler = scheduler
         self._chunks: Iterator[bytes] | None = chunks
         self._outlet = outlet
+        self._flow = flow
         self._is_waiting = False  # writing the next chunk is already scheduled
         self.resume()
 
@@ -167,7 +178,7 @@ class BodyWriter:
         if self._chunks is None or self._is_waiting or self._outlet.is_blocked:
             return
         self._is_waiting = True
-        self._scheduler.queue_task(self._write_next_chunk)
+        self._scheduler.queue_task(self._write_next_chunk, self._flow)
 
     def stop(self) -> None:
         """Drop the remaining chunks, for example after a disconnect."""
@@ -194,3 +205,56 @@ class BodyWriter:
             self.stop()
             self._outlet.abort()
         self.resume()
+
+
+class _BudgetedWriter(BodyWriter):
+    """
+    A :class:`BodyWriter` that reserves the memory of a :func:`streamed_response`.
+
+    The reservation must not be a backlog. A connection with a backlog does not resume
+    its writers, so this one could wait for itself.
+    """
+
+    def __init__(
+        self,
+        outlet: BodySink,
+        *,
+        admission: AdmissionControl,
+        flow: Flow,
+        chunks: Iterator[bytes],
+        buffered_bytes: int,
+        held_bytes: int,
+        rendering_bytes: int,
+    ) -> None:
+        ledger = admission.ledger
+        # One response must not exceed the budget on its own.
+        self._rendering_bytes = min(rendering_bytes, ledger.budget_bytes // 4)
+        self._memory = ledger.reserve(flow, self._abort, stage=Stage.RENDERING)
+        self._memory.resize(held_bytes)
+        self._has_memory = not rendering_bytes or self._memory.request(
+            self._rendering_bytes, self._on_granted
+        )
+        super().__init__(admission.scheduler, chunks, buffered_bytes, outlet, flow)
+
+    def _on_granted(self) -> None:
+        self._has_memory = True
+        self.resume()
+
+    def resume(self) -> None:
+        """Schedule the next chunk, unless the writer is still waiting for memory."""
+        if self._has_memory:
+            super().resume()
+
+    def _write_next_chunk(self) -> None:
+        if self._chunks is not None:
+            self._memory.resize(self._rendering_bytes)
+        super()._write_next_chunk()
+
+    def stop(self) -> None:
+        """Drop the remaining chunks, and release their memory."""
+        self._memory.close()
+        super().stop()
+
+    def _abort(self, _is_shed: bool) -> None:
+        self.stop()
+        self._outlet.abort()

@@ -110,7 +110,7 @@ class Member:
 
     def post(self, address: str, path: str, document: object) -> Client:
         """Send a gateway request over HTTP/1, without running the reactor."""
-        body = json.dumps(document, default=lambda data: b64encode(data).decode())
+        body = _to_json(document)
         head = f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}"
         return Client(self, address).send(f"{head}\r\n\r\n{body}")
 
@@ -129,6 +129,10 @@ class Member:
         self.ledger.budget_bytes = budget_bytes
 
 
+def _to_json(document: object) -> str:
+    return json.dumps(document, default=lambda data: b64encode(data).decode())
+
+
 def response_of(client: Client):
     """Return the only response that an HTTP/1 client has received."""
     (response,) = parse_responses(client.output)
@@ -143,7 +147,7 @@ class GrpcCall:
     """
 
     id: int
-    method: pb.Method
+    method: pb.Method | None
     unsent: memoryview
     is_last: bool
     is_reading: bool
@@ -215,6 +219,15 @@ class GrpcConnection:
         )
         self.calls[call.id], self._sending[call] = call, None
         self._send(frames.HEADERS, END_HEADERS, call.id, self._blocks[path])
+        return call
+
+    def post(self, path: str, document: object) -> GrpcCall:
+        """Start a gateway request. Its response body arrives in ``data``."""
+        body = memoryview(_to_json(document).encode())
+        call = GrpcCall(2 * len(self.calls) + 1, None, body, True, True)
+        self.calls[call.id], self._sending[call] = call, None
+        fields = [(":method", "POST"), (":scheme", "http"), (":path", f"/v3/{path}")]
+        self._send(frames.HEADERS, END_HEADERS, call.id, block(fields))
         return call
 
     def grant(self, call: GrpcCall, size: int) -> None:

@@ -240,7 +240,7 @@ def test_large_response_is_rendered_incrementally(port, service):
     parts = [pb.RangeResponse(kvs=[item]).SerializeToString() for item in kvs]
     service.result = ChunkedMessage(sum(map(len, parts)), iter(parts))
     client = port.connect().send(post("/v3/kv/range", "{}"))
-    assert len(client.wire.written) == 0
+    assert b"kvs" not in client.wire.written
     port.settle()
     (response,) = port.read(client.output)
     assert response["Transfer-Encoding"] == "chunked"

@@ -60,7 +60,7 @@ def test_incremental_response_matches_response_rendered_at_once(
 ):
     body = expected_body(large_port, path, **how)
     client = large_port.connect().send(get(target) + get("/a/b"))
-    assert client.output == b""
+    assert b'"action"' not in client.wire.written
     large_port.settle()
     long, short = read(client.output)
     assert (long.status, long.body) == (200, body)

@@ -1,0 +1,84 @@
+"""The memory of HTTP responses that are rendered in steps."""
+
+import json
+from base64 import b64decode
+
+from kvd.store.mvcc import messages as pb
+from tests.client_port import Client
+from tests.frontend.admission.member import MIB, response_of
+
+LARGE = {"key": b"large"}
+
+
+def store_large_value(member):
+    member.call("Put", pb.PutRequest(**LARGE, value=bytes(MIB)))
+
+
+def value_in(body):
+    return b64decode(json.loads(body)["kvs"][0]["value"])
+
+
+def test_concurrent_large_gateway_responses_on_one_http2_connection_all_complete(
+    start_member,
+):
+    member = start_member(client_memory_bytes=32 * MIB)
+    store_large_value(member)
+    client = member.connect("reader")
+    calls = [client.post("kv/range", LARGE) for _ in range(20)]
+    member.settle()
+    assert [value_in(call.data) for call in calls] == [bytes(MIB)] * 20
+    assert set(member.admission.events) == {"throttled"}
+    assert member.peak_bytes <= member.ledger.budget_bytes
+
+
+def test_gateway_response_resumes_after_a_pause_while_memory_is_scarce(start_member):
+    member = start_member()
+    store_large_value(member)
+    hoard = member.hoard("other", member.ledger.budget_bytes // 2 + 1)
+    client = member.post("reader", "kv/range", LARGE)
+    client.wire.capacity = 100_000
+    member.settle()
+    client.wire.client_reads()
+    member.settle()
+    assert value_in(response_of(client).body) == bytes(MIB)
+    hoard.close()
+
+
+def test_gateway_responses_that_wait_behind_a_slow_reader_can_be_shed(start_member):
+    member = start_member(client_memory_bytes=16 * MIB)
+    store_large_value(member)
+    member.fill(3000, bytes(1000))
+    member.post(
+        "attacker", "kv/range", {"key": b"k", "range_end": b"l"}
+    ).wire.capacity = 1000
+    member.settle()
+    # Unfinished uploads use up the attacker's share, so that a queue forms.
+    head = "POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nContent-Length: 1000000\r\n\r\n{"
+    uploads = [Client(member, "attacker").send(head) for _ in range(7)]
+    member.settle()
+    for number in range(30):
+        if number == 3:
+            for upload in uploads:
+                upload.lose()
+        # Each response has its own copy of the previous value.
+        put = LARGE | {"ignore_value": True, "prev_kv": True}
+        member.post("attacker", "kv/put", put)
+        member.settle()
+    assert member.admission.events["shed"]
+    assert member.ledger.used_bytes <= member.ledger.budget_bytes
+
+
+def test_the_key_list_of_a_lease_is_charged_to_the_client_that_requested_it(
+    start_member,
+):
+    member = start_member()
+    member.call("LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=1000))
+    for start in range(0, 2048, 128):
+        keys = [b"%0200d" % number for number in range(start, start + 128)]
+        puts = [{"request_put": {"key": key, "lease": 7}} for key in keys]
+        member.call("Txn", pb.TxnRequest(success=puts))
+    client = member.post("reader", "lease/timetolive", {"ID": 7, "keys": True})
+    client.wire.capacity = 1000
+    member.settle()
+    (reader,) = (it for it in member.admission.principals if "reader" in it.name)
+    assert reader.reserved_bytes == member.ledger.used_bytes > 0
