@@ -150,7 +150,7 @@ class V3Api:
         internal_rpcs = self._with_audit(self.authorization.wrap_rpcs(stored))
         client = ServiceClient(
             internal_rpcs,
-            self.context.clock,
+            self.context.scheduler,
             self.context.long_responses,
             self.context.config.max_request_bytes,
         )

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorTime
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, join_chunks
 from kvd.frontend.v3.long_responses import LongResponses
 from kvd.net.admission.control import SHED
+from kvd.net.admission.scheduler import Scheduler
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import (
     REQUEST_TOO_LARGE,
@@ -46,12 +47,12 @@ class ServiceClient:
     def __init__(
         self,
         rpcs: Rpcs,
-        clock: IReactorTime,
+        scheduler: Scheduler,
         responses: LongResponses,
         request_bytes_max: int,
     ) -> None:
         self._rpcs: Final = rpcs
-        self._clock: Final = clock
+        self._scheduler: Final = scheduler
         self._responses: Final = responses
         self._request_bytes_max: Final = request_bytes_max
 
@@ -104,7 +105,7 @@ class ServiceClient:
         """
         rpc = self._rpcs["/etcdserverpb.Watch/Watch"]
         assert rpc.open is not None  # noqa: S101 -- Watch is a streaming method
-        events = WatchEvents(self._clock)
+        events = WatchEvents(self._scheduler)
         try:
             events.create_watcher(rpc.open(caller, events), request)
         except RequestRejected as rejected:
@@ -126,12 +127,13 @@ class WatchEvents:
     """
     Receives the responses of an in-process watch call, and queues their events.
 
-    A waiting coroutine resumes in a later reactor iteration, because the store may
-    still be notifying other watchers.
+    A waiting coroutine resumes in a queued task of the client that created the watch,
+    because the store may still be notifying other watchers.
     """
 
-    def __init__(self, clock: IReactorTime) -> None:
-        self._clock: Final = clock
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler: Final = scheduler
+        self._flow: Final = scheduler.current_flow
         self._requests: RequestStream | None = None
         self._events: deque[pb.Event | None] = deque()
         self._rejection: Rejection | None = None
@@ -193,7 +195,8 @@ class WatchEvents:
         if self._events or self._rejection is not None:
             waiting, self._waiting = self._waiting, None
             if waiting is not None:
-                self._clock.callLater(0, _fire_unless_canceled, waiting)
+                wake = partial(_fire_unless_canceled, waiting)
+                self._scheduler.queue_task(wake, self._flow)
 
 
 def _fire_unless_canceled(waiting: Deferred[None]) -> None:

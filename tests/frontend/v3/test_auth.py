@@ -67,7 +67,10 @@ class Cluster(ServiceHarness):
         protect = self.authorization.wrap_rpcs
         locks = Locks(
             ServiceClient(
-                protect(stored), self.clock, self.context.long_responses, 1 << 20
+                protect(stored),
+                self.context.scheduler,
+                self.context.long_responses,
+                1 << 20,
             )
         )
         self.rpcs = protect(

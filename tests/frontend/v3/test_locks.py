@@ -37,7 +37,7 @@ class LockHarness:
         admission = AdmissionControl(self.clock, AfterReading(self.clock), Config())
         responses = LongResponses(admission, self.clock)
         client = ServiceClient(
-            self.store.rpcs, self.clock, responses, Config().max_request_bytes
+            self.store.rpcs, admission.scheduler, responses, Config().max_request_bytes
         )
         self.rpcs = {
             **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
