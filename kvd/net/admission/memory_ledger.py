@@ -340,6 +340,7 @@ class MemoryLedger:
                 flows = self._waiting.setdefault(queue, {})
                 flows.setdefault(flow, {})[reservation] = size, granted
                 self._report(flow.principal, "throttled")
+                self._schedule_stall_check(_SWEEP_SECONDS)
                 return False
             self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
         reservation.resize(size)
@@ -403,7 +404,7 @@ class MemoryLedger:
         self._schedule_stall_check(_SWEEP_SECONDS)
 
     def _schedule_stall_check(self, seconds: float) -> None:
-        if self._watched and self._sweep_call is None:
+        if (self._watched or self._waiting) and self._sweep_call is None:
             self._sweep_call = self._clock.callLater(
                 seconds, self._cancel_stalled_requests
             )
@@ -425,6 +426,9 @@ class MemoryLedger:
             if self._clock.seconds() >= until:
                 pause = 0.0
                 break
+        # A release wakes only its own queue, but other clients free memory too.
+        for queue in list(self._waiting):
+            self._grant_waiting_requests(queue)
         self._schedule_stall_check(pause)
 
     def _stalled_reservations(self, now: float) -> list[MemoryReservation]:

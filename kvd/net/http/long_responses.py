@@ -231,9 +231,7 @@ class _BudgetedWriter(BodyWriter):
         self._rendering_bytes = min(rendering_bytes, ledger.budget_bytes // 4)
         self._memory = ledger.reserve(flow, self._abort, stage=Stage.RENDERING)
         self._memory.resize(held_bytes)
-        self._has_memory = not rendering_bytes or self._memory.request(
-            self._rendering_bytes, self._on_granted
-        )
+        self._has_memory = not rendering_bytes
         super().__init__(admission.scheduler, chunks, buffered_bytes, outlet, flow)
 
     def _on_granted(self) -> None:
@@ -241,7 +239,10 @@ class _BudgetedWriter(BodyWriter):
         self.resume()
 
     def resume(self) -> None:
-        """Schedule the next chunk, unless the writer is still waiting for memory."""
+        """Schedule the next chunk, once the client reads and the memory is granted."""
+        if not (self._has_memory or self._outlet.is_blocked or self._chunks is None):
+            size = self._rendering_bytes
+            self._has_memory = self._memory.request(size, self._on_granted)
         if self._has_memory:
             super().resume()
 

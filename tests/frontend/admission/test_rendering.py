@@ -3,6 +3,11 @@
 import json
 from base64 import b64decode
 
+from twisted.web.client import readBody
+
+from kvd.embedding.inprocess import InProcessResponse
+from kvd.frontend.v3.service_client import ServiceClient
+from kvd.net.http.calls import CallRequest
 from kvd.store.mvcc import messages as pb
 from tests.client_port import Client
 from tests.frontend.admission.member import MIB, response_of
@@ -82,3 +87,61 @@ def test_the_key_list_of_a_lease_is_charged_to_the_client_that_requested_it(
     member.settle()
     (reader,) = (it for it in member.admission.principals if "reader" in it.name)
     assert reader.reserved_bytes == member.ledger.used_bytes > 0
+
+
+def test_waiting_response_starts_once_another_client_has_freed_memory(start_member):
+    member = start_member()
+    store_large_value(member)
+    member.fill(3000, bytes(1000))
+    download = member.post("app", "kv/range", {"key": b"k", "range_end": b"l"})
+    download.wire.capacity = 1000
+    member.settle()
+    hoard = member.hoard("other", member.ledger.budget_bytes - MIB)
+    waiting = member.post("app", "kv/range", LARGE)
+    member.settle()
+    assert b"kvs" not in waiting.wire.written
+    hoard.close()
+    member.wait(2)
+    assert value_in(response_of(waiting).body) == bytes(MIB)
+    assert download.end == "open"
+
+
+def test_unread_in_process_responses_do_not_delay_later_ones(start_member):
+    member = start_member(client_memory_bytes=32 * MIB)
+    store_large_value(member)
+    request = CallRequest(
+        method=b"POST",
+        target=b"/v3/kv/range",
+        fields=[(b"Host", b"k")],
+        body=lambda _: b'{"key": "bGFyZ2U="}',
+    )
+    responses = [InProcessResponse(request, member.clock) for _ in range(10)]
+    for response in responses:
+        member.site.submit(response.call)
+        response.mark_request_submitted()
+        member.settle()
+    body = readBody(responses[-1])
+    member.settle()
+    assert value_in(body.result) == bytes(MIB)
+    for response in responses:
+        response.call.cancel()
+
+
+def test_waiting_lock_call_resumes_on_the_cpu_time_of_its_client(
+    start_member, monkeypatch
+):
+    member = start_member()
+    member.call("LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=1000))
+    member.call("Put", pb.PutRequest(key=b"name/holder"))
+    waiter = member.post("waiter", "lock/lock", {"name": b"name", "lease": 7})
+    member.settle()
+    charged, read = [], ServiceClient.range
+
+    def record_principal(*arguments):
+        charged.append(member.admission.scheduler.current_flow.principal.name)
+        return read(*arguments)
+
+    monkeypatch.setattr(ServiceClient, "range", record_principal)
+    member.call("DeleteRange", pb.DeleteRangeRequest(key=b"name/holder"))
+    assert response_of(waiter).status == 200
+    assert set(charged) == {"address waiter"}
