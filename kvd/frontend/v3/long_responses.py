@@ -27,6 +27,9 @@ Tracker: TypeAlias = Callable[[Deferred[T]], Deferred[T]]
 SHED_ERROR: Final = Rejection(Status.RESOURCE_EXHAUSTED, SHED)
 """The error for a call that is canceled to free memory before it changed anything."""
 
+# The memory of the Deferreds and callbacks of a computation that waits for its budget.
+_WAITING_BYTES: Final = 4 << 10
+
 
 class AutoReleasedMemory:
     """
@@ -109,6 +112,7 @@ class LongResponses:
         # the client memory budget on its own.
         size = min(size, self._ledger.budget_bytes // 4)
         if written is None:
+            memory.resize(_WAITING_BYTES)
             granted = memory.acquire(size)
         else:
             memory.resize(size)

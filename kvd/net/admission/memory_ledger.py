@@ -336,7 +336,8 @@ class MemoryLedger:
         elif size > SMALL_BYTES:
             queue = flow.principal, reservation.stage
             self._requesters[reservation] = queue
-            if queue in self._waiting or not self._may_reserve(queue, flow, size):
+            more = size - reservation.size
+            if queue in self._waiting or not self._may_reserve(queue, flow, more):
                 flows = self._waiting.setdefault(queue, {})
                 flows.setdefault(flow, {})[reservation] = size, granted
                 self._report(flow.principal, "throttled")
@@ -381,7 +382,7 @@ class MemoryLedger:
         while flows := self._waiting.get(queue):
             flow = next(iter(flows))
             reservation, (size, granted) = next(iter(flows[flow].items()))
-            if not self._may_reserve(queue, flow, size):
+            if not self._may_reserve(queue, flow, size - reservation.size):
                 return
             # Move this connection to the back of the wait queue, so that memory is
             # granted round-robin.
