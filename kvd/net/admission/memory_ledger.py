@@ -483,9 +483,20 @@ class MemoryLedger:
         """
         Cancel the top memory users' requests until an eighth of the budget is free.
         """
-        self._is_shedding = False
+        # The flag stays set meanwhile. Error responses need memory too, and each would
+        # otherwise schedule another round in the same reactor iteration.
+        is_done = True
+        try:
+            is_done = self._shed_for_one_time_slice()
+        finally:
+            self._is_shedding = not is_done
+        if not is_done:
+            self._clock.callLater(0, self._cancel_largest_memory_users)
+
+    def _shed_for_one_time_slice(self) -> bool:
+        """Cancel requests, and return False if time ran out before enough were."""
         if self.used_bytes <= self.budget_bytes:
-            return
+            return True
         target_bytes = self.budget_bytes - self.budget_bytes // 8
         flows = sorted(self._by_flow, key=_memory_usage, reverse=True)
         until = self._clock.seconds() + _CANCEL_SECONDS
@@ -500,11 +511,10 @@ class MemoryLedger:
                 # it as freed, so that smaller requests are not canceled instead.
                 target_bytes += reservation.size
                 if self.used_bytes <= target_bytes:
-                    return
+                    return True
                 if self._clock.seconds() >= until:
-                    self._is_shedding = True
-                    self._clock.callLater(0, self._cancel_largest_memory_users)
-                    return
+                    return False
+        return True
 
     def _cancel_reservation(
         self, reservation: MemoryReservation, *, is_shed: bool
