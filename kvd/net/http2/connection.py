@@ -305,7 +305,12 @@ class Http2Connection:
         lock.
         """
         streams.reverse()
-        self._apply_to_remaining_streams(streams, action)
+        apply = partial(self._apply_to_remaining_streams, streams, action)
+        # Even one stream per connection is too much if hundreds close at once.
+        if streams and self._closing and not self._scheduler.has_time_left():
+            self._scheduler.queue_cleanup(apply, self._flow)
+        else:
+            apply()
 
     def _apply_to_remaining_streams(
         self, streams: list[Stream], action: Callable[[Stream], None]
