@@ -240,11 +240,11 @@ class _MultiFrameRequest(StreamReceiver):
                 stream, TRUNCATED_MESSAGE if reader.unread_bytes else MISSING_REQUEST
             )
         else:
-            # The request came in one compressed frame, so its memory is not reserved
-            # yet.
+            bodies, size = stream.layer.bodies, len(self._body)
+            # A request that came in one compressed frame has no memory reserved yet.
             if stream.request_memory is None:
-                stream.layer.count_stream_memory(stream, len(self._body))
-            stream.layer.bodies.on_body_complete(stream, len(self._body))
+                stream.request_memory = bodies.reserve_extra_memory(stream, size)
+            bodies.on_body_complete(stream, size)
             self._method.call(stream, self._body)
 
     def time_out(self, stream: Stream) -> None:

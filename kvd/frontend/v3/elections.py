@@ -70,6 +70,7 @@ class Elections:
 
         :raises RequestRejected: the candidate's key no longer exists.
         """
+        self._client.check_write_size(2 * len(leader.key) + len(value))
         put = pb.PutRequest(key=leader.key, value=value, lease=leader.lease)
         is_leader = compare_create_revision(leader.key, leader.rev)
         txn = pb.TxnRequest(
