@@ -85,15 +85,25 @@ def stall_disk(pid: int, seconds: float) -> None:
             for thread in {*map(int, os.listdir(f"/proc/{pid}/task"))} - stopped:
                 file = Path(f"/proc/{pid}/task/{thread}/syscall")
                 with suppress(FileNotFoundError, ProcessLookupError):  # it has exited
-                    if file.read_text(encoding="ascii").split()[0] in syncs:
+                    if _system_call(file) in syncs:
                         trace(_SEIZE, thread, 0, 0)
                         trace(_INTERRUPT, thread, 0, 0)
                         os.waitpid(thread, _ANY_THREAD)
-                        stopped.add(thread)
+                        # A thread that has left fsync meanwhile may hold the GIL, and
+                        # would stall the whole process.
+                        if _system_call(file) in syncs:
+                            stopped.add(thread)
+                        else:
+                            trace(_DETACH, thread, 0, 0)
             time.sleep(0.002)
     finally:
         for thread in stopped - {pid}:
             trace(_DETACH, thread, 0, 0)
+
+
+def _system_call(file: Path) -> str:
+    """Return the number of the system call in a thread's ``/proc`` syscall file."""
+    return file.read_text(encoding="ascii").split()[0]
 
 
 def kill(server: Server, seconds: float) -> None:
