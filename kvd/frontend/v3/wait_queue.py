@@ -23,7 +23,7 @@ from kvd.store.mvcc.rpc_errors import LOCK_SESSION_EXPIRED, RequestRejected
 LEASE_SECONDS: Final = 60
 """TTL of the lease that is granted to a client that supplies none."""
 
-# How often the transaction that joins a queue contains the queue's name.
+# The number of copies of a queue's name in the transaction that joins the queue.
 _NAMES_IN_JOIN: Final = 7
 
 _log: Final = Logger(__name__)

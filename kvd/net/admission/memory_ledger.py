@@ -57,7 +57,7 @@ is scarce or the same client is waiting for more memory.
 
 class Stage(Enum):
     """
-    What a request needs memory for, in the order in which it does.
+    The phases in which a request needs memory, in the order in which they occur.
 
     Each stage has its own queues. A request keeps the memory of one stage while it
     waits for that of the next, so a shared queue could deadlock.
@@ -483,8 +483,8 @@ class MemoryLedger:
         """
         Cancel the top memory users' requests until an eighth of the budget is free.
         """
-        # The flag stays set meanwhile. Error responses need memory too, and each would
-        # otherwise schedule another round in the same reactor iteration.
+        # Keep ``_is_shedding`` set while canceling. The error responses reserve memory,
+        # and each would otherwise schedule another round in the same reactor iteration.
         is_done = True
         try:
             is_done = self._shed_for_one_time_slice()

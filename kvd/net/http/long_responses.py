@@ -96,7 +96,8 @@ def incremental_response(
 
     steps = render_first_chunks(rendered)
     try:
-        # A long start must not wait for CPU time before its memory is counted.
+        # If ``rendered`` is already too long for Content-Length, finish now. Its memory
+        # would not be counted while it waited in the scheduler's queue.
         next(steps)
     except StopIteration as finished:
         return succeed(finished.value)
@@ -211,8 +212,8 @@ class _BudgetedWriter(BodyWriter):
     """
     A :class:`BodyWriter` that reserves the memory of a :func:`streamed_response`.
 
-    The reservation must not be a backlog. A connection with a backlog does not resume
-    its writers, so this one could wait for itself.
+    The reservation must not set ``is_backlog``. A connection whose backlog is full does
+    not resume its writers, so the writer's own memory could pause it forever.
     """
 
     def __init__(

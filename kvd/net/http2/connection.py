@@ -306,7 +306,8 @@ class Http2Connection:
         """
         streams.reverse()
         apply = partial(self._apply_to_remaining_streams, streams, action)
-        # Even one stream per connection is too much if hundreds close at once.
+        # ``apply`` always handles at least one stream, which would block the reactor if
+        # hundreds of connections closed at once.
         if streams and self._closing and not self._scheduler.has_time_left():
             self._scheduler.queue_cleanup(apply, self._flow)
         else:
