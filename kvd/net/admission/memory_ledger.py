@@ -427,7 +427,7 @@ class MemoryLedger:
             if self._clock.seconds() >= until:
                 pause = 0.0
                 break
-        # A release wakes only its own queue, but other clients free memory too.
+        # Retry all queues, because ``release`` retries only that of its own client.
         for queue in list(self._waiting):
             self._grant_waiting_requests(queue)
         self._schedule_stall_check(pause)
