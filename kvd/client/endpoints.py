@@ -4,40 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Final
-from urllib.parse import quote, urlsplit
 
 from kvd.client.limits import Limits
+from kvd.net.client_core import parse_endpoint
 
-_API_PATHS: Final = ("/v2", "/v2/keys", "/v3")
 
-
-def normalize_endpoint(url: str) -> str:
+def normalize_endpoint(url: str, *, has_tls: bool = False) -> str:
     """
     Normalize an endpoint URL to ``scheme://host:port[/path]``.
 
-    The scheme defaults to ``http``, as in etcdctl. The path is the prefix under which a
-    site or a reverse proxy serves the member.
+    The path is the prefix under which a site or a reverse proxy serves the member.
 
-    :raises ValueError: the URL is not a valid HTTP or HTTPS endpoint.
+    :param has_tls: the client has TLS settings, so the scheme defaults to ``https``.
+    :raises ValueError: the URL is not a valid HTTP or HTTPS endpoint, or would not use
+        the TLS settings.
     """
-    text = url.strip()
-    if "://" not in text:
-        text = f"http://{text}"
-    parts = urlsplit(text)
-    has_extra_parts = parts.query or parts.fragment or parts.username
-    if parts.scheme not in {"http", "https"} or not parts.hostname or has_extra_parts:
-        raise ValueError(f"{url!r} is not of the form http[s]://host:port[/path]")
-    path = quote(parts.path.rstrip("/"), safe="/%:@!$&'()*+,;=")
-    if path.endswith(_API_PATHS):
-        raise ValueError(f"remove the API's own path (/v2 or /v3) from {url!r}")
-    try:
-        port = parts.port or (443 if parts.scheme == "https" else 80)
-        host = parts.hostname.encode("idna").decode("ascii")
-    except ValueError:
-        raise ValueError(f"endpoint {url!r} has an invalid host or port") from None
-    authority_host = f"[{host}]" if ":" in host else host
-    return f"{parts.scheme}://{authority_host}:{port}{path}"
+    endpoint = parse_endpoint(url, has_tls=has_tls)
+    if endpoint.socket_path:
+        raise ValueError(f"{url!r} is a Unix socket; use an http or https endpoint")
+    if has_tls and not endpoint.secure:
+        raise ValueError(f"{url!r} is not encrypted; use https, or omit tls")
+    host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host.lower()
+    return f"{endpoint.scheme}://{host}:{endpoint.port}{endpoint.prefix}"
 
 
 def normalize_endpoints(urls: Iterable[str]) -> tuple[str, ...]:

@@ -3,6 +3,7 @@ Network protocols and listeners, independent of Raft and the stores.
 
 ``http`` and ``http2`` are the server side of HTTP, and ``http_client`` is the client
 side. ``tls`` handles certificates and handshakes, and ``listeners`` opens ports.
+``client_core`` has the endpoint syntax and retry rules that all clients share.
 
 This layer may import ``kvd.config``, ``base`` and ``kvd.errors``.
 """

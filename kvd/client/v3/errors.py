@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from typing import Final
 
 from kvd.client.errors import RequestRejected
 from kvd.client.http_transport import RawResponse
+from kvd.net.client_core import ErrorKind, error_kind, parse_error
 
 
 class Compacted(RequestRejected):
@@ -49,19 +49,13 @@ class AuthenticationFailed(RequestRejected):
     """
 
 
-_ERROR_CLASSES: Final = {
-    "required revision has been compacted": Compacted,
-    "requested lease not found": LeaseNotFound,
-    "permission denied": PermissionDenied,
-    "database space exceeded": NoSpace,
-    "authentication failed": AuthenticationFailed,
+_ERROR_CLASSES: Final[dict[ErrorKind | None, type[RequestRejected]]] = {
+    ErrorKind.COMPACTED: Compacted,
+    ErrorKind.LEASE_NOT_FOUND: LeaseNotFound,
+    ErrorKind.PERMISSION_DENIED: PermissionDenied,
+    ErrorKind.NO_SPACE: NoSpace,
+    ErrorKind.AUTHENTICATION_FAILED: AuthenticationFailed,
 }
-_UNAUTHENTICATED: Final = 16
-_TOKEN_ERROR_MESSAGES: Final = (
-    "invalid auth token",
-    "user name is empty",
-    "revision of auth store is old",
-)
 _HINTS: Final = {
     "CommonName": "use a certificate without a common name",
     "404 page not found": "check that enable-grpc-gateway is set on the server",
@@ -76,33 +70,22 @@ These plain-text errors mean that the request never reached the server's JSON ga
 
 def make_request_error(status: int, message: str, code: int = 0) -> RequestRejected:
     """Create the RequestRejected subclass that matches an error message."""
-    kinds = (kind for text, kind in _ERROR_CLASSES.items() if text in message)
-    return next(kinds, RequestRejected)(status, message, code)
+    error_class = _ERROR_CLASSES.get(error_kind(message), RequestRejected)
+    return error_class(status, message, code)
 
 
 def parse_error_response(response: RawResponse) -> RequestRejected:
-    """
-    Parse an error response, which is JSON or plain text.
-
-    Streaming methods nest the error inside an ``error`` object.
-    """
-    try:
-        document = json.loads(response.body)
-        if isinstance(document.get("error"), dict):
-            document = document["error"]
-        code = document.get("grpc_code") or document["code"]
-        return make_request_error(response.status, str(document["message"]), int(code))
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        message = response.body[:200].decode(errors="replace").strip()
+    """Parse an error response, which is JSON or plain text."""
+    message, code = parse_error(response.body)
+    if code:
+        return make_request_error(response.status, message, code)
     hints = [f" ({hint})" for text, hint in _HINTS.items() if text in message]
     return RequestRejected(response.status, message + "".join(hints))
 
 
 def is_token_error(problem: RequestRejected) -> bool:
     """Return True if the request was rejected because of its auth token."""
-    return problem.code == _UNAUTHENTICATED or any(
-        text in problem.message for text in _TOKEN_ERROR_MESSAGES
-    )
+    return error_kind(problem.message, problem.code) is ErrorKind.INVALID_TOKEN
 
 
 def is_token_error_on_stream_start(problem: RequestRejected) -> bool:

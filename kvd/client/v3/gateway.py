@@ -8,7 +8,6 @@ replace :class:`Gateway`.
 from __future__ import annotations
 
 import json
-from base64 import b64encode
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias, TypeVar
 
@@ -24,11 +23,11 @@ from kvd.client.v3.errors import (
     parse_error_response,
 )
 from kvd.client.v3.streams import ResponseStream, StreamHealthMonitor
+from kvd.net.client_core import ErrorKind, encode_message, error_kind
 
 T = TypeVar("T")
 Message: TypeAlias = Mapping[str, Any]
 """A v3 message, with the field names of etcd's ``rpc.proto``."""
-_AUTH_DISABLED = "authentication is not enabled"
 
 
 class TokenCache:
@@ -58,7 +57,7 @@ class TokenCache:
                 try:
                     self._token = await self._authenticate()
                 except RequestRejected as problem:
-                    if _AUTH_DISABLED not in problem.message:
+                    if error_kind(problem.message) is not ErrorKind.AUTH_DISABLED:
                         raise
                     self._token = ""
             return self._token or ""
@@ -201,10 +200,7 @@ class Gateway:
 
 
 def _build_request(method: str, message: Message, **options: Any) -> Request:  # noqa: ANN401 -- the option types vary
-    body = json.dumps(
-        message, default=lambda data: b64encode(data).decode(), separators=(",", ":")
-    )
-    return Request("POST", f"/v3/{method}", body.encode("ascii"), JSON, **options)
+    return Request("POST", f"/v3/{method}", encode_message(message), JSON, **options)
 
 
 def _parse_response(http_response: RawResponse, read: Callable[[Message], T]) -> T:

@@ -13,6 +13,7 @@ from kvd.client.ownership import Ownership, run_shielded
 from kvd.client.renewal import Renewal, TtlSettings, remove_with_retries
 from kvd.client.retries import Retries
 from kvd.client.v3.gateway import Gateway
+from kvd.net.client_core import ErrorKind, error_kind
 
 _TTL_TO_TIMEOUT_RATIO: Final = 6
 """
@@ -100,7 +101,7 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
             response_seconds=ttl / _TTL_TO_TIMEOUT_RATIO,
         )
     except RequestRejected as problem:
-        if "lease already exists" not in problem.message:
+        if error_kind(problem.message) is not ErrorKind.LEASE_EXISTS:
             raise
         # The lease exists because an earlier attempt succeeded but its response was
         # lost. Its TTL is at least the requested one.

@@ -1,0 +1,219 @@
+"""
+The rules that every client of a cluster follows: the library, kvctl and v3 discovery.
+
+This module parses endpoints, decides whether a request may be sent again, and
+recognizes the server's errors. It is sans-IO and imports only the standard library,
+because kvctl must start quickly.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64encode
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+_URL_PATTERN: Final = re.compile(
+    r"(?:(?P<scheme>[A-Za-z]+)://|//)?"
+    r"(?P<host>[\w.~-]*|\[[0-9a-fA-F:.]+(?:%[\w.~-]+)?\])"
+    r"(?::(?P<port>[0-9]{0,10}))?"
+    r"(?P<path>/(?!/)[^?#]*)?"
+)
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443, "unix": 80, "unixs": 443}
+_API_PATHS: Final = ("/v2", "/v2/keys", "/v3")
+_FIRST_BACKOFF_SECONDS: Final = 0.05
+_BACKOFF_SECONDS_MAX: Final = 2.0
+_UNAUTHENTICATED: Final = 16
+
+
+class Endpoint(NamedTuple):
+    """
+    The client URL of a member, or of a load balancer in front of several.
+
+    :ivar url: the URL as it was given, with a scheme.
+    :ivar scheme: ``http``, ``https``, ``unix`` or ``unixs``.
+    :ivar host: the host in ASCII, without brackets. An IPv6 address may end with ``%``
+        and its zone. Only the host of a Unix socket can be empty.
+    :ivar path: the URL's path, without a trailing slash.
+    """
+
+    url: str
+    scheme: str
+    host: str
+    port: int
+    path: str = ""
+
+    @property
+    def secure(self) -> bool:
+        """True if connections use TLS."""
+        return self.scheme in {"https", "unixs"}
+
+    @property
+    def server_name(self) -> str:
+        """The name for TLS and the Host header, without a zone or a trailing dot."""
+        return self.host.partition("%")[0].rstrip(".")
+
+    @property
+    def socket_path(self) -> str:
+        """
+        The Unix socket path, or an empty string for a TCP endpoint.
+
+        ``unix://host:port`` means the file named ``host:port``, and ``unix:///path``
+        means ``/path``.
+        """
+        if not self.scheme.startswith("unix"):
+            return ""
+        return f"{self.host}:{self.port}" if self.host else self.path
+
+    @property
+    def prefix(self) -> str:
+        """The percent-encoded path that is prepended to every request target."""
+        return "" if self.socket_path else quote(self.path, safe="/%:!$&'()*+,;=")
+
+
+def parse_endpoint(text: str, *, has_tls: bool = False) -> Endpoint:
+    """
+    Parse ``[scheme://]host[:port][/path]``.
+
+    :param has_tls: the user gave TLS settings. A missing scheme then means ``https``
+        instead of ``http``, so that credentials are not sent in clear text.
+    :raises ValueError: the URL is invalid. The message never contains a password.
+    """
+    text = text.strip()
+    expected = "expected http[s]://host:port[/path]"
+    if "@" in text or "?" in text:
+        raise ValueError(
+            f"an endpoint must not contain credentials or a query: {expected}, with "
+            "the user name and password given separately"
+        )
+    invalid = ValueError(f"invalid endpoint {text!r}: {expected}")
+    match = _URL_PATTERN.fullmatch(text)
+    if match is None:
+        raise invalid
+    scheme = (match["scheme"] or ("https" if has_tls else "http")).lower()
+    if scheme not in _DEFAULT_PORTS:
+        raise invalid
+    endpoint = Endpoint(
+        text if match["scheme"] else f"{scheme}://{text.removeprefix('//')}",
+        scheme,
+        # In a URL, the "%" before an IPv6 zone is written as "%25" (RFC 6874).
+        match["host"].strip("[]").replace("%25", "%"),
+        int(match["port"] or _DEFAULT_PORTS[scheme]),
+        (match["path"] or "").rstrip("/"),
+    )
+    if endpoint.socket_path:
+        return endpoint
+    if not endpoint.host or not 0 < endpoint.port < 1 << 16:
+        raise invalid
+    if endpoint.path.endswith(_API_PATHS):
+        raise ValueError(f"remove the API's own path (/v2 or /v3) from {text!r}")
+    try:
+        return endpoint._replace(host=endpoint.host.encode("idna").decode("ascii"))
+    except UnicodeError:
+        raise invalid from None
+
+
+class ErrorKind(Enum):
+    """The errors that clients act on. Each value lists the texts that identify it."""
+
+    AUTH_DISABLED = ("authentication is not enabled",)
+    """Continue without a token, as etcd's client does."""
+    AUTHENTICATION_FAILED = ("authentication failed",)
+    COMPACTED = ("required revision has been compacted",)
+    INVALID_TOKEN = (
+        "invalid auth token",
+        "user name is empty",
+        "revision of auth store is old",
+    )
+    """The request had no effect. Log in again, and repeat the request once."""
+    LEARNER = ("rpc not supported for learner",)
+    LEASE_EXISTS = ("lease already exists",)
+    LEASE_NOT_FOUND = ("requested lease not found",)
+    NO_SPACE = ("database space exceeded",)
+    OVERLOADED = ("too many requests", "stay within client-memory-bytes")
+    PERMISSION_DENIED = ("permission denied",)
+
+
+def error_kind(message: str, code: int = 0) -> ErrorKind | None:
+    """Recognize an error by its message and gRPC status, or return None."""
+    for kind in ErrorKind:
+        if any(text in message for text in kind.value):
+            return kind
+    return ErrorKind.INVALID_TOKEN if code == _UNAUTHENTICATED else None
+
+
+def parse_error(body: bytes) -> tuple[str, int]:
+    """
+    Return the message and gRPC status of an error response from the JSON gateway.
+
+    For any other body, such as a proxy's error page, return its start and 0.
+    """
+    try:
+        document = json.loads(body)
+        # Streaming methods nest the error inside an ``error`` object.
+        if isinstance(document.get("error"), dict):
+            document = document["error"]
+        code = document.get("grpc_code") or document["code"]
+        return str(document["message"]), int(code)
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        return body[:200].decode(errors="replace").strip(), 0
+
+
+def encode_message(message: Mapping[str, object]) -> bytes:
+    """Encode a v3 request for the JSON gateway. Binary fields must be bytes."""
+    text = json.dumps(
+        message, default=lambda data: b64encode(data).decode(), separators=(",", ":")
+    )
+    return text.encode("ascii")
+
+
+class Verdict(Enum):
+    """What one attempt at a request means for the next."""
+
+    FINAL = auto()
+    """The response is the result, even if it is an error."""
+    OVERLOADED = auto()
+    """The request had no effect. Repeat it after :func:`backoff_seconds`."""
+    NOT_APPLIED = auto()
+    """The request had no effect, or was never sent. Try another member."""
+    UNKNOWN = auto()
+    """The request may take effect. This is also the verdict on a lost response."""
+
+    def allows_retry(self, *, idempotent: bool) -> bool:
+        """Return whether the request may be sent again."""
+        return idempotent if self is Verdict.UNKNOWN else self is not Verdict.FINAL
+
+
+def classify_response(status: int, body: bytes, retry_after: str = "") -> Verdict:
+    """
+    Return the verdict on an HTTP response of the v2 or v3 API.
+
+    :param retry_after: the ``Retry-After`` header, if there is one.
+    """
+    if status < 400:
+        return Verdict.FINAL
+    message, code = parse_error(body)
+    kind = error_kind(message)
+    # Status 429 also reports conditions that a retry cannot fix, such as a full store.
+    # A member never returns it for a write that it has applied.
+    if status == 429 and (retry_after or kind is ErrorKind.OVERLOADED):
+        return Verdict.OVERLOADED
+    # Require a gRPC status, because a v2 error can quote any key or value.
+    if code and kind is ErrorKind.LEARNER:
+        return Verdict.NOT_APPLIED
+    return Verdict.FINAL if status < 500 else Verdict.UNKNOWN
+
+
+def backoff_seconds(retries: int, retry_after: str = "") -> float:
+    """
+    Return the minimum delay before a request to an overloaded member is repeated.
+
+    :param retries: how often the request has been repeated so far.
+    :param retry_after: the ``Retry-After`` header (RFC 9110 10.2.3), if there is one.
+    """
+    doubled = _FIRST_BACKOFF_SECONDS * 2.0 ** min(retries, 16)
+    requested = float(retry_after) if retry_after.isdecimal() else 0.0
+    return max(min(doubled, _BACKOFF_SECONDS_MAX), requested)

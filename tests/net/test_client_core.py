@@ -1,0 +1,71 @@
+"""Tests the endpoint syntax and retry rules that all clients share."""
+
+import json
+
+import pytest
+
+from kvd.net.client_core import (
+    ErrorKind,
+    Verdict,
+    backoff_seconds,
+    classify_response,
+    error_kind,
+    parse_endpoint,
+)
+from kvd.store.mvcc import rpc_errors
+
+LEARNER = rpc_errors.NOT_SUPPORTED_FOR_LEARNER.text
+
+
+@pytest.mark.parametrize("text", ["a:1", "//a:1", "10.0.0.1:2379", "[::1]:1", "a"])
+def test_missing_scheme_follows_the_tls_settings(text):
+    assert parse_endpoint(text).scheme == "http"
+    assert parse_endpoint(text, has_tls=True).scheme == "https"
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["u:secret@a", "ftp://:secret@a", "http://u:1/secret@a", "a?password=secret"],
+)
+def test_rejected_endpoint_is_not_echoed_with_its_password(text):
+    with pytest.raises(ValueError, match="credentials") as caught:
+        parse_endpoint(text)
+    assert "secret" not in str(caught.value)
+
+
+def test_unix_endpoint_names_a_file():
+    assert parse_endpoint("unix://a:0").socket_path == "a:0"
+    assert parse_endpoint("unixs:///run/v3").socket_path == "/run/v3"
+
+
+@pytest.mark.parametrize(
+    ("status", "document", "verdict"),
+    [
+        (200, {"code": 9, "message": LEARNER}, Verdict.FINAL),
+        (412, {"code": 9, "message": LEARNER}, Verdict.NOT_APPLIED),
+        (503, {"error": {"grpc_code": 14, "message": LEARNER}}, Verdict.NOT_APPLIED),
+        (412, {"errorCode": 101, "cause": LEARNER}, Verdict.FINAL),
+        (429, {"code": 8, "message": "too many requests"}, Verdict.OVERLOADED),
+        (429, {"code": 8, "message": rpc_errors.NO_SPACE.text}, Verdict.FINAL),
+        (503, {"code": 14, "message": "request timed out"}, Verdict.UNKNOWN),
+        (502, "<html>", Verdict.UNKNOWN),
+    ],
+)
+def test_verdict_on_a_response(status, document, verdict):
+    assert classify_response(status, json.dumps(document).encode()) is verdict
+
+
+def test_write_is_repeated_only_if_it_had_no_effect():
+    safe = {verdict for verdict in Verdict if verdict.allows_retry(idempotent=False)}
+    assert safe == {Verdict.OVERLOADED, Verdict.NOT_APPLIED}
+
+
+def test_every_error_kind_matches_an_error_of_the_server():
+    known = vars(rpc_errors).values()
+    errors = [error for error in known if isinstance(error, rpc_errors.Rejection)]
+    assert {error_kind(error.text) for error in errors} == {*ErrorKind, None}
+
+
+def test_overload_backoff_is_capped_unless_the_server_requests_more():
+    assert [backoff_seconds(count) for count in (0, 1, 9999)] == [0.05, 0.1, 2]
+    assert backoff_seconds(0, "7") == 7
