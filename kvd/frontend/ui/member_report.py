@@ -25,6 +25,7 @@ BAD_JSON: Final = (KeyError, TypeError, ValueError, OverflowError, RecursionErro
 
 METRICS: Final = frozenset(
     {
+        "etcd_debugging_mvcc_watcher_total",
         "etcd_disk_wal_fsync_duration_seconds_bucket",
         "etcd_network_peer_round_trip_time_seconds_count",
         "etcd_network_peer_round_trip_time_seconds_sum",
@@ -91,6 +92,12 @@ class MemberReport:
         """Return the value of an unlabeled metric as an integer, or None."""
         value = self.metric(name)
         return None if value is None else int(value)
+
+    def watch_count(self) -> int | None:
+        """Return the number of open v2 and v3 watches, or None if it is unknown."""
+        v2 = self.int_metric("kvd_watches")
+        v3 = self.int_metric("etcd_debugging_mvcc_watcher_total")
+        return None if v2 is None else v2 + (v3 or 0)
 
     def adjust_for_clock_offset(self, ahead: int) -> MemberReport:
         """

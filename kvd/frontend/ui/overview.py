@@ -238,7 +238,7 @@ class ClusterOverview:
             "behind": behind,
             "sync_ms": report.sync_ms,
             "round_trip_ms": self._round_trip_ms(member_id),
-            "watches": report.int_metric("kvd_watches"),
+            "watches": report.watch_count(),
             "memory": report.memory,
             "disk_free": report.int_metric("kvd_disk_free_bytes"),
             "up": (self.now - report.began) / 1000,

@@ -99,6 +99,7 @@ def metrics(node):
         ("kvd_out_of_space", ()): float(status.out_of_space),
         ("kvd_disk_free_bytes", ()): float(node.disk_space.free_bytes or 0),
         ("kvd_watches", ()): 4.0,
+        ("etcd_debugging_mvcc_watcher_total", ()): 3.0,
     }
     for item in status.raft.progress:
         to = (("To", f"{item.member_id:x}"),)

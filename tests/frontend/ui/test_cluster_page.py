@@ -56,6 +56,7 @@ def test_every_member_reports_a_healthy_cluster_as_healthy():
         assert titles(result) == []
         rows = {int(row["id"], 16): row for row in result["members"]}
         assert rows[2]["sync_ms"] == 3.4
+        assert rows[2]["watches"] == 4 + 3  # v2 and v3
         assert rows[leader]["round_trip_ms"] is None
         (follower,) = {1, 2, 3} - {leader, 2} or {3}
         assert (rows[follower]["round_trip_ms"], rows[follower]["behind"]) == (0.5, 0)
