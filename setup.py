@@ -43,7 +43,7 @@ VERSION = (
 # docs/design/compiled.rst explains their coding rules and why others are left out.
 COMPILED = {
     "": "errors",
-    "base": "completion histogram sorted_map after_reading value_class",
+    "base": "completion fsync histogram sorted_map after_reading value_class",
     "base/gocompat": "strings",
     "base/process": "main_loop",
     "frontend/admin": "audit_log request_counts",

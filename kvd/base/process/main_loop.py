@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import Logger
 
 from kvd.base.histogram import Histogram, exponential_bounds
@@ -32,7 +31,9 @@ def use_fast_event_dispatch(reactor: Reactor) -> None:
 
     .. versionadded:: 1.0
     """
-    internals = epoll_internals(reactor) if type(reactor) is EPollReactor else None
+    # Compare by name, because that module can be imported only on Linux.
+    is_epoll = type(reactor).__module__ == "twisted.internet.epollreactor"
+    internals = epoll_internals(reactor) if is_epoll else None
     if internals is None:
         return
     poller, selectables, handle, disconnect = internals

@@ -14,6 +14,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from kvd.base.fsync import fsync
+
 SERVER: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
 CLIENT: Final = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 BOTH: Final = (*SERVER, *CLIENT)
@@ -135,7 +137,7 @@ def write_private_file(path: str, data: bytes) -> None:
     with open(os.open(f"{path}.tmp", flags, 0o600), "wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(file.fileno())
+        fsync(file.fileno())
     os.replace(f"{path}.tmp", path)
 
 

@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, Protocol
 
+from kvd.base.fsync import fdatasync, fsync
+
 
 class AppendFile(Protocol):
     """A file that is open for appending only."""
@@ -216,11 +218,11 @@ class _RealFile:
     def truncate_preallocated(self) -> None:
         with self._add_path_to_errors:
             os.ftruncate(self._descriptor, os.lseek(self._descriptor, 0, os.SEEK_CUR))
-            os.fsync(self._descriptor)
+            fsync(self._descriptor)
 
     def sync(self) -> None:
         try:
-            os.fdatasync(self._descriptor)
+            fdatasync(self._descriptor)
         except OSError:
             with self._add_path_to_errors:
                 raise
@@ -300,12 +302,13 @@ class RealDisk:
     def truncate(self, path: str, size: int) -> None:
         with _open_descriptor(path, os.O_WRONLY) as descriptor:
             os.ftruncate(descriptor, size)
-            os.fsync(descriptor)
+            fsync(descriptor)
 
     def drop_cache(self, path: str) -> None:
         with _open_descriptor(path, os.O_WRONLY) as descriptor:
-            os.fdatasync(descriptor)
-            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+            fdatasync(descriptor)
+            if hasattr(os, "posix_fadvise"):  # macOS lacks it
+                os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def rename(self, old: str, new: str) -> None:
         os.rename(old, new)
@@ -343,7 +346,7 @@ class RealDisk:
 
     def sync_directory(self, path: str) -> None:
         with _open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
-            os.fsync(descriptor)
+            fsync(descriptor)
 
     def lock(self, path: str) -> Lock:
         lock = _RealLock()
@@ -418,7 +421,7 @@ def _write_zeros(descriptor: int, offset: int, size: int) -> None:
     end = offset + size
     while offset < end:
         offset += os.pwrite(descriptor, bytes(min(end - offset, _ZEROS_MAX)), offset)
-    os.fsync(descriptor)
+    fsync(descriptor)
 
 
 def _fallocate(descriptor: int, offset: int, size: int) -> None:

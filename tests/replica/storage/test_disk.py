@@ -186,6 +186,15 @@ def test_file_is_fsynced_before_it_is_evicted_from_the_page_cache(
     assert disk.read(path, 0, 9) == b"one"
 
 
+def test_file_is_fsynced_on_a_system_that_cannot_evict_it(disk, path, monkeypatch):
+    disk.create(path).close()
+    synced = []
+    monkeypatch.setattr(os, "fdatasync", synced.append)
+    monkeypatch.delattr(os, "posix_fadvise")
+    disk.drop_cache(path)
+    assert len(synced) == 1
+
+
 def test_files_can_be_created_renamed_listed_and_removed(disk, path):
     disk.create(path).close()
     with pytest.raises(FileExistsError):

@@ -1,0 +1,43 @@
+"""Flushes files to stable storage with the strongest call that the system offers."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+from typing import Final
+
+# The errors with which a file system reports that it lacks F_FULLFSYNC.
+_UNSUPPORTED: Final = frozenset(
+    {errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL}
+)
+
+
+def fsync(descriptor: int) -> None:
+    """
+    Make the contents and metadata of an open file or directory durable.
+
+    On macOS, ``os.fsync`` leaves the data in the drive's cache, and only
+    ``F_FULLFSYNC`` protects it from a power failure (see its ``fsync(2)`` manual page).
+    Some network file systems lack that call, and get a plain fsync.
+
+    :raises OSError: the data may not be durable. Do not retry the call.
+    """
+    full_fsync = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_fsync is not None:
+        try:
+            fcntl.fcntl(descriptor, full_fsync)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def fdatasync(descriptor: int) -> None:
+    """Like :func:`fsync`, but may skip metadata that reading the file does not need."""
+    if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+        os.fdatasync(descriptor)
+    else:
+        fsync(descriptor)
