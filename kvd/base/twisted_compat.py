@@ -63,7 +63,7 @@ def _require_twisted_internals(owner: type | None, purpose: str, *names: str) ->
 
 def epoll_internals(reactor: object) -> tuple[Any, ...] | None:
     """
-    Return an (e)poll reactor's poller, selectables, dispatch and disconnect methods.
+    Return an epoll reactor's poller, selectables, dispatch and disconnect methods.
 
     Twisted creates a logging context for every event. With a single client, a GET then
     takes 1.35 times the CPU time and 1.2 times the latency (paired, pure-Python build).

@@ -17,14 +17,10 @@ write that was already sent may still be applied.
 from __future__ import annotations
 
 import asyncio
-import os
-import weakref
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
 from contextlib import suppress
-from contextvars import Context
 from functools import partial
-from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast
 
 from twisted.internet.defer import Deferred
 
@@ -59,55 +55,12 @@ T = TypeVar("T")
 R = TypeVar("R", bound="_Resource[Any]")
 
 
-class _EventLoopMailbox:
-    """
-    Lets the reactor thread schedule functions in an asyncio event loop.
-
-    It replaces ``loop.call_soon_threadsafe``, which reads a socket twice per wakeup, by
-    one read of a pipe. In a benchmark, that saved 28 of 566 microseconds per client
-    call.
-    """
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        # Keep the event loop alive, so that no other loop can get the ``id()`` under
-        # which this mailbox is stored in ``_mailboxes``.
-        self._loop = loop
-        self._functions: deque[Callable[[], object]] = deque()
-        self._reader, self._writer = os.pipe()
-        for descriptor in (self._reader, self._writer):
-            os.set_blocking(descriptor, False)
-            weakref.finalize(self, os.close, descriptor).atexit = False
-        # Register the reader in an empty contextvars context. Otherwise the event loop
-        # would keep the first caller's context variables alive.
-        Context().run(loop.add_reader, self._reader, self._run_queued_functions)
-
-    def put(self, function: Callable[[], object]) -> None:
-        """
-        Queue a function to run in the event loop. It never runs if the loop is closed.
-        """
-        self._functions.append(function)
-        # If the pipe is full, the event loop already has a wakeup pending.
-        with suppress(BlockingIOError):
-            os.write(self._writer, b"x")
-
-    def _run_queued_functions(self) -> None:
-        # The wakeup pipe may be empty: after a KeyboardInterrupt, the event loop can
-        # call this method twice for one wakeup.
-        with suppress(BlockingIOError):
-            os.read(self._reader, 4096)
-        while self._functions:
-            self._functions.popleft()()
-
-
-# The mailbox of each asyncio event loop, by the loop's ``id()``. Weak references are
-# enough, because a loop refers to its mailbox until the loop is closed.
-_mailboxes: Final = weakref.WeakValueDictionary[int, _EventLoopMailbox]()
-
-
-def _mailbox_for_loop(loop: asyncio.AbstractEventLoop) -> _EventLoopMailbox:
-    return _mailboxes.get(id(loop)) or _mailboxes.setdefault(
-        id(loop), _EventLoopMailbox(loop)
-    )
+def _call_in_loop(
+    loop: asyncio.AbstractEventLoop, function: Callable[[], object]
+) -> None:
+    """Schedule a function from any thread. It never runs if the loop is closed."""
+    with suppress(RuntimeError):
+        loop.call_soon_threadsafe(function)
 
 
 async def _run_in_reactor_thread(call: Call[T]) -> T:
@@ -120,7 +73,7 @@ async def _run_in_reactor_thread(call: Call[T]) -> T:
             completed.set_result(None)
 
     try:
-        call.submit(partial(_mailbox_for_loop(loop).put, wake_caller))
+        call.submit(partial(_call_in_loop, loop, wake_caller))
         await completed
     except BaseException:
         call.abandon()
@@ -280,8 +233,8 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
     async def __aenter__(self) -> Self:
         self._begin_with_block()
         self._scope = await asyncio.timeout(None).__aenter__()
-        mailbox = _mailbox_for_loop(asyncio.get_running_loop())
-        on_lost = partial(mailbox.put, self._cancel_block_if_lost)
+        loop = asyncio.get_running_loop()
+        on_lost = partial(_call_in_loop, loop, self._cancel_block_if_lost)
         self._session.thread.submit(
             lambda: self._object.when_lost().addCallback(lambda _: on_lost())
         )

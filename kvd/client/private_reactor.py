@@ -7,10 +7,13 @@ A private reactor, and TCP endpoints that avoid installing Twisted's global reac
 
 from __future__ import annotations
 
+import select
+import selectors
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from selectors import EVENT_READ, EVENT_WRITE
+from typing import Any, Final
 
 import attrs
 from twisted.internet.abstract import isIPAddress, isIPv6Address
@@ -20,33 +23,49 @@ from twisted.internet.error import ConnectError, DNSLookupError
 from twisted.internet.interfaces import (
     IProtocol,
     IProtocolFactory,
+    IReactorFDSet,
+    IReadDescriptor,
     IStreamClientEndpoint,
+    IWriteDescriptor,
 )
-from twisted.internet.pollreactor import PollReactor
+from twisted.internet.posixbase import PosixReactorBase
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvd.base.reactor import Reactor
-from kvd.base.twisted_compat import epoll_internals
 
 # Poll for at most this long, so that timers fire soon after the machine wakes from
 # suspend. A poll's timeout does not count the time spent suspended.
 _POLL_SECONDS_MAX: Final = 1.0
 # The minimum connection timeout for each IP address of a host.
 _CONNECT_SECONDS_MIN: Final = 0.5
-_log_failures: Final = Logger().failureHandler("internal error in the client's thread")
+_log: Final = Logger()
+_log_failures: Final = _log.failureHandler("internal error in the client's thread")
 
 
-class PrivateReactor(PollReactor):
+@implementer(IReactorFDSet)
+class PrivateReactor(PosixReactorBase):
     """
-    A reactor that uses ``poll``, as epoll state would be shared with forked children.
+    A reactor that uses ``poll``, or ``select`` where there is no ``poll``.
+
+    An epoll or kqueue set would not survive a fork intact. Twisted's own reactors bind
+    their system call on import, so they block all greenlets if gevent or eventlet
+    patches the standard library later. This one looks it up when it is created.
     """
 
     def __init__(self) -> None:
-        super().__init__()
+        self._selector: selectors.BaseSelector = (
+            selectors.PollSelector()
+            if hasattr(select, "poll")
+            else selectors.SelectSelector()
+        )
+        # The events that each reader or writer waits for. The keys are typed as Any,
+        # because the events determine which interfaces they provide.
+        self._events: dict[Any, int] = {}
         self._wakeups: list[Callable[[], object]] = []
-        self._internals = epoll_internals(self)
+        super().__init__()
 
     def wake_when_idle(self, wake: Callable[[], object]) -> None:
         """
@@ -68,24 +87,56 @@ class PrivateReactor(PollReactor):
                 timeout = self.timeout()
                 while self._wakeups:
                     self._wakeups.pop(0)()
-                self._poll(timeout and min(timeout, _POLL_SECONDS_MAX))
+                self.doIteration(timeout and min(timeout, _POLL_SECONDS_MAX))
 
-    def _poll(self, seconds: float | None) -> None:
-        """
-        Wait for I/O and handle it, like ``doIteration()`` but with less overhead.
+    def doIteration(self, delay: float | None) -> None:
+        """Wait for I/O for at most ``delay`` seconds, and handle it."""
+        for key, ready in self._selector.select(delay):
+            selectable, why = key.data, None
+            try:
+                # Any handler may remove a reader or writer, so check before each call.
+                if ready & self._events.get(selectable, 0) & EVENT_READ:
+                    why = selectable.doRead()
+                if not why and ready & self._events.get(selectable, 0) & EVENT_WRITE:
+                    why = selectable.doWrite()
+            except Exception as error:  # noqa: BLE001 -- as Twisted's own dispatch
+                _log.failure("internal error on one of the client's connections")
+                why = error
+            if why:
+                self._update(selectable, remove=EVENT_READ | EVENT_WRITE)
+                selectable.connectionLost(Failure(why))
 
-        It skips the logging context that Twisted sets up for each event. In a
-        benchmark, that saved 50 of 1,330 microseconds per client call.
-        """
-        if self._internals is None:
-            self.doIteration(seconds)
+    def addReader(self, reader: IReadDescriptor) -> None:
+        self._update(reader, add=EVENT_READ)
+
+    def addWriter(self, writer: IWriteDescriptor) -> None:
+        self._update(writer, add=EVENT_WRITE)
+
+    def removeReader(self, reader: IReadDescriptor) -> None:
+        self._update(reader, remove=EVENT_READ)
+
+    def removeWriter(self, writer: IWriteDescriptor) -> None:
+        self._update(writer, remove=EVENT_WRITE)
+
+    def _update(
+        self,
+        selectable: IReadDescriptor | IWriteDescriptor,
+        *,
+        add: int = 0,
+        remove: int = 0,
+    ) -> None:
+        """Change the events that a reader or writer waits for."""
+        before = self._events.get(selectable, 0)
+        events = (before | add) & ~remove
+        if events == before:
             return
-        poller, selectables, handle, _ = self._internals
-        for descriptor, event in poller.poll(seconds and seconds * 1000):
-            # The handler of an earlier event may have removed this file descriptor from
-            # the reactor.
-            if descriptor in selectables:
-                handle(selectables[descriptor], descriptor, event)
+        if events:
+            change = self._selector.modify if before else self._selector.register
+            change(selectable, events, selectable)
+            self._events[selectable] = events
+        else:
+            del self._events[selectable]
+            self._selector.unregister(selectable)
 
 
 @implementer(IStreamClientEndpoint)

@@ -284,11 +284,11 @@ def test_asyncio_client_keeps_no_descriptors_for_closed_event_loops(settings, ru
 
 def test_blocked_event_loop_never_blocks_the_reactor_thread_or_loses_results():
     async def main():
-        mailbox, delivered = aio._mailbox_for_loop(asyncio.get_running_loop()), []
+        loop, delivered = asyncio.get_running_loop(), []
         for number in numbers:
-            mailbox.put(partial(delivered.append, number))
+            aio._call_in_loop(loop, partial(delivered.append, number))
         done = asyncio.Event()
-        mailbox.put(done.set)
+        aio._call_in_loop(loop, done.set)
         await done.wait()
         return delivered
 

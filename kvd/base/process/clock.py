@@ -8,11 +8,16 @@ from functools import partial
 
 from kvd.base.reactor import Reactor
 
-# Unlike time.monotonic, Linux's CLOCK_BOOTTIME keeps counting during a suspend.
-_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+# These clocks keep counting during a suspend: CLOCK_BOOTTIME on Linux, CLOCK_MONOTONIC
+# on macOS, and time.monotonic on Windows, which has neither.
+_CLOCK: int | None = getattr(
+    time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None)
+)
 # Use functools.partial, which is faster than a Python function, because the clock is
 # read about twenty times per write request.
-_SINCE_BOOT: Callable[[], float] = partial(time.clock_gettime, _CLOCK)
+_SINCE_BOOT: Callable[[], float] = (
+    time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
+)
 
 
 def use_monotonic_clock(
