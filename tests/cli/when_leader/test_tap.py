@@ -137,7 +137,7 @@ def test_all_options_are_parsed_into_settings(tmp_path):
         (["--election=/x", "--ttl=0", "x.tac"], "--ttl must be a whole number"),
         (["--election=/x", "--margin=0", "x.tac"], "--ttl must be a whole number"),
         (["--election=/x", "--margin=16", "x.tac"], "--ttl must be a whole number"),
-        (["--election=/x", "-e", "http://a?b", "x.tac"], "'http://a?b' is not of "),
+        (["--election=/x", "-e", "http://a?b", "x.tac"], "an endpoint must not "),
         (["--election=/x", "-e", ",", "x.tac"], "at least one endpoint is required"),
         (["--election=/x", "--ca-file=no", "x.tac"], "no: No such file or directory"),
         (
