@@ -233,6 +233,10 @@ lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and e
 bench-neighbors: $(TESTS) tools ## measure an ordinary client under each attack, beside etcd 3.5
 	@$(BIN)/python bench/neighbors.py --build '$(CURRENT)'
 
+.PHONY: bench-crowd
+bench-crowd: $(TESTS) tools ## serve thousands of well-behaved clients, beside etcd 3.5; ONLY=EXPRESSION
+	@$(BIN)/python bench/crowd.py --build '$(CURRENT)' --only '$(ONLY)' $(FLAGS)
+
 .PHONY: bench-replicas
 bench-replicas: $(TESTS) tools ## measure the leader's CPU time per read and event with read replicas
 	@$(BIN)/python bench/replicas.py --build '$(CURRENT)'

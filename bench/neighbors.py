@@ -256,11 +256,6 @@ def _term(server: Server) -> int:
     return int(server.fetch("/v2/keys/")[1].get("X-Raft-Term", 0))
 
 
-def _peak_bytes(server: Server) -> int:
-    status = Path(f"/proc/{server.pid}/status").read_text(encoding="ascii")
-    return int(status.partition("VmHWM:")[2].split()[0]) << 10
-
-
 def _is_lease_lost(session: Session) -> bool:
     """A server that cannot tell before the lease would expire has lost it too."""
     try:
@@ -307,7 +302,7 @@ def measure(servers: list[Server], name: str, seconds: float, *, auth: bool) -> 
         lost_leases=lost_leases,
         iteration=longest_iteration(_iterations(servers) - iterations),
         rss_bytes=rss_bytes,
-        peak_bytes=_peak_bytes(leader),
+        peak_bytes=leader.peak_resident_bytes(),
     )
 
 

@@ -130,6 +130,11 @@ class Server(servers.Server):
         with open(f"/proc/{self.pid}/statm", encoding="ascii") as statm:
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
+    def peak_resident_bytes(self) -> int:
+        """Return the largest resident set size that the process has had."""
+        status = Path(f"/proc/{self.pid}/status").read_text(encoding="ascii")
+        return int(status.partition("VmHWM:")[2].split()[0]) << 10
+
 
 def single_member(make: Implementation, directory: Path, **options: object) -> Server:
     """Configure a single-member cluster with fixed IDs, without starting it."""

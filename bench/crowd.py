@@ -1,0 +1,154 @@
+"""
+Measure how kvd and etcd serve hundreds or thousands of well-behaved clients at once.
+
+Run from the root of the project::
+
+    make bench-crowd
+    .venv/bin/python bench/crowd.py --list
+    .venv/bin/python bench/crowd.py --only 'watch grpc|failover' --server kvd
+
+Each row is a new cluster with default options. The command exits with status 1 if kvd
+returns an error in a workload, unless etcd ran and returned one too.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import re
+import resource
+import sys
+import tempfile
+from collections import Counter
+from pathlib import Path
+
+import attrs
+from conditions import CpuTime, Machine, use_build
+from crowd_workloads import WORKLOADS, Crowd, Workload
+
+from kvd.testing.servers import free_ports
+from tests.servers import HOST, Implementation, cluster, kill_all, start_all
+
+# etcd enables the gateway by default, except when it reads a configuration file.
+_OPTIONS = {
+    "enable-grpc-gateway": True,
+    "client-transport-security": {"auto-tls": True},
+}
+_HEADING = (
+    f"{'workload':<48} {'server':<6} {'errors':>6} {'seconds':>7} {'CPU s':>6} "
+    f"{'peak RSS MiB':>12}"
+)
+
+
+@attrs.frozen
+class Result:
+    """
+    The measurements of one workload on one cluster.
+
+    :ivar cpu_seconds: the CPU time of the member that served the clients, including
+        the workload's preparations.
+    :ivar peak_bytes: that member's peak resident memory.
+    """
+
+    errors: Counter[str]
+    seconds: float
+    cpu_seconds: float
+    peak_bytes: int
+
+    def __str__(self) -> str:
+        row = (
+            f"{self.errors.total():>6} {self.seconds:>7.1f} {self.cpu_seconds:>6.1f} "
+            f"{self.peak_bytes >> 20:>12}"
+        )
+        causes = [f"    {count} x {text}" for text, count in self.errors.most_common(5)]
+        return "\n".join([row, *causes])
+
+
+def measure(
+    workload: Workload,
+    make: Implementation,
+    directory: Path,
+    *,
+    etcd: str = "etcd",
+    timeout_seconds: float = 120.0,
+    **options: object,
+) -> Result:
+    """Run a workload on a new cluster, whose members get any further ``options``."""
+    size = 1 if workload.target == "single" else 3
+    servers = cluster(make, directory, size, **_OPTIONS, **options)
+    tls_ports = dict(zip(servers, free_ports(size), strict=True))
+    for server, port in tls_ports.items():
+        server.program = etcd
+        server.options["listen-client-urls"] += f",https://{HOST}:{port}"
+    start_all(servers)
+    try:
+        leader = servers[0].leader_name()
+        servers.sort(key=lambda server: server.name != leader)
+        ports = [tls_ports[server] for server in servers]
+        crowd, target = Crowd(workload, servers, ports, timeout_seconds), servers[-1]
+        before = target.cpu_seconds()
+        seconds = asyncio.run(crowd.run())
+        if not target.running:
+            raise SystemExit(f"{target.name} has exited:\n{target.log_tail()}")
+        cpu_seconds = target.cpu_seconds() - before
+        return Result(crowd.errors, seconds, cpu_seconds, target.peak_resident_bytes())
+    finally:
+        kill_all(servers)
+
+
+def _arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__.strip().partition("\n")[0])
+    add = parser.add_argument
+    add("--only", default="", help="run the workloads that match this expression")
+    add("--list", action="store_true", help="print the workloads' names and exit")
+    add("--server", choices=("kvd", "etcd"), help="run only this server")
+    add("--timeout", type=float, default=120.0, help="the seconds that a client waits")
+    add("--etcd", type=Path, default=Path("build/etcd-3.5"), help="etcd's directory")
+    add("--build", default="", help="the directory of a native build of kvd")
+    add("--data-dir", type=Path, default=Path("build"), help="preferably on a disk")
+    options = parser.parse_args()
+    try:
+        options.names = [name for name in WORKLOADS if re.search(options.only, name)]
+    except re.error as error:
+        parser.error(f"--only must be a regular expression: {error}")
+    if not options.names:
+        parser.error("--only matches no workload; --list prints their names")
+    if options.list:
+        print(*options.names, sep="\n")
+        parser.exit()
+    if options.server != "kvd" and not (options.etcd / "etcd").exists():
+        parser.error(f"no etcd in {options.etcd}; run 'make tools', or set --etcd")
+    return options
+
+
+def main() -> int:
+    options = _arguments()
+    options.data_dir.mkdir(parents=True, exist_ok=True)
+    _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
+    print(f"kvd      {use_build(options.build)}\n\n{_HEADING}", flush=True)
+    load, before = os.getloadavg()[0], CpuTime.now()
+    failures = []
+    for name in options.names:
+        errors = Counter()
+        for server in [options.server] if options.server else ["kvd", "etcd"]:
+            with tempfile.TemporaryDirectory(dir=options.data_dir) as directory:
+                result = measure(
+                    WORKLOADS[name],
+                    Implementation(server),
+                    Path(directory).resolve(),
+                    etcd=str(options.etcd.resolve() / "etcd"),
+                    timeout_seconds=options.timeout,
+                )
+            print(f"{name:<48} {server:<6} {result}", flush=True)
+            errors[server] = result.errors.total()
+        if errors["kvd"] and not errors["etcd"]:
+            failures.append(f"FAILED: {name}")
+    machine = Machine(os.cpu_count() or 1, load, CpuTime.now().others_share(before))
+    print("", *failures, f"machine  {machine}", sep="\n")
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
