@@ -5,6 +5,7 @@ Simple authentication tokens, which are issued through Raft and stored by every 
 from __future__ import annotations
 
 from collections import OrderedDict
+from hashlib import sha256
 from math import inf
 from typing import Final, cast
 
@@ -13,6 +14,7 @@ import attrs
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
+from kvd.store.membership.feature_level import HASHED_TOKENS
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.messages import IssueTokenRequest, Request
 
@@ -27,6 +29,13 @@ authenticate again.
 _FRESHNESS_CHECKS_PER_TTL: Final = 3
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _SECRET_LETTERS: Final = 16
+_HASHED: Final = "sha256:"
+
+
+def _hash_secret(token: str) -> str:
+    """Replace the secret in ``SECRET`` or ``SECRET.INDEX`` with its hash."""
+    secret, dot, index = token.partition(".")
+    return f"{_HASHED}{sha256(secret.encode(errors='replace')).hexdigest()}{dot}{index}"
 
 
 @attrs.define(eq=False, slots=False)
@@ -48,8 +57,8 @@ class SimpleTokens:
 
     def __attrs_post_init__(self) -> None:
         self._ttl_seconds = self._context.config.auth_token_ttl
-        # Each token with its user and the time of its last use; the least recently used
-        # first.
+        # Each hashed token with its user and the time of its last use; the least
+        # recently used first.
         self._tokens: OrderedDict[str, tuple[Principal, float]] = OrderedDict()
         # When the last ReadIndex request was sent, and when the last successful one was
         # sent. All entries committed before the latter have been applied.
@@ -57,20 +66,27 @@ class SimpleTokens:
         self._context.store.token_issued = self._store_token
 
     async def issue(self, principal: Principal) -> str:
-        """Create a random token for a user, and replicate it through the Raft log."""
+        """
+        Create a random token for a user, and replicate its hash through the Raft log.
+
+        The log is copied to backups, so it must not contain anything that logs in.
+        """
         numbers = map(self._context.randbelow, [len(_LETTERS)] * _SECRET_LETTERS)
         secret = "".join([_LETTERS[number] for number in numbers])
-        issue = IssueTokenRequest(user=principal.user, secret=secret)
+        issue = IssueTokenRequest(user=principal.user, secret=_hash_secret(secret))
+        if self._context.store.feature_level < HASHED_TOKENS:
+            issue.secret = secret  # kvd 1.0 would accept the hash as the token.
         caller = Caller()
         caller.principal = principal
         done = await propose(self._context.member, caller, Request(issue_token=issue))
-        return cast(str, done.value)
+        return secret + cast(str, done.value).removeprefix(issue.secret)
 
     def verify(self, token: str) -> Principal | None:
         """Return the user of a token, or None if it is unknown or has expired."""
         now = self._context.clock.seconds()
         if now - self._requested_at > self._ttl_seconds / _FRESHNESS_CHECKS_PER_TTL:
             self._request_read_index(now)
+        token = _hash_secret(token)
         known = self._tokens.pop(token, None)
         if known is None:
             return None
@@ -93,6 +109,8 @@ class SimpleTokens:
 
     def _store_token(self, token: str, principal: Principal, time_ns: int) -> None:
         """Store a new token, and evict up to two expired or excess ones."""
+        if not token.startswith(_HASHED):
+            token = _hash_secret(token)
         now = self._context.clock.seconds()
         age = (self._context.wall_time_ns() - time_ns) / 1e9
         issued = min(now, max(now - age, self._current_at))

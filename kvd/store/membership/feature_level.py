@@ -9,6 +9,7 @@ level  features added
 3      learners that are not promoted automatically
 4      v3 users and roles
 5      key imports with revisions; lease owners; revision bumps after restore;
+       hashed login tokens;
        ``max-learners``; autopilot's member attributes and demotions; read replicas
 =====  ======================================================================
 
@@ -32,6 +33,8 @@ IMPORTS: Final = 5
 LEASE_OWNERS: Final = 5
 
 REVISION_BUMP: Final = 5
+
+HASHED_TOKENS: Final = 5
 
 LEARNER_LIMIT: Final = 5
 

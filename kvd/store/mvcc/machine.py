@@ -184,7 +184,7 @@ class V3:
         matches_max: int = MATCHES_MAX,
     ) -> None:
         self._undelivered_bytes_max = undelivered_bytes_max
-        self._feature_level = 0  # The cluster's feature level.
+        self.feature_level = 0  # The cluster's feature level.
         self._store = Store()
         self.leases: dict[int, Lease] = {}
         self.lease_changes: list[int] | None = None
@@ -238,7 +238,7 @@ class V3:
 
         From level 5 on, each new lease records the user to whom it was granted.
         """
-        self._feature_level = feature_level
+        self.feature_level = feature_level
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         # The Raft entry's timestamp is used only to tell observers when a revision was
@@ -438,7 +438,7 @@ class V3:
         # identically, so record an owner only once the cluster's feature level supports
         # it.
         owner: LeaseOwner | None = None
-        if self._feature_level >= _LEASE_OWNERS_LEVEL:
+        if self.feature_level >= _LEASE_OWNERS_LEVEL:
             owner = self.accounts.lease_owner_for_user(user)
         lease = self.leases[request.ID] = Lease(request.TTL, owner=owner)
         self._lease_sum += lease_checksum(request.ID, lease)

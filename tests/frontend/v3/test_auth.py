@@ -20,6 +20,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.watches import Watches
 from kvd.net.http.exchange import Client
+from kvd.store.membership.feature_level import HASHED_TOKENS
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
@@ -580,6 +581,20 @@ def test_token_expires_after_being_idle_for_its_ttl(cluster):
         assert cluster.get(b"/w/1").header.revision
     cluster.clock.advance(301)
     assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
+
+
+@pytest.mark.parametrize("level", [HASHED_TOKENS - 1, HASHED_TOKENS])
+def test_raft_log_holds_a_usable_token_only_while_kvd_1_0_needs_it(cluster, level):
+    cluster.v3.set_feature_level(level)
+    logged, store = [], cluster.v3.token_issued
+    cluster.v3.token_issued = lambda *entry: (logged.append(entry[0]), store(*entry))
+    cluster.become("ann")
+    token = cluster.caller.metadata["token"].decode()
+    assert cluster.tokens.verify(token).user == "ann"
+    is_exposed = level < HASHED_TOKENS
+    assert (token.partition(".")[0] in logged[0]) == is_exposed
+    for guess in (logged[0], logged[0].removeprefix("sha256:")):
+        assert (cluster.tokens.verify(guess) is not None) == is_exposed
 
 
 def apply_token_entry(cluster, *, seconds_ago):
