@@ -21,15 +21,15 @@ from kvd.store.mvcc.store import KEY_BYTES, Store
 # Limits on key import requests. All members must enforce the same limits, so changing
 # one needs a new feature level.
 KEYS_MAX: Final = 1024
-REVISION_MAX: Final = 1 << 61
+REVISION_MAX: Final = 1 << 52
 
 BAD_KEY_COUNT: Final = Rejection(
     Status.INVALID_ARGUMENT, f"etcdserver: an import must have 1 to {KEYS_MAX} keys"
 )
 BAD_REVISIONS: Final = Rejection(
     Status.INVALID_ARGUMENT,
-    "etcdserver: an imported key needs 0 < create_revision <= mod_revision <= 2^61 "
-    "and 0 < version <= 2^61",
+    "etcdserver: an imported key needs 0 < create_revision <= mod_revision <= 2^52 "
+    "and 0 < version <= 2^52",
 )
 
 

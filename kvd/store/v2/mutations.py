@@ -23,7 +23,7 @@ from kvd.store.v2.tree import (
 
 MutationResult: TypeAlias = Event | RequestError
 
-IMPORTED_INDEX_MAX: Final = 1 << 61
+IMPORTED_INDEX_MAX: Final = 1 << 52
 """
 The highest modified index that a node imported from another cluster may have.
 
@@ -264,7 +264,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
     if path == "/":
         return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
     if not 0 < created <= modified <= IMPORTED_INDEX_MAX:
-        cause = "expected 0 < createdIndex <= modifiedIndex <= 2^61"
+        cause = "expected 0 < createdIndex <= modifiedIndex <= 2^52"
         return RequestError(ErrorCode.INVALID_FIELD, cause, store.index)
     try:
         parent, name = store.get_parent_for_write(path, created)

@@ -254,3 +254,8 @@ def test_watch_can_start_at_exactly_the_revision_set_by_a_revision_bump(
     subject.compact(901)
     subject.collect_all_garbage()
     assert everything(subject.restored()) == everything(subject)
+
+
+def test_revisions_long_after_the_highest_import_are_exact_as_json_numbers():
+    revision = REVISION_MAX + 10**15 + 1
+    assert int(float(revision)) == revision

@@ -86,7 +86,7 @@ def test_importing_an_existing_key_replaces_its_expiration_time(subject, is_dir)
         ("/dir/file/below", 5, 7, 104),
         ("/new/a", 0, 7, 209),
         ("/new/a", 8, 7, 209),
-        ("/new/a", 5, 2**61 + 1, 209),
+        ("/new/a", 5, 2**52 + 1, 209),
     ],
 )
 def test_an_invalid_import_changes_nothing(subject, path, created, modified, code):
