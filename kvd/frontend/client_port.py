@@ -178,7 +178,10 @@ class ClientPort(HttpPort):
         found = self.roots.authenticate_root(
             request.headers.authorization, request.client
         )
-        return (await found if isinstance(found, Deferred) else found) is not None
+        root = await found if isinstance(found, Deferred) else found
+        if root is not None:
+            request.user = root.user  # for the audit log
+        return root is not None
 
     def create_http2_connection(self, client: Client) -> PortConnection:
         """Create the HTTP/2 connection that serves a client's gRPC and HTTP calls."""

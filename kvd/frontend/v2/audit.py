@@ -27,6 +27,7 @@ from kvd.store.v2.events import Event
 from kvd.store.v2.machine import V2
 
 _READS: Final = frozenset(("GET", "HEAD"))
+_DOWNLOAD: Final = "/backup/snapshot"  # Audited, because it reveals all data.
 _KEY_AT: Final = len(PREFIX)
 _PUT: Final = f'"api":"v2","what":"PUT {PREFIX}","key":'
 _POST: Final = f'"api":"v2","what":"POST {PREFIX}","key":'
@@ -137,7 +138,7 @@ class Audit:
             return
         method, path = request.method, request.path
         status = 0 if response is None else response.status
-        if status != 401 and method in _READS:
+        if status != 401 and method in _READS and path != _DOWNLOAD:
             return
         if is_for_keys:
             what = json_string(f"{method} {PREFIX}")

@@ -307,6 +307,10 @@ class AuditedCall(Caller):
         self.audit_record = None
         self._record_error(translate_error(error) or rpc_errors.INTERNAL_ERROR)
 
+    def record_download(self) -> None:
+        """Write an audit record for a snapshot that is about to be sent."""
+        self._write_audit_line("", "ok")
+
     def record_denied(self, request: pb.Message, rejection: Rejection) -> None:
         """
         Write an audit record for a request on a stream that was denied permission.

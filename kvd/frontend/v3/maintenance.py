@@ -171,6 +171,8 @@ class Maintenance:
             """
             if not self._snapshots.acquire(address, 1):
                 raise RequestRejected(rpc_errors.TOO_MANY_REQUESTS)
+            if caller.audit_record is not None:
+                caller.audit_record.record_download()
             return self._database()
 
         return SnapshotStream(
