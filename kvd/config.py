@@ -53,6 +53,10 @@ def _with_deprecated_fields(cls: type[_T]) -> type[_T]:
     return cls
 
 
+BUMP_REVISION_MAX = 1 << 50
+"""The highest ``bump-revision``, which keeps revisions exact as JSON numbers."""
+
+
 @attrs.frozen
 class TokenSigning:
     """
@@ -273,7 +277,7 @@ class Config:
     # How far into the past the continuous backup can be restored, in milliseconds.
     backup_retention: int = 168 * 3_600_000
     # How much force-new-cluster adds to the revision. None ("auto") derives the new
-    # revision from the wall clock.
+    # revision from the age of the data.
     bump_revision: int | None = None
     # The version reported to clients: the newest etcd release whose behavior kvd
     # matches. For example, like etcd from 3.5.28 on, kvd requires authentication for

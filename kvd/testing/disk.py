@@ -148,6 +148,9 @@ class SimulatedDisk:
         directory, name = _split_path(path)
         self._directories[directory].change({name: None})
 
+    def file_id(self, path: str) -> bytes:
+        return b"%020d" % id(self._find_inode(path))
+
     def exists(self, path: str) -> bool:
         self._raise_if_powered_off()
         directory, name = _split_path(path)

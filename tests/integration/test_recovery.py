@@ -185,7 +185,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     page.type("mv etcd-1.kvd")
     page.type("cp -a backups/monday")
     forced = page.start("--force-new-cluster")
-    assert forced.output().count(FORCE) == 6
+    assert forced.output().count(FORCE) == 5
     new_index, restored = content(operator, "12379")
     assert restored.items() <= nodes.items(), "all indexes are preserved"
     queue = {node["value"] for key, node in restored.items() if "/queue/" in key}
@@ -233,7 +233,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     (operator.directory / "etcd-2.kvd").rename(operator.directory / "ghost.kvd")
     survivor = page.start("--force-new-cluster")
     assert page.left == []
-    assert survivor.output().count(FORCE) == 4
+    assert survivor.output().count(FORCE) == 3
     _, nodes = content(operator, "12379")
     queue = {node["value"] for key, node in nodes.items() if "/queue/" in key}
     assert set(writer.acknowledged) <= queue

@@ -16,7 +16,7 @@ from tests.simulator.linearizability import NOT_FOUND
 HOP_SECONDS = 0.0005
 """The network latency from a client to its member."""
 
-BUMPED_MIN = 1_000_000_000
+BUMPED_MIN = 1_000_000
 """A simulated cluster reaches revisions this high only by the bump after a restore."""
 
 REMOVALS = frozenset(("delete", "compareAndDelete", "expire"))

@@ -159,7 +159,9 @@ class Applier:
                 )
                 return ApplyResult(request_id, None)
             if name == revision_bump.NAME and self._feature_level >= REVISION_BUMP:
-                steps = revision_bump.apply_bump(body, list(self._machines.values()))
+                steps = revision_bump.apply_bump(
+                    body, request.time_ns, list(self._machines.values()), self._cluster
+                )
                 return ApplyResult(request_id, IncrementalApply(steps))
             unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
             return ApplyResult(request_id, unknown)

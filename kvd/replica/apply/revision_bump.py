@@ -1,6 +1,7 @@
 """
 The log entry that raises the v3 revision and the v2 index after a restore.
 
+It also revokes the old cluster's tokens, and clears the alarms of its lost members.
 See ``docs/design/revision-bump.rst``. The body is big-endian::
 
     minimum:8 increment:8
@@ -13,6 +14,8 @@ from collections.abc import Generator, Sequence
 from typing import Final
 
 from kvd.errors import ErrorCode, RequestError
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import StateMachine, has_revisions
 
 NAME: Final = "revision-bump"
@@ -29,23 +32,24 @@ def encode_bump(*, minimum: int, increment: int) -> bytes:
     """
     Encode the body of a revision bump entry.
 
-    :param minimum: the new revision of a store whose revision is below this value.
-    :param increment: the amount added to the revision of any other store; at least 1.
+    :param minimum: the highest revision or index that is known to have existed.
+    :param increment: added to ``minimum``, or to a store's own revision if that is
+        higher. With 0, the stores keep their revisions and their history.
     """
     return _BODY.pack(minimum, increment)
 
 
 def apply_bump(
-    body: bytes, machines: Sequence[StateMachine]
+    body: bytes, time_ns: int, machines: Sequence[StateMachine], cluster: ClusterMachine
 ) -> Generator[None, None, object]:
-    """Raise the v3 revision and the v2 index, yielding after about 1 ms of work."""
+    """Separate the state from the lost history, yielding after about 1 ms of work."""
     if len(body) != _BODY.size:
         return RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable revision bump")
     minimum, increment = _BODY.unpack(body)
     for machine in machines:
-        if has_revisions(machine):
-            current = machine.revision
-            yield from machine.bump_revision(
-                minimum if current < minimum else current + increment
-            )
+        if isinstance(machine, V3):
+            machine.accounts.revoke_all_credentials(time_ns)
+            machine.keep_alarms_of({record.member_id for record in cluster.members()})
+        if increment and has_revisions(machine):
+            yield from machine.bump_revision(max(machine.revision, minimum) + increment)
     return None

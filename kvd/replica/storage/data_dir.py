@@ -7,6 +7,7 @@ The layout, lock and identity file of a member's data directory.
     <data-dir>/member/identity                      member ID and cluster ID, as text
     <data-dir>/member/folder                        the data directory ID
     <data-dir>/member/discovery                     discovery or force-new-cluster mark
+    <data-dir>/member/forced                        detects copies after a forced start
     <data-dir>/member/quarantine                    why the data must not be used
     <data-dir>/member/snap/<index>-<term>.snap      snapshots
     <data-dir>/member/wal/<sequence>-<index>.wal    WAL segments, unless wal-dir is set
@@ -31,6 +32,12 @@ from kvd.replica.storage.directory_identity import (
 from kvd.replica.storage.disk import Disk, Lock
 from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.replica.storage.records import FORMAT_VERSION
+
+FORCED_MARKER = "force-new-cluster"
+"""
+The marker that a start with ``force-new-cluster`` stores in the data directory. The
+next start without that option removes it.
+"""
 
 TEMPORARY = ".tmp"
 _IDENTITY_BYTES_MAX = 4096
@@ -98,6 +105,7 @@ class DataDir:
         self.directory_id_path = f"{self.member_dir}/folder"
         self.discovery_path = f"{self.member_dir}/discovery"
         self.quarantine_path = f"{self.member_dir}/quarantine"
+        self._forced_path = f"{self.member_dir}/forced"
         self._has_separate_wal_dir = bool(settings.wal_dir)
         self._locks: list[Lock] = []
         self.backup_of: Identity | None = None
@@ -215,6 +223,19 @@ class DataDir:
             return False
         expected = encode_discovery_registration(location)
         return self._disk.read(self.discovery_path, 0, len(expected) + 1) == expected
+
+    def record_forced_start(self) -> None:
+        """Record that ``force-new-cluster`` was applied to these very files."""
+        file_id = self._disk.file_id(self.identity_path)
+        replace_file(self._disk, self._forced_path, file_id)
+        self.write_discovery_registration(FORCED_MARKER)
+
+    def is_forced_copy(self) -> bool:
+        """Return whether the files may be copies of those of the last forced start."""
+        if not self._disk.exists(self._forced_path):
+            return True
+        recorded = self._disk.read(self._forced_path, 0, _IDENTITY_BYTES_MAX)
+        return recorded != self._disk.file_id(self.identity_path)
 
     def quarantine(self, why: str) -> None:
         """Mark the data as unsafe, so that startup and backups refuse to use it."""

@@ -111,6 +111,9 @@ class Disk(ReadableDisk, Protocol):
 
     def exists(self, path: str) -> bool: ...
 
+    def file_id(self, path: str) -> bytes:
+        """Return a value that distinguishes an unmodified file from its copies."""
+
     def list(self, directory: str) -> list[str]:
         """Return the sorted names of the files in a directory."""
 
@@ -315,6 +318,11 @@ class RealDisk:
 
     def remove(self, path: str) -> None:
         os.unlink(path)
+
+    def file_id(self, path: str) -> bytes:
+        # Inode numbers are reused, but no copying tool can set the change time.
+        status = os.stat(path)
+        return b"%d %d" % (status.st_ino, status.st_ctime_ns)
 
     def exists(self, path: str) -> bool:
         # Use os.stat, because os.path.exists would hide a permission error by returning

@@ -172,6 +172,14 @@ class Storage:
         """
         return self.run(self._data.has_discovery_registration, location)
 
+    def record_forced_start(self) -> Deferred[None]:
+        """Record that this start has applied ``force-new-cluster``."""
+        return self.run(self._data.record_forced_start)
+
+    def is_forced_copy(self) -> Deferred[bool]:
+        """Return whether the directory was copied since its recorded forced start."""
+        return self.run(self._data.is_forced_copy)
+
     def clear_backup_marker(self) -> Deferred[None]:
         """
         Remove the identity file's backup marker, so that a member can run on this data.

@@ -58,6 +58,11 @@ class RecoveredState:
     notes: tuple[str, ...] = ()
     backup_of: Identity | None = None
 
+    @property
+    def is_restored(self) -> bool:
+        """Whether ``kvd restore`` made the directory, and no member has run on it."""
+        return self.backup_of is not None and self.backup_of == self.identity
+
 
 @attrs.frozen
 class RecoveryResult:

@@ -1,19 +1,19 @@
-"""Implements ``force-new-cluster``, which makes one member's data a new cluster."""
+"""Makes one member's data a new cluster, after a restore or ``force-new-cluster``."""
 
 from __future__ import annotations
 
 from typing import Final
 
+import attrs
 from twisted.logger import Logger
 
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
 from kvd.raft.dispatch import TERM_FIRST_MAX
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
-from kvd.replica.apply.request import Request
-from kvd.replica.apply.revision_bump import encode_bump
+from kvd.replica.apply import revision_bump
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.open import OpenedStorage
+from kvd.replica.storage.open import OpenedStorage, RecoveredState
 from kvd.server.bootstrap.directories import storage_settings
 from kvd.server.bootstrap.forced_log import (
     build_committed_entries,
@@ -22,24 +22,12 @@ from kvd.server.bootstrap.forced_log import (
     restore_membership,
     revision_bump_requests,
 )
+from kvd.server.bootstrap.high_water import HighWaterMark, first_request
 from kvd.server.bootstrap.identity import InitialLog
 from kvd.store.membership.feature_level import NEWEST, REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
-from kvd.store.v2.expiry import EARLIEST_NS
 
-FORCED_MARKER: Final = "force-new-cluster"
-"""
-The marker that a start with ``force-new-cluster`` stores in the data directory. The
-next start without that option removes it.
-"""
-
-# force-new-cluster normally raises the revision to the current time in microseconds. If
-# the revision is already higher than that, it is raised by this amount instead.
-_FALLBACK_INCREMENT: Final = 1_000_000_000
-# The latest plausible time (the year 2112). force-new-cluster sets the revision to the
-# time in microseconds, which must stay below 2**53 to be exact as a JSON number.
-_CLOCK_MICROSECONDS_MAX: Final = 1 << 52
 _READ_BYTES: Final = 1 << 20
 _BACKUP_ADVICE: Final = (
     "; back up its data directory with kvd backup and start from the backup instead "
@@ -84,18 +72,8 @@ async def force_new_cluster(
     :raises UpgradeRequired: the cluster's feature level is higher. Nothing was written.
     """
     recovered = opened.recovered
-    if recovered.hard_state.term > TERM_FIRST_MAX:
-        raise ConfigError(
-            "force-new-cluster: this member's Raft term "
-            f"({recovered.hard_state.term}) is "
-            f"implausibly high, so no other member could ever join it{_BACKUP_ADVICE}"
-        )
     cluster = await read_membership(opened, feature_level_max)
-    if identity.member_id in cluster.removed:
-        raise ConfigError(
-            f"force-new-cluster: member {identity.member_id:x} was removed from its "
-            f"cluster, and its ID cannot be reused{_BACKUP_ADVICE}"
-        )
+    _check_can_lead(recovered, identity, cluster)
     own = MemberRecord(
         identity.member_id, config.name, config.initial_advertise_peer_urls, ()
     )
@@ -104,7 +82,12 @@ async def force_new_cluster(
     names = {record.member_id: record.name for record in cluster.members()}
     names[identity.member_id] = config.name
     changes = changes_to_single_member(cluster, own)
-    requests = _revision_bump_requests(cluster, config.bump_revision, time_ns)
+    mark = HighWaterMark.from_log(recovered.entries)
+    if config.bump_revision is not None:
+        mark = attrs.evolve(mark, increment=config.bump_revision)
+    requests = []
+    if _needs_bump(recovered, cluster):
+        requests = revision_bump_requests(cluster, mark.encode_bump(time_ns), time_ns)
     hard_state, entries = recovered.hard_state, recovered.entries
     snapshot_index = recovered.snapshot.index if recovered.snapshot is not None else 0
     last_index = entries[-1].index if entries else snapshot_index
@@ -120,15 +103,32 @@ async def force_new_cluster(
         )
         await opened.persistence.save(hard_state, added, None)
         entries += added
+    await opened.persistence.reset_directory_identity()
     if recovered.backup_of is not None:
         await opened.persistence.clear_backup_marker()
-    await opened.persistence.reset_directory_identity()
-    await opened.persistence.record_discovery_registration(FORCED_MARKER)
-    _log_revision_bump(bool(requests))
-    _log_new_membership(recovered.backup_of, changes, names, cluster)
+    if config.force_new_cluster:
+        await opened.persistence.record_forced_start()
+    _log_revision_bump(mark.increment != 0)
+    _log_new_membership(recovered, changes, names, cluster)
     return InitialLog(
         hard_state=hard_state, snapshot=recovered.snapshot, entries=entries
     )
+
+
+def _check_can_lead(
+    recovered: RecoveredState, identity: Identity, cluster: ClusterMachine
+) -> None:
+    if recovered.hard_state.term > TERM_FIRST_MAX:
+        raise ConfigError(
+            "force-new-cluster: this member's Raft term "
+            f"({recovered.hard_state.term}) is "
+            f"implausibly high, so no other member could ever join it{_BACKUP_ADVICE}"
+        )
+    if identity.member_id in cluster.removed:
+        raise ConfigError(
+            f"force-new-cluster: member {identity.member_id:x} was removed from its "
+            f"cluster, and its ID cannot be reused{_BACKUP_ADVICE}"
+        )
 
 
 async def read_membership(
@@ -146,39 +146,22 @@ async def read_membership(
     return cluster
 
 
-def _revision_bump_requests(
-    cluster: ClusterMachine, increment: int | None, time_ns: int
-) -> list[Request]:
-    """
-    Return the Raft requests that raise the revisions as ``bump-revision`` specifies.
-
-    :raises ConfigError: the option is ``auto`` and the wall clock's time is not
-        plausible.
-    """
-    if increment == 0 or cluster.feature_level_max < REVISION_BUMP:
-        return []
-    minimum = 0
-    if increment is None:
-        minimum, increment = time_ns // 1000, _FALLBACK_INCREMENT
-        if time_ns < EARLIEST_NS or minimum > _CLOCK_MICROSECONDS_MAX:
-            raise ConfigError(
-                "force-new-cluster: the system clock is not set correctly, and the new "
-                "revision is derived from it; set the clock, or pass --bump-revision "
-                "with the number of revisions to skip"
-            )
-    body = encode_bump(minimum=minimum, increment=increment)
-    return revision_bump_requests(cluster, body, time_ns)
+def _needs_bump(recovered: RecoveredState, cluster: ClusterMachine) -> bool:
+    """Return False if a restored directory's first start crashed after its bump."""
+    last = first_request(recovered.entries[-1:])
+    is_done = recovered.is_restored and last and last.machine == revision_bump.NAME
+    return not is_done and cluster.feature_level_max >= REVISION_BUMP
 
 
 def _log_revision_bump(is_bumped: bool) -> None:
     if is_bumped:
         _log.info(
-            "force-new-cluster: raising the v3 revision and the v2 index; older ones "
+            "bump-revision: raising the v3 revision and the v2 index; older ones "
             "count as compacted, so watchers will relist"
         )
     else:
         _log.warn(
-            "force-new-cluster: revisions are not raised; restart any client that has "
+            "bump-revision: revisions are not raised; restart any client that has "
             "seen a later revision, and reset stored fencing tokens"
         )
 
@@ -198,20 +181,22 @@ async def _restore_membership(opened: OpenedStorage, cluster: ClusterMachine) ->
 
 
 def _log_new_membership(
-    backup_of: Identity | None,
+    recovered: RecoveredState,
     changes: tuple[ConfigChange, ...],
     names: dict[int, str],
     cluster: ClusterMachine,
 ) -> None:
-    if backup_of is not None:
+    cause = "restore" if recovered.is_restored else "force-new-cluster"
+    if recovered.backup_of is not None and not recovered.is_restored:
         _log.warn(
             "force-new-cluster: started a new cluster from the backup of member "
             "{member_id:x} of cluster {cluster_id:x}",
-            member_id=backup_of.member_id,
-            cluster_id=backup_of.cluster_id,
+            member_id=recovered.backup_of.member_id,
+            cluster_id=recovered.backup_of.cluster_id,
         )
     for change in changes:
-        if change.kind is ConfigChangeKind.REMOVE:
+        # A restored cluster has a new ID, and may be a drill next to the old members.
+        if change.kind is ConfigChangeKind.REMOVE and not recovered.is_restored:
             _log.warn(
                 "force-new-cluster: removed member {name}{member_id:x}; stop that "
                 "member and move its data directory aside",
@@ -220,10 +205,13 @@ def _log_new_membership(
             )
     (record,) = cluster.members()
     _log.warn(
-        "force-new-cluster: the only member is now {name} (ID {member_id:x}) at "
-        "{urls}; omit force-new-cluster from future starts, and add the other members "
-        "again (docs/backup.rst, Restoring a cluster)",
+        "{cause}: the only member is now {name} (ID {member_id:x}) at {urls}; "
+        "{advice}add the other members again (docs/backup.rst, Restoring a cluster)",
+        cause=cause,
         name=names[record.member_id],
         member_id=record.member_id,
         urls=",".join(record.peer_urls),
+        advice=""
+        if recovered.is_restored
+        else f"omit {cause} from future starts, and ",
     )

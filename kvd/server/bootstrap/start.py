@@ -18,7 +18,7 @@ from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.listeners import ListenerGroup
-from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.data_dir import FORCED_MARKER, Identity
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.bootstrap_transport import BootstrapTransport
@@ -31,7 +31,6 @@ from kvd.server.bootstrap.discover import (
     describe_discovery_failure,
 )
 from kvd.server.bootstrap.force import (
-    FORCED_MARKER,
     describe_unrestored_backup,
     force_new_cluster,
     read_membership,
@@ -61,6 +60,7 @@ class Bootstrap:
     The first case that matches applies::
 
         the data directory has a Raft log or a snapshot:
+            kvd restore created it       -> become the only member
             force-new-cluster is set     -> become the only member
             the directory is a backup    -> refuse to start
             otherwise                    -> recover
@@ -187,22 +187,25 @@ class Bootstrap:
         Return True if this start should apply ``force-new-cluster``.
 
         If the option was left set after a forced start, it is ignored. Applying it
-        again would remove the members that have been added since.
+        again would remove the members that have been added since, and make all watchers
+        relist.
         """
         has_option = self._config.force_new_cluster
         if opened.recovered.backup_of is not None:
-            return has_option
+            return has_option or opened.recovered.is_restored
         was_forced = await opened.persistence.has_discovery_registration(FORCED_MARKER)
         if was_forced and has_option:
             cluster = await read_membership(opened, self._feature_level_max)
-            if len(cluster.members()) == 1:
-                # The cluster still has one member, so repeating force-new-cluster
-                # removes nobody. Repeat it to bump the revisions, in case the data
-                # directory was restored from a copy.
+            if (
+                len(cluster.members()) == 1
+                and await opened.persistence.is_forced_copy()
+            ):
+                # A copy may be outdated, so its revisions need a bump. Repeating
+                # force-new-cluster removes nobody here.
                 return True
             self._log.warn(
                 "force-new-cluster is ignored because it was already applied at the "
-                "last start, and repeating it would remove the members added since. "
+                "last start, and repeating it would remove any members added since. "
                 "Remove it from the environment or the configuration file. To force a "
                 "new cluster again, delete {data_dir}/member/discovery and restart "
                 "this member",

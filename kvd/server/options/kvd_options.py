@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvd.config import BUMP_REVISION_MAX
 from kvd.server.options.discovery_types import NameServers
 from kvd.server.options.option import bytes_type, kvd_option, milliseconds_type
 from kvd.server.options.values import (
@@ -266,7 +267,7 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "bump-revision",
-        AutoOrInteger(0, 1 << 52),
+        AutoOrInteger(0, BUMP_REVISION_MAX),
         "how force-new-cluster raises the v3 revision and the v2 index, marking older "
         "ones as compacted: auto continues above any that clients may hold, a number "
         "adds that many, and 0 keeps the revisions and their history",

@@ -40,6 +40,8 @@ _ITEM_BYTES: Final = 64
 # The maximum number of users whose permissions are cached.
 _CACHED_PERMISSIONS_MAX: Final = 1000
 _STEP_ITEMS: Final = 256
+# How many changes to users and roles a restore is assumed to lose at most.
+_LOST_CHANGES_MAX: Final = 1_000_000
 _READ, _WRITE, _READWRITE = 0, 1, 2
 
 Grants: TypeAlias = dict[tuple[bytes, bytes], int]
@@ -143,7 +145,8 @@ class Accounts:
 
     :ivar enabled: True if authentication is enabled.
     :ivar revision: the auth revision.
-    :ivar since: the auth revision at which authentication was last disabled.
+    :ivar since: the auth revision at which authentication was last disabled, or the
+        cluster was restored.
     :ivar users: the users by name.
     :ivar roles: the permissions of each role, by role name.
     :ivar size: the total size of users and roles, limited by :data:`BYTES_MAX`.
@@ -283,6 +286,19 @@ class Accounts:
         :returns: the error if the request is rejected, otherwise None.
         """
         return self._changes[kind](request)
+
+    def revoke_all_credentials(self, time_ns: int) -> None:
+        """
+        Invalidate every token, including those of a history that a restore has lost.
+
+        The auth revision jumps to the time in milliseconds, so that it also passes an
+        earlier restore of the same backup.
+        """
+        time_ms = time_ns // 1_000_000
+        is_clock_ahead = time_ms > max(self.revision, _LOST_CHANGES_MAX)
+        self.revision = time_ms if is_clock_ahead else self.revision + _LOST_CHANGES_MAX
+        self._advance_auth_revision()
+        self.since = self.revision
 
     def _advance_auth_revision(self) -> None:
         self.revision += 1

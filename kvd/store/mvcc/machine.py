@@ -410,6 +410,10 @@ class V3:
         """Advance to ``revision``, keeping the live keys and discarding all history."""
         return self._discard_history(revision, [])
 
+    def keep_alarms_of(self, member_ids: set[int]) -> None:
+        """Clear the alarms of all members but the given ones."""
+        self._alarms = {key: None for key in self._alarms if key[0] in member_ids}
+
     def _discard_history(
         self, revision: int, kvs: list[KeyValue]
     ) -> Generator[None, None, None]:

@@ -32,9 +32,9 @@ def member(level=REVISION_BUMP):
 
 
 @pytest.mark.parametrize(
-    ("minimum", "index", "revision"), [(900, 900, 900), (5, 105, 5), (0, 105, 102)]
+    ("minimum", "index", "revision"), [(900, 1000, 1000), (4, 105, 104), (0, 105, 102)]
 )
-def test_revision_bump_jumps_to_the_given_minimum_or_else_adds_the_given_increment(
+def test_revision_bump_adds_the_increment_to_the_highest_known_revision(
     minimum, index, revision
 ):
     machines, v3 = member()
@@ -55,3 +55,15 @@ def test_malformed_revision_bump_changes_nothing():
         run_to_completion(machines.request(NAME, b"x").value.steps), RequestError
     )
     assert (machines.v2.index, v3.revision) == (5, 2)
+
+
+def test_revision_bump_of_zero_only_revokes_tokens_and_clears_lost_members_alarms():
+    machines, v3 = member()
+    own_id = machines.record(0).member_id
+    for member_id in (own_id, 77):
+        alarm = pb.AlarmRequest(action=1, memberID=member_id, alarm=1)
+        machines.request("v3", pb.Request(alarm=alarm).SerializeToString())
+    outcome = machines.request(NAME, encode_bump(minimum=900, increment=0))
+    run_to_completion(outcome.value.steps)
+    assert (machines.v2.index, v3.revision, v3.alarms) == (5, 2, [(own_id, 1)])
+    assert v3.accounts.since > 1

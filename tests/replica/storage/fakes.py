@@ -278,6 +278,9 @@ class FakeDisk:
         directory, name = self.locate(path)
         directory.change({name: None})
 
+    def file_id(self, path):
+        return b"%020d" % id(self.inode(path))
+
     def exists(self, path):
         parent, _, name = path.rpartition("/")
         return parent in self.directories and name in self.directories[parent].names

@@ -91,6 +91,7 @@ def test_backup_holds_the_snapshot_and_all_later_entries():
     found = other.recovered
     assert found.identity == NEW
     assert found.backup_of == IDENTITY
+    assert not found.is_restored
     assert found.snapshot == meta_at(4, 2)
     assert other.content == b"what was there at 4"
     # Entry 10 was acknowledged, although the commit index on disk does not cover it.

@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+import shutil
 import stat
 import subprocess
 import sys
@@ -548,3 +549,14 @@ def test_writing_to_a_full_disk_raises_an_error(disk):
     assert caught.value.errno == errno.ENOSPC
     assert caught.value.filename == "/dev/full"
     file.close()
+
+
+def test_copy_of_a_data_directory_is_recognized_after_a_forced_start(tmp_path):
+    persistence, _, worker = opened(tmp_path)
+    assert worker.finish(persistence.is_forced_copy()), "kvd 1.0 recorded no file ID"
+    worker.finish(persistence.record_forced_start())
+    assert not worker.finish(persistence.is_forced_copy())
+    identity = tmp_path / "d/member/identity"
+    os.rename(shutil.copy2(identity, tmp_path / "copy"), identity)
+    assert worker.finish(persistence.is_forced_copy())
+    worker.finish(persistence.close())

@@ -68,6 +68,7 @@ from tests.server.test_service import (
 
 ME = IDENTITY.member_id
 NEWER = NEWEST + 1  # the feature level of a future release
+BUMP_ENTRIES = 3  # two that raise the feature level, and the revision bump
 BACKUP = Identity(0x1234, 0x5678)
 RESTORED = attrs.evolve(CONFIG, data_dir="/backup", force_new_cluster=True)
 
@@ -478,8 +479,8 @@ def test_force_new_cluster_keeps_uncommitted_entries():
     machine = bootstrapped_storage().reopen()
     assert machine.recovered.hard_state.commit == 5
     log = forced(machine, bump_revision=0)
-    assert log.hard_state == HardState(term=3, vote=ME, commit=9)
-    assert [item.index for item in log.entries] == list(range(1, 10))
+    assert log.hard_state == HardState(term=3, vote=ME, commit=9 + BUMP_ENTRIES)
+    assert [item.index for item in log.entries] == list(range(1, 10 + BUMP_ENTRIES))
     assert log.entries[5:7] == (entry(6, 2), entry(7, 2))
     machine.reopen()
     assert machine.recovered.entries == log.entries
@@ -505,13 +506,11 @@ def test_force_new_cluster_commits_a_removal_that_lacked_a_quorum():
     assert machine.recovered.hard_state.commit == 8
     assert final_member_ids(machine) == [ME]
     log = forced(machine, bump_revision=0)
-    assert log.hard_state == HardState(term=3, vote=ME, commit=9)
-    assert log.entries == machine.recovered.entries
+    assert log.hard_state == HardState(term=3, vote=ME, commit=9 + BUMP_ENTRIES)
+    assert log.entries[:-BUMP_ENTRIES] == machine.recovered.entries
     machine.reopen()
     assert machine.recovered.hard_state == log.hard_state
-    assert forced(machine, bump_revision=0).hard_state == log.hard_state, (
-        "nothing is left to do"
-    )
+    assert forced(machine, bump_revision=0).entries[:-1] == log.entries, "only a bump"
 
 
 def test_force_new_cluster_on_a_removed_member_fails_with_advice():

@@ -70,8 +70,8 @@ def restore_and_check(harness, data_dir, **options):
     assert b'"value":"1"' in harness.fetch(GET)
     assert b'"count":"1"' in post(harness, b"kv/range", key="YQ==")
     new_index, new_revision = write(harness)
-    assert index < new_index < 2**53
-    assert revision < new_revision < 2**53
+    assert index < new_index < 2**31
+    assert revision < new_revision < 2**31
 
 
 def test_the_same_backup_can_be_restored_twice(harness):
@@ -112,10 +112,11 @@ def test_numeric_bump_revision_option_is_added_to_the_restored_revision(harness)
     assert write(harness)[1] == revision + 1001
 
 
-def test_restart_after_a_restore_does_not_bump_the_revision_again(harness):
+@pytest.mark.parametrize("is_left_set", [False, True])
+def test_restart_after_a_restore_does_not_bump_the_revision_again(harness, is_left_set):
     restore_and_check(harness, "/data")
     _, revision = write(harness)
-    restart(harness, CONFIG)
+    restart(harness, attrs.evolve(CONFIG, force_new_cluster=is_left_set))
     assert write(harness)[1] == revision + 1
 
 

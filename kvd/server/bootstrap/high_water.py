@@ -1,0 +1,110 @@
+"""
+Estimates the highest revision that the clients of a lost cluster may have seen.
+
+See ``docs/design/revision-bump.rst``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import attrs
+
+from kvd.errors import ConfigError, RequestError
+from kvd.raft.messages import Entry, EntryKind
+from kvd.replica.apply.request import (
+    NO_REQUEST,
+    Request,
+    decode_request,
+    encode_request,
+)
+from kvd.replica.apply.revision_bump import encode_bump
+from kvd.store.v2.expiry import EARLIEST_NS
+
+_SECOND_NS: Final = 10**9
+_REVISIONS_PER_SECOND_MIN: Final = 10_000
+# Added to the data's age, because it compares the clocks of two hosts.
+_MARGIN_NS: Final = 300 * _SECOND_NS
+# Data from further in the future than this has an unknown age.
+_SKEW_NS: Final = 60 * _SECOND_NS
+_UNKNOWN_AGE_INCREMENT: Final = 1_000_000_000  # as etcd's recovery guide suggests
+_INCREMENT_MAX: Final = 5 * 10**12  # Lua prints numbers with 14 digits.
+_CLOCK_NS_MAX: Final = 1000 << 52  # the year 2112
+_SAMPLE_ENTRIES: Final = 50_000
+# No state machine has this name, so applying the entry changes nothing.
+_ENTRY_NAME: Final = "high-water-mark"
+
+
+@attrs.frozen(kw_only=True)
+class HighWaterMark:
+    """
+    The last known progress of the cluster that some data came from.
+
+    :ivar revision: its highest v3 revision or v2 index, if that may exceed the data's.
+    :ivar time_ns: when it was there, in nanoseconds since the epoch; 0 if unknown.
+    :ivar may_be_older: whether ``time_ns`` is only a file's modification time.
+    :ivar writes_per_second: the write rate that it sustained; 0 if unknown.
+    :ivar increment: the ``bump-revision`` that the operator chose, or None for auto.
+    """
+
+    revision: int = 0
+    time_ns: int = 0
+    may_be_older: bool = False
+    writes_per_second: int = 0
+    increment: int | None = None
+
+    @classmethod
+    def from_log(cls, entries: Sequence[Entry]) -> HighWaterMark:
+        """Read the mark at the end of a Raft log, or derive it from the timestamps."""
+        sample = entries[-_SAMPLE_ENTRIES:]
+        first, last = first_request(sample), first_request(reversed(sample))
+        if first is None or last is None:
+            return cls()
+        if last.machine == _ENTRY_NAME:
+            return cls(**json.loads(last.body))
+        span_ns = max(last.time_ns - first.time_ns, _SECOND_NS)
+        rate = len(sample) * _SECOND_NS // span_ns
+        return cls(time_ns=last.time_ns, writes_per_second=rate)
+
+    def as_entry(self, *, index: int, term: int) -> Entry:
+        """Encode the mark as the last log entry of a restored data directory."""
+        body = json.dumps(attrs.asdict(self)).encode()
+        request = Request(_ENTRY_NAME, NO_REQUEST, self.time_ns, body)
+        return Entry(index, term, EntryKind.NORMAL, encode_request(request))
+
+    def encode_bump(self, now_ns: int) -> bytes:
+        """
+        Encode the revision bump for a cluster that starts at ``now_ns``.
+
+        :raises ConfigError: the bump depends on ``now_ns``, which is implausible.
+        """
+        increment = self._estimate(now_ns) if self.increment is None else self.increment
+        return encode_bump(minimum=self.revision, increment=increment)
+
+    def _estimate(self, now_ns: int) -> int:
+        """Return an upper bound for the number of revisions since the mark."""
+        if not EARLIEST_NS <= now_ns <= _CLOCK_NS_MAX:
+            raise ConfigError(
+                "bump-revision: the system clock is not set correctly, and the new "
+                "revision is derived from it; set the clock, or pass --bump-revision "
+                "with the number of revisions to skip"
+            )
+        if not EARLIEST_NS <= self.time_ns <= now_ns + _SKEW_NS:
+            return _UNKNOWN_AGE_INCREMENT
+        rate = max(_REVISIONS_PER_SECOND_MIN, 2 * self.writes_per_second)
+        increment = rate * (now_ns - self.time_ns + _MARGIN_NS) // _SECOND_NS
+        if self.may_be_older:
+            increment += _UNKNOWN_AGE_INCREMENT
+        return min(increment, _INCREMENT_MAX)
+
+
+def first_request(entries: Iterable[Entry]) -> Request | None:
+    """Return the first valid request among Raft entries, or None."""
+    for entry in entries:
+        if entry.kind is EntryKind.NORMAL:
+            with suppress(RequestError):
+                return decode_request(entry.data)
+    return None
