@@ -144,6 +144,8 @@ class SimulatedDisk:
             raise OSError(errno.ENOTEMPTY, "directory not empty", path)
 
     def remove(self, path: str) -> None:
+        if path in self._directories:
+            raise IsADirectoryError(errno.EISDIR, "is a directory", path)
         self._find_inode(path, changes=True)
         directory, name = _split_path(path)
         self._directories[directory].change({name: None})

@@ -1,11 +1,9 @@
-"""Moves a member's unusable data out of the way, without deleting any of it."""
+"""Moves a member's unusable data out of the way, and keeps the newest copies."""
 
 from __future__ import annotations
 
-from itertools import count
 from typing import Final
 
-from kvd.errors import StorageError
 from kvd.replica.storage.data_dir import (
     TEMPORARY,
     DataDir,
@@ -19,9 +17,9 @@ from kvd.replica.storage.segments import SET_ASIDE, WAL_SUFFIX
 
 COPIES_MAX: Final = 3
 """
-How many times a member's unusable data may be moved aside and kept.
+How many copies of a member's unusable data are kept.
 
-The limit stops the kept copies from filling a disk that corrupts data repeatedly.
+The limit stops them from filling the disk of a member that is replaced repeatedly.
 """
 
 _IDENTITY_BYTES_MAX: Final = 4096
@@ -50,33 +48,46 @@ def set_aside_member_data(disk: Disk, settings: StorageSettings, why: str) -> st
     inside that directory. After a crash, the data has either been moved completely or
     is marked as unusable (quarantined). This function blocks.
 
-    :raises StorageError: the disk failed, another process uses the data, or there are
-        already ``COPIES_MAX`` copies.
+    Only the newest ``COPIES_MAX`` numbered copies are kept. Other names are left alone.
+
+    :raises StorageError: the disk failed, or another process uses the data.
     """
     directories = [*filter(None, (settings.data_dir, settings.wal_dir))]
     locks = []
     try:
         for directory in directories:
             locks.append(take_lock(disk, directory))  # noqa: PERF401 -- may raise
-        if len(list_unusable_data_copies(disk, settings.data_dir)) >= COPIES_MAX:
-            raise StorageError(
-                f"cannot set unusable data aside ({why}), because that has happened "
-                f"{COPIES_MAX} times already; check the disk, and move or delete the "
-                "earlier copies",
-                path=f"{settings.data_dir}/{SET_ASIDE}",
-            )
-        used = {
-            name
-            for path in directories
-            for name in list_unusable_data_copies(disk, path)
+        copies = {
+            f"{directory}/{SET_ASIDE}/{name}": int(name)
+            for directory in directories
+            for name in list_unusable_data_copies(disk, directory)
+            if name.isdecimal()
         }
-        number = next(name for name in map(str, count(1)) if name not in used)
-        return _move_member_data(disk, settings, number, why)
+        number = max(copies.values(), default=0) + 1
+        moved = _move_member_data(disk, settings, str(number), why)
+        # An interrupted move leaves part of a copy's WAL under an earlier number, so
+        # only the copies in the data directory count toward the limit.
+        names = list_unusable_data_copies(disk, settings.data_dir)
+        expired = sorted(int(name) for name in names if name.isdecimal())[:-COPIES_MAX]
+        for path, number in copies.items():
+            if expired and number <= expired[-1]:
+                _remove_tree(disk, path)
     except OSError as error:
         raise storage_error_from(error) from error
     finally:
         for lock in locks:
             lock.release()
+    return moved
+
+
+def _remove_tree(disk: Disk, path: str) -> None:
+    """Delete a file, or a directory and its contents."""
+    try:
+        disk.remove(path)
+    except (IsADirectoryError, PermissionError):  # macOS reports the latter
+        for name in disk.list(path):
+            _remove_tree(disk, f"{path}/{name}")
+        disk.remove_directory(path)
 
 
 def _move_member_data(

@@ -19,6 +19,7 @@ from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.set_aside import (
+    COPIES_MAX,
     list_unusable_data_copies,
     set_aside_member_data,
     stored_cluster_id,
@@ -141,7 +142,8 @@ class Autopilot:
         )
         self._log.warn(
             "autopilot: moved unusable data to {path} ({why}); this member will join "
-            "the cluster again under a new ID",
+            "the cluster again under a new ID, and keeps the newest {count} copies",
+            count=COPIES_MAX,
             path=path,
             why=why,
         )

@@ -47,15 +47,23 @@ def test_corrupt_data_stays_marked_unusable_if_power_fails_while_it_is_moved_asi
     assert "identity" in disk.list("/data/set-aside/1")
 
 
-def test_corrupt_data_is_not_moved_aside_again_once_the_limit_on_copies_is_reached():
+def test_only_the_newest_numbered_copies_of_unusable_data_are_kept():
     disk = SimulatedDisk(Random(0))
-    paths = [
-        set_aside_member_data(add_member(disk), SETTINGS, "") for _ in range(COPIES_MAX)
-    ]
-    assert len(set(paths)) == COPIES_MAX
-    with pytest.raises(StorageError, match="check the disk"):
+    disk.make_directory("/data/set-aside/renamed")
+    for _ in range(8 + COPIES_MAX):
         set_aside_member_data(add_member(disk), SETTINGS, "")
-    assert DataDir(disk, SETTINGS).open() == Identity(1, 2)
+    assert disk.list("/data/set-aside") == ["10", "11", "9", "renamed"]
+    assert disk.list("/wal/set-aside") == ["10", "11", "9"]
+
+
+def test_interrupted_moves_do_not_count_as_copies_of_unusable_data():
+    disk = SimulatedDisk(Random(0))
+    first = set_aside_member_data(add_member(disk), SETTINGS, "")
+    for number in range(2, 6):
+        disk.make_directory(f"/wal/set-aside/{number}")
+    set_aside_member_data(add_member(disk), SETTINGS, "")
+    assert disk.exists(first)
+    assert len(disk.list("/wal/set-aside")) == 6
 
 
 def test_data_dir_in_use_by_another_process_is_not_moved_aside():

@@ -23,6 +23,7 @@ from kvd.raft.messages import ConfigChangeKind
 from kvd.raft.quorum import majority
 from kvd.replica.storage.data_dir import decode_identity
 from kvd.replica.storage.directory_identity import decode_directory_identity
+from kvd.replica.storage.set_aside import COPIES_MAX
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing.disk import SimulatedDisk
 from kvd.testing.memory.host import Host, MemoryService
@@ -42,9 +43,10 @@ class Volume(SimulatedDisk):
 
     def __init__(self, random: Random, secret: bytes) -> None:
         super().__init__(random)
-        self.corrupt_member = self.copies_seen = 0
+        self.corrupt_member = 0
+        self.copies_seen: set[str] = set()
         self.used_at = 0.0  # when a member last ran on it
-        self.member_ids: set[int] = set()  # all members that have run on it
+        self.member_ids: list[int] = []  # all members that have run on it, in order
         file = self.create("/secret")
         file.append(secret)
         file.sync()
@@ -289,7 +291,8 @@ class AutopilotCluster(World):
         self.initial_directories |= {
             *parts.directory.initial_members.directory_ids.values()
         }
-        machine.disk.member_ids.add(identity.member_id)
+        if identity.member_id not in machine.disk.member_ids:
+            machine.disk.member_ids.append(identity.member_id)
         propose = parts.raft.propose_config_change
 
         def checked(change):
@@ -329,10 +332,10 @@ class AutopilotCluster(World):
         volume = machine.disk
         copies = volume.copies()
         kept = {volume.member_id(path) for path in ("/data/member", *copies)}
-        if not volume.member_ids <= kept:
+        if not kept.issuperset(volume.member_ids[-COPIES_MAX:]):
             raise Violated(f"rule 6: {machine.name} has deleted data")
-        if len(copies) > volume.copies_seen:
-            volume.copies_seen = len(copies)
+        if not volume.copies_seen.issuperset(copies):
+            volume.copies_seen.update(copies)
             self.counts["set_aside"] += 1
             if self._leader_seen_at < volume.used_at + NOTICE_SECONDS:
                 raise Violated(f"rule 6: {machine.name} gave up data without a quorum")

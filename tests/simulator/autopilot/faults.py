@@ -25,9 +25,6 @@ FAULTS = {
 }
 """The name of each fault's method, and its relative frequency."""
 
-# Setting data aside stops at three copies, and then needs an operator.
-_COPIES_MAX = 2
-
 
 class Scenario:
     """One seed's cluster and its fault injector."""
@@ -161,8 +158,7 @@ class Scenario:
 
     def corrupt_wal(self) -> bool:
         machine = self._pick()
-        volume = machine.disk
-        if not machine.parts or len(volume.copies()) >= _COPIES_MAX:
+        if not machine.parts:
             return False
         machine.corrupt_wal()
         if self.random.random() < 0.5:
@@ -174,7 +170,7 @@ class Scenario:
             (machine, volume)
             for machine in (*self.cluster.machines, self.cluster.replica)
             for volume in machine.volumes
-            if volume is not machine.disk and len(volume.copies()) < _COPIES_MAX
+            if volume is not machine.disk
         ]
         return bool(detached) and self._attach(*self.random.choice(detached))
 
