@@ -228,6 +228,35 @@ def test_corrupt_data_is_not_moved_aside_to_join_a_different_cluster(waiting):
     assert "leads a different cluster" in waiting()
 
 
+def test_replica_of_an_earlier_cluster_does_not_block_joins(waiting):
+    earlier = running_cluster(seed=1)
+    earlier.replica.start()
+    assert earlier.settle()
+    switch_off(earlier.replica)
+    cluster = running_cluster(seed=2)
+    cluster.on_member_started = lambda *_: None  # It would report the second cluster.
+    cluster.replica.attach(earlier.replica.disk)
+    cluster.replica.start()
+    cluster.run(4)
+    assert "move this member's data directory away" in waiting()
+    wiped = cluster.machines[2]
+    lose_disk(wiped)
+    assert cluster.run_while(lambda: not wiped.is_serving, 20)
+    assert wiped.parts.identity.cluster_id == cluster.cluster_id
+
+
+def test_new_process_joins_neither_of_two_working_clusters(waiting):
+    cluster = AutopilotCluster(size=1, uses_dns=True)
+    cluster.on_member_started = lambda *_: None  # It would report the second cluster.
+    for machine in cluster.start(2):
+        machine.dns = [machine]
+    cluster.run(4)
+    cluster.start(3)
+    cluster.run(4)
+    assert cluster.machines[2].parts is None
+    assert f"m1 at {cluster.machines[0].peer_url} leads" in waiting()
+
+
 def test_other_host_at_an_initial_members_address_does_not_bootstrap_in_its_place(
     waiting,
 ):

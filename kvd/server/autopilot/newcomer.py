@@ -111,14 +111,23 @@ class NewMemberStartup:
         self, survey: SurveyResult
     ) -> tuple[Identity, InitialLog] | str:
         own = self.report.record
-        clusters = {report.cluster_id for report in survey.reports} - {0}
+        # Only a cluster with a leader counts, because members of an earlier cluster may
+        # still be running after a restore.
+        leaders = {
+            report.cluster_id: report.record
+            for report in survey.reports
+            if report.is_leader
+        }
         self.report = attrs.evolve(
-            self.report, applies_to=min(clusters) if len(clusters) == 1 else 0
+            self.report, applies_to=min(leaders) if len(leaders) == 1 else 0
         )
-        if len(clusters) > 1:
+        if len(leaders) > 1:
+            clusters = ", ".join(
+                f"{leader.name} at {leader.peer_urls[0]} leads {cluster_id:x}"
+                for cluster_id, leader in sorted(leaders.items())
+            )
             return (
-                "the peers belong to different clusters: "
-                f"{', '.join(f'{cluster_id:x}' for cluster_id in sorted(clusters))} "
+                f"the peers belong to different clusters: {clusters} "
                 "(docs/recovery.rst, Split brain)"
             )
         # The leader may have added and removed this process while it was unreachable,

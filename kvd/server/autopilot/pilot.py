@@ -122,7 +122,8 @@ class MembershipManager:
                 self._log_waiting(
                     f"this member's data belongs to cluster "
                     f"{components.identity.cluster_id:x}, but {report.record.name} "
-                    f"leads cluster {report.cluster_id:x} "
+                    f"leads cluster {report.cluster_id:x}. To join that cluster, move "
+                    "this member's data directory away and restart it "
                     "(docs/recovery.rst, Split brain)"
                 )
             elif report.has_removed_caller and (self.is_removed or is_leaderless):
