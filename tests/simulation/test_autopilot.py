@@ -339,6 +339,30 @@ def test_read_replica_does_not_count_as_an_initial_member(waiting):
     assert cluster.voters() == ["m1", "m2", "m3"]
 
 
+def test_wiped_lone_voter_does_not_bootstrap_while_its_replica_is_unreachable(waiting):
+    cluster = AutopilotCluster(size=1)
+    voter = cluster.machines[0]
+    voter.options = {"autopilot_peers": (cluster.replica.peer_url,)}
+    voter.start()
+    cluster.replica.start()
+    assert cluster.settle()
+    cluster.partition([cluster.replica])
+    lose_disk(voter)
+    cluster.run(20)
+    assert cluster.replica.peer_url in waiting()
+    cluster.partition(())
+    cluster.run(10)
+    assert voter.parts is None
+
+
+def test_unresolvable_additional_peer_does_not_block_joins():
+    cluster = running_cluster()
+    wiped = cluster.machines[2]
+    wiped.options, wiped.dns = {"autopilot_peers": ("http://replica:2380",)}, []
+    lose_disk(wiped)
+    assert cluster.settle()
+
+
 def test_read_replica_never_replaces_a_voter_of_the_same_name(waiting):
     cluster = running_cluster()
     switch_off(cluster.machines[2])

@@ -162,7 +162,7 @@ async def find_peer_urls(config: Config, reactor: Reactor) -> list[str]:
     """
     Return the URLs of the configured peers, looking them up in DNS if necessary.
 
-    :raises PeerError: a DNS lookup failed.
+    :raises PeerError: the SRV lookup failed.
     """
     if config.discovery_srv:
         from kvd.server.discovery.dns_client import DnsClient  # noqa: PLC0415 -- slow
@@ -184,7 +184,7 @@ async def find_peer_urls(config: Config, reactor: Reactor) -> list[str]:
             continue
         addresses = await resolve_host(reactor, host)
         if not addresses:
-            raise PeerError(f"cannot resolve {host}")
+            found.append(url)  # The survey reports it as a peer that does not respond.
         hosts = (f"[{ip}]" if ":" in ip else ip for ip in sorted(addresses))
         found += [f"http://{ip}:{parts.port}" for ip in hosts]
     return found

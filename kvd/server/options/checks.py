@@ -115,6 +115,8 @@ def _autopilot_problems(config: Config, given: Mapping[str, Setting]) -> Iterato
             yield format_problem(given, "autopilot-peers", "requires autopilot: true")
         return
     sources = [name for name in _AUTOPILOT_PEER_OPTIONS if _is_set(given, name)]
+    if sources == ["initial-cluster", "autopilot-peers"]:
+        sources.pop()  # The latter then names further peers, such as read replicas.
     if len(sources) != 1 or config.discovery_service:
         yield (
             "autopilot: set exactly one of initial-cluster, discovery-srv and "

@@ -305,8 +305,8 @@ KVD_OPTIONS: Final = (
     kvd_option(
         "autopilot-peers",
         Urls(empty=True),
-        "peer URLs at which autopilot looks for members, instead of initial-cluster or "
-        "discovery-srv; the host name of an http URL stands for all of its addresses",
+        "peer URLs at which autopilot looks for members, instead of or in addition to "
+        "initial-cluster; the host name of an http URL stands for all of its addresses",
     ),
     kvd_option(
         "autopilot-secret-file",
