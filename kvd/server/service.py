@@ -286,7 +286,7 @@ class KvdService(PortService):
             watchdog=self._watchdog,
             late_imports=self._late_imports,
             environment=self._environment(),
-            fatal=self._on_fatal_error,
+            fatal=self._on_component_failed,
             removed=self._on_removed,
             audit_log=self._audit_log,
         )
@@ -385,6 +385,17 @@ class KvdService(PortService):
                 return super()._describe_start_error(error)
 
     # -- stop -----------------------------------------------------------------------
+
+    def _on_component_failed(self, error: BaseException) -> None:
+        if isinstance(error, DataLost) and self._autopilot and self._components:
+            # The peers will never accept this directory, so let the next start replace
+            # it.
+            why = "the peers know this member by the ID of another data directory"
+            self._components.storage.quarantine(why).addBoth(
+                lambda _: self._on_fatal_error(Quarantined(why))
+            )
+        else:
+            self._on_fatal_error(error)
 
     def _on_fatal_error(self, error: BaseException) -> None:
         self._log.critical(

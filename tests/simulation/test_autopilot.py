@@ -1,10 +1,14 @@
 """Scripted scenarios for autopilot, and a planted bug for each of its safety rules."""
 
+import errno
+
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from kvd.config import Config
+from kvd.errors import StorageError
 from kvd.frontend.ui.member_history import Incident
+from kvd.replica.storage.segments import segment_name
 from kvd.store.membership.members import derive_member_id
 from tests.simulator.autopilot.bugs import BUGS
 from tests.simulator.autopilot.cluster import AutopilotCluster
@@ -195,6 +199,47 @@ def test_the_autopilot_simulator_detects_the_planted_bug(bug, waiting):
 
 def test_autopilot_recovers_a_member_whose_separate_wal_directory_is_corrupt(waiting):
     one_wal_is_corrupt(waiting, "/wal")
+
+
+def replace_with_directory(disk, path):
+    disk.remove(path)
+    disk.make_directory(path)
+
+
+DAMAGE = {
+    "missing": lambda disk, path: disk.remove(path),
+    "empty": lambda disk, path: disk.truncate(path, 0),
+    "renamed": lambda disk, path: disk.rename(path, f"{path}.old"),
+    "directory": replace_with_directory,
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+@pytest.mark.parametrize("name", ["identity", "folder", "wal/" + segment_name(0, 1)])
+def test_autopilot_heals_any_damaged_file(name, damage):
+    cluster = running_cluster()
+    machine = cluster.machines[0]
+    machine.kill()
+    # The checks of rules 3 and 6 would take the damage for autopilot's work.
+    del cluster.directory_ids[machine.disk.member_ids.pop()]
+    DAMAGE[damage](machine.disk, f"/data/member/{name}")
+    assert cluster.settle()
+    assert machine.disk.copies() == ["/data/set-aside/1"]
+    cluster.check_writes()
+
+
+@pytest.mark.parametrize("number", [errno.EACCES, errno.ENOSPC, errno.EROFS])
+def test_autopilot_keeps_intact_data_that_the_volume_prevents_it_from_using(number):
+    def fail(path):
+        raise OSError(number, "failed", path)
+
+    cluster = running_cluster()
+    machine = cluster.machines[0]
+    machine.kill()
+    machine.disk.append_to = fail
+    with pytest.raises(StorageError, match="failed"):
+        cluster.run(10)
+    assert not machine.disk.copies()
 
 
 def test_web_ui_timeline_shows_that_a_member_moved_its_corrupt_data_aside():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -13,11 +14,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.config import Config
-from kvd.errors import CorruptionError, Quarantined
+from kvd.errors import CorruptionError, Quarantined, StorageError
 from kvd.net.listeners.listeners import ListenerGroup
-from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.disk import Disk
+from kvd.replica.storage.data_dir import DataDir, Identity
+from kvd.replica.storage.disk import DISK_FULL, Disk
 from kvd.replica.storage.open import OpenedStorage
+from kvd.replica.storage.segments import WAL_SUFFIX
 from kvd.replica.storage.set_aside import (
     COPIES_MAX,
     list_unusable_data_copies,
@@ -49,6 +51,15 @@ LOG_INTERVAL_SECONDS: Final = 30.0
 
 _QUORUM_ELECTIONS: Final = 3
 _MEMBER_IDS: Final = (1 << 64) - 1
+# The errors that describe the process or the volume, rather than one damaged file.
+_ENVIRONMENT_ERRORS: Final = DISK_FULL | {
+    errno.EACCES,
+    errno.EPERM,
+    errno.EROFS,
+    errno.EMFILE,
+    errno.ENFILE,
+    errno.ENOMEM,
+}
 _T = TypeVar("_T")
 
 
@@ -127,8 +138,8 @@ class Autopilot:
         """
         try:
             return await _check_directory_id(await open_storage())
-        except (CorruptionError, Quarantined) as error:
-            if self._config.force_new_cluster:
+        except StorageError as error:
+            if self._config.force_new_cluster or not self._is_data_unusable(error):
                 raise
             why = str(error)
 
@@ -149,6 +160,21 @@ class Autopilot:
         )
         self._has_set_data_aside = True
         return await open_storage()
+
+    def _is_data_unusable(self, error: StorageError) -> bool:
+        """Return whether moving this member's data aside would resolve an error."""
+        if isinstance(error, CorruptionError | Quarantined):
+            return True
+        data = DataDir(self._disk, self._settings)
+        return (
+            (
+                error.path.startswith(f"{data.member_dir}/")
+                or error.path.endswith(WAL_SUFFIX)
+            )
+            and getattr(error.__cause__, "errno", None) not in _ENVIRONMENT_ERRORS
+            # Leave the files of other programs, such as etcd, alone.
+            and self._disk.exists(data.identity_path)
+        )
 
     async def _wait_for_quorum(self, why: str) -> None:
         """

@@ -53,7 +53,7 @@ class Volume(SimulatedDisk):
         self.sync_directory("/")
 
     def _decode(self, path, decode):
-        with suppress(FileNotFoundError):
+        with suppress(FileNotFoundError, ValueError):
             return decode(self.read(path, 0, 4096))
 
     def member_id(self, directory="/data/member") -> int:
