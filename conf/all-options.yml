@@ -177,7 +177,8 @@ enable-grpc-gateway: true
 max-txn-ops: 128
 
 # storage quota of the v3 store in bytes, including history; leases may use a
-# quarter of it; 0 means 2 GiB, and a negative value means no limit
+# quarter of it; 0 means 2 GiB, or less under a memory limit, and a negative
+# value means no limit
 quota-backend-bytes: 0
 
 # how to interpret auto-compaction-retention: periodic for a duration, or
@@ -482,8 +483,8 @@ autopilot: false
 # members in initial-cluster
 cluster-size: 0
 
-# peer URLs at which autopilot looks for members, instead of initial-cluster
-# or discovery-srv; the host name of an http URL stands for all of its
+# peer URLs at which autopilot looks for members, instead of or in addition to
+# initial-cluster; the host name of an http URL stands for all of its
 # addresses
 autopilot-peers: ""
 

@@ -22,6 +22,9 @@ Maps each deprecated field of :class:`Config` to its current name.
 An entry also keeps the old flag, file key and environment variable working.
 """
 
+DEFAULT_QUOTA_BYTES: Final = 2 << 30
+"""The storage quota if ``quota_backend_bytes`` is 0, as in etcd."""
+
 
 def _current_field_name(name: str) -> str:
     """Return the current name of a field, and warn if ``name`` is deprecated."""

@@ -24,6 +24,7 @@ from twisted.python import usage
 
 import twisted
 from kvd.base.gocompat.flags import FlagError, NotAFlag, pop_flag, undefined_flag_error
+from kvd.base.process.cgroup import memory_limit_bytes
 from kvd.base.process.logs import Logs
 from kvd.base.process.systemd import EXIT_NO_RESTART, notify
 from kvd.errors import ConfigError, StorageError
@@ -108,6 +109,7 @@ class Options(usage.Options):
                 is_new=_is_new_member,
                 is_proxy=_is_proxy,
                 default_host=_default_route_address,
+                memory_limit_bytes=memory_limit_bytes(),
             )
             # With --uid, twistd switches to another user later, so do not check who
             # owns the data directory.

@@ -10,13 +10,13 @@ from weakref import WeakValueDictionary
 import attrs
 from twisted.internet.defer import DeferredLock
 
+from kvd.config import DEFAULT_QUOTA_BYTES
 from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.admin.versions import minor_version
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.pinned_reads import RevisionPinningReads
-from kvd.frontend.v3.quota import DEFAULT_BYTES
 from kvd.frontend.v3.snapshot_stream import SnapshotStream
 from kvd.net.admission.principals import Principal
 from kvd.net.admission.shared_limit import SharedLimit
@@ -94,7 +94,7 @@ class Maintenance:
             storageVersion=minor_version(config),
             dbSize=machine.database_size,
             dbSizeInUse=machine.database_size,
-            dbSizeQuota=config.quota_backend_bytes or DEFAULT_BYTES,
+            dbSizeQuota=config.quota_backend_bytes or DEFAULT_QUOTA_BYTES,
             leader=status.leader,
             raftIndex=member.commit_index,
             raftAppliedIndex=member.applied_index,

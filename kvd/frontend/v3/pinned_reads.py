@@ -11,9 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.config import Config
+from kvd.config import DEFAULT_QUOTA_BYTES, Config
 from kvd.frontend.v3.long_responses import make_abortable
-from kvd.frontend.v3.quota import DEFAULT_BYTES
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 
@@ -61,7 +60,7 @@ class RevisionPinningReads:
         self._store = store
         self._clock = clock
         # The storage quota in bytes, or a negative number if there is no quota.
-        self._quota_bytes = config.quota_backend_bytes or DEFAULT_BYTES
+        self._quota_bytes = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
         # The reads in flight, keyed by their Deferred results.
         self._reads: dict[Deferred[Any], _RevisionPinningRead] = {}
         self._timer: IDelayedCall | None = None

@@ -6,6 +6,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from kvd.config import DEFAULT_QUOTA_BYTES
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import translate_failure
 from kvd.store.mvcc import rpc_errors
@@ -18,7 +19,6 @@ from kvd.store.mvcc.put_fast_path import FastPathPut
 from kvd.store.mvcc.rpc_errors import RequestRejected
 
 _log: Final = Logger(__name__)
-DEFAULT_BYTES: Final = 2 << 30
 _PUT_BYTES: Final = 256
 _LEASES_SHARE: Final = 4  # leases may use at most a quarter of the quota
 
@@ -29,7 +29,7 @@ def watcher_history_bytes_max(quota_bytes: int) -> int:
 
     The limit is at most an eighth of the quota.
     """
-    eighth = (quota_bytes or DEFAULT_BYTES) // 8
+    eighth = (quota_bytes or DEFAULT_QUOTA_BYTES) // 8
     return UNDELIVERED_BYTES_MAX if eighth < 0 else min(eighth, UNDELIVERED_BYTES_MAX)
 
 
@@ -46,7 +46,9 @@ class Quota:
     def __init__(self, context: ServiceContext) -> None:
         self._member: Final = context.member
         self._store: Final = context.store
-        self.bytes_max: Final = context.config.quota_backend_bytes or DEFAULT_BYTES
+        self.bytes_max: Final = (
+            context.config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
+        )
         self._reserved = 0  # bytes of proposed requests that are not applied yet
         self._is_raising = False
 

@@ -23,6 +23,7 @@ from kvd.server.options.checks import (
     cross_option_problems,
 )
 from kvd.server.options.config_file import parse_config_file
+from kvd.server.options.memory_limit import fit_memory_limit
 from kvd.server.options.option import Setting, format_problem, quote_for_log
 from kvd.server.options.schemes import scheme_warnings
 from kvd.server.options.table import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS
@@ -80,6 +81,7 @@ def load(
     is_new: Callable[[str], bool],
     is_proxy: Callable[[str], bool] = lambda _: False,
     default_host: Callable[[], str] = str,
+    memory_limit_bytes: int = 0,
 ) -> Loaded:
     """
     Build and validate a configuration from flags, the environment and a file.
@@ -93,6 +95,7 @@ def load(
     :param is_proxy: returns True if a data directory belongs to a proxy.
     :param default_host: returns this machine's address on the default route, or an
         empty string.
+    :param memory_limit_bytes: the process's memory limit, or 0 if it has none.
     :raises ConfigError: with one line for each problem, followed by any warnings.
     """
     collector = _SettingsCollector()
@@ -124,7 +127,8 @@ def load(
             unread=collector.unread,
             is_transient=collector.is_transient,
         )
-    return Loaded(config, tuple(collector.warnings), path, collector.given)
+    config, lines = fit_memory_limit(config, given, memory_limit_bytes)
+    return Loaded(config, (*collector.warnings, *lines), path, collector.given)
 
 
 class _SettingsCollector:

@@ -296,7 +296,8 @@ OPTIONS: Final = (
         "quota-backend-bytes",
         Integer(-(10**18) + 1, 10**18 - 1),
         "storage quota of the v3 store in bytes, including history; leases may use a "
-        "quarter of it; 0 means 2 GiB, and a negative value means no limit",
+        "quarter of it; 0 means 2 GiB, or less under a memory limit, and a negative "
+        "value means no limit",
         difference=(
             "The quota applies to the data in memory; in etcd it applies to the "
             "database file"

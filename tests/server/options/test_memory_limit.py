@@ -1,0 +1,44 @@
+"""Tests the defaults that derive from the memory limit."""
+
+import pytest
+
+from kvd.config import Config
+from kvd.server.options.load import load
+
+MIB = 1 << 20
+
+
+def load_within(limit_mib, *flags):
+    return load(
+        flags=flags,
+        environ={},
+        read_file=bytes,
+        is_new=lambda _: True,
+        memory_limit_bytes=limit_mib * MIB,
+    )
+
+
+@pytest.mark.parametrize("flags", [(), [("quota-backend-bytes", "0")]])
+def test_memory_limit_lowers_the_default_quota_and_client_budget(flags):
+    loaded = load_within(512, *flags)
+    assert loaded.config.quota_backend_bytes == 96 * MIB
+    assert loaded.config.client_memory_bytes == 48 * MIB
+    assert "(96 MiB) to fit the memory limit of 512 MiB" in loaded.warnings[0]
+
+
+def test_large_memory_limit_changes_no_default():
+    loaded = load_within(64 << 10)
+    assert (loaded.config, loaded.warnings) == (Config(), ())
+
+
+@pytest.mark.parametrize("quota", [-1, 400 * MIB])
+def test_explicit_quota_beyond_the_memory_limit_is_kept_with_a_warning(quota):
+    loaded = load_within(512, ("quota-backend-bytes", str(quota)))
+    assert loaded.config.quota_backend_bytes == quota
+    assert "does not fit the memory limit" in loaded.warnings[0]
+
+
+def test_tiny_memory_limit_gives_usable_defaults_and_a_warning():
+    loaded = load_within(64)
+    assert loaded.config.client_memory_bytes == 16 * MIB
+    assert "raise it to at least 256 MiB" in loaded.warnings[0]
