@@ -95,7 +95,7 @@ def check_findings(servers, *words, flags=()):
     findings = json.loads(result.out)
     bad = any(item["level"] == "problem" for item in findings)
     assert result.status == int(bad)
-    return [(item["about"], item["level"], item["seen"]) for item in findings]
+    return [(item["check"], item["level"], item["message"]) for item in findings]
 
 
 def levels(findings, about):
@@ -205,7 +205,7 @@ def test_check_inspects_a_disk_and_a_config_file_without_a_running_cluster(tmp_p
     assert result.status == 1
     assert "p99 write and fsync latency is" in result.out
     assert "the configuration is valid" in result.out
-    assert [item["about"] for item in findings if "127.0.0.1:1" in item["seen"]] == [
+    assert [item["check"] for item in findings if "127.0.0.1:1" in item["message"]] == [
         "quorum"
     ]
     assert sorted(os.listdir(tmp_path)) == ["good.yml"]
@@ -235,9 +235,9 @@ def test_check_verifies_certificates_presented_by_members(tls_member, tmp_path):
     url = f"https://127.0.0.1:{secure_port(server)}"
     trusted = ["--endpoints", url, *tls_flags(files), "-o", "json", "check"]
     shown = json.loads(run_kvctl(*trusted).out)
-    seen = [item for item in shown if item["about"] == "certificates"]
+    seen = [item for item in shown if item["check"] == "certificates"]
     assert {item["level"] for item in seen} == {"ok"}
-    assert any(item["seen"].startswith(f"{url}: ") for item in seen)
+    assert any(item["message"].startswith(f"{url}: ") for item in seen)
     other = CertificateDirectory(tmp_path)
     strange = ["--endpoints", url, *tls_flags(other), "-o", "json", "check"]
     result = run_kvctl(*strange)
@@ -454,82 +454,6 @@ def test_interrupted_import_can_be_resumed(three, tmp_path):
     remove(three, "/long")
 
 
-# Bench
-
-
-def keys_of(server):
-    _, _, body = server.fetch("/v2/keys/?quorum=true")
-    return {node["key"] for node in json.loads(body)["node"].get("nodes", [])}
-
-
-def run_bench(servers, *words):
-    """Run a benchmark and return its report, or None if any request failed."""
-    process = start_kvctl(
-        servers, "--total-timeout", "1m", "-o", "json", "bench", *words
-    )
-    out, err = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
-    assert "saturates the cluster" in err
-    figures = json.loads(out)
-    # An election on a busy machine may fail requests, but all must be counted.
-    assert figures["answered"] + sum(figures["errors"].values()) == 300, out
-    assert process.returncode == (4 if figures["errors"] else 0), (out, err)
-    return figures if not figures["errors"] else None
-
-
-def test_bench_reports_results_and_deletes_its_keys(servers):
-    before = keys_of(servers[0])
-    few = ["--total", "300", "--keys", "20", "--size", "3000", "--clients", "8"]
-    tried = (run_bench(servers, "mixed", *few) for _ in range(3))
-    figures = next(filter(None, tried))
-    assert figures["answered"] == 300
-    assert figures["endpoints"] == len(servers)
-    times = figures["latencySeconds"]
-    assert 0 < times["50%"] <= times["99%"] <= times["longest"]
-    assert keys_of(servers[0]) == before
-
-
-def test_bench_works_over_tls(tls_member):
-    server, files = tls_member
-    url = f"https://127.0.0.1:{secure_port(server)}"
-    few = ["--total", "50", "--keys", "5", "--clients", "2"]
-    flags = ["--endpoints", url, *tls_flags(files)]
-    done = subprocess.run(
-        [*KVCTL, *flags, "bench", "quorum-get", *few],
-        capture_output=True,
-        text=True,
-        timeout=WAIT_TIMEOUT_SECONDS,
-        check=False,
-    )
-    assert done.returncode == 0, done
-    assert "completed   50 requests in" in done.stdout
-    assert "errors      0" in done.stdout
-
-
-def test_interrupted_bench_reports_partial_results_and_cleans_up(three):
-    before = keys_of(three[0])
-    process = start_kvctl(three, "bench", "put", "--seconds", "300s", "--keys", "10")
-    until(lambda: keys_of(three[0]) != before, "its keys")
-    time.sleep(0.3)
-    status, out, err = stop_with_signal(process, signal.SIGINT)
-    assert status == 130
-    assert "Traceback" not in err
-    assert not out or out.startswith("put: 64 clients, 10 keys")
-    assert keys_of(three[0]) == before
-
-
-@pytest.mark.parametrize(
-    ("words", "output"),
-    [
-        (["delete"], "bench: expected one of put, get, quorum-get, mixed"),
-        (["put", "get"], "bench: expected one of put, get, quorum-get, mixed"),
-        (["--clients", "0"], "bench: --clients must be between 1 and 10000"),
-        (["--seconds", "-1s"], "bench: --seconds must be between 0s and 86400s"),
-    ],
-)
-def test_bench_rejects_invalid_arguments(words, output):
-    assert run_kvctl("bench", *words) == (1, "", f"{output}\n")
-
-
 # A terminal, and a shell
 
 
@@ -559,7 +483,7 @@ def test_ctrl_c_does_not_wait_for_unresponsive_member(command):
     assert b"Traceback" not in output
 
 
-def test_second_ctrl_c_skips_the_cleanup_of_benchmark_keys():
+def test_second_ctrl_c_skips_the_cleanup():
     program = """
 import os, signal
 from kvd.cli.kvctl import __main__, program

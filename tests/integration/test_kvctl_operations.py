@@ -107,8 +107,6 @@ def test_kvctl_operates_a_cluster_with_v2_disabled(start, tmp_path):
         as_root = partial(run, certificate=certificate)
         as_root(f"--api 3 {flags} export {tmp_path}/keys --prefix /a")
         as_root(f"--api 3 {flags} import {tmp_path}/keys --prefix /copy")
-        report = as_root(f"--api 3 {flags} bench mixed --total 20 --keys 3 --clients 2")
-        assert "completed   20 requests" in report
     assert run("--api 3 get --prefix / --keys-only", "anna").split() == [
         "/a",
         "/copy",

@@ -28,8 +28,6 @@ FlagValue = bool | str | int | float | tuple[str, ...]
 _INTEGER_PLACEHOLDERS: Final = frozenset(
     {"bytes", "days", "index", "number", "seconds"}
 )
-_OLD_NAMES: Final = {"response-bytes-max": ("answer-bytes-max",)}
-"""Deprecated flag names, which are accepted but not shown in help or completion."""
 _DECLARATION: Final = re.compile(
     r"(-[^\s,]+(?:, -[^\s,]+)*)(?: ([^\s=]+)(?:=(\S+))?)?  +(\S.*)"
 )
@@ -56,11 +54,6 @@ class Flag(NamedTuple):
     @property
     def name(self) -> str:
         return self.names[0]
-
-    @property
-    def accepted_names(self) -> tuple[str, ...]:
-        """All names of the flag, including deprecated ones."""
-        return (*self.names, *_OLD_NAMES.get(self.name, ()))
 
     @property
     def dashed_names(self) -> tuple[str, ...]:
@@ -118,7 +111,7 @@ def parse(
     :return: the values of all flags keyed by primary name, and the remaining words.
     :raises CommandError: if a flag is unknown or has an invalid value.
     """
-    known = {name: flag for flag in flags for name in flag.accepted_names}
+    known = {name: flag for flag in flags for name in flag.names}
     values = {flag.name: flag.default_value for flag in flags} | dict(before or {})
     rest = list(words)
 
@@ -156,10 +149,8 @@ def move_flags_to_front(
     :param strictly: True for etcdctl 3's rules: a boolean flag does not take the next
         word with it, and unknown flags are moved too.
     """
-    names = {name for flag in flags for name in flag.accepted_names}
-    switches = {
-        name for flag in flags if not flag.placeholder for name in flag.accepted_names
-    }
+    names = {name for flag in flags for name in flag.names}
+    switches = {name for flag in flags if not flag.placeholder for name in flag.names}
     moved: list[str] = []
     stay: list[str] = []
     may_be_text = False

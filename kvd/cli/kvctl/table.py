@@ -137,14 +137,6 @@ check                         diagnose the cluster: members, disks, clocks, DNS,
     --config file             validate a member's configuration file; the cluster is checked only if --endpoints is also given
 
     The exit status is 1 if a problem is found. Warnings do not affect it.
-bench [put|get|quorum-get|mixed]  measure the throughput and latency of the selected API
-    --clients number=64       number of concurrent clients
-    --total number=10000      number of requests
-    --seconds duration        run for this long, such as 30s, instead of --total requests
-    --size bytes=256          size of a value in bytes
-    --keys number=1000        number of distinct keys
-
-    The benchmark slows down other clients. The exit status is 4 if any request fails.
 export <file>|-               export a tree of keys to a file
     --prefix key=/            key or directory to export
     --piecewise               read one directory per request; the result is not a consistent snapshot
@@ -231,7 +223,6 @@ PROGRAM: Final = Command(
                 **accounts.HANDLERS,
                 "top": lazy_handler("top"),
                 "check": lazy_handler("check.command"),
-                "bench": lazy_handler("bench.command"),
                 "export": lazy_handler("transfer.export_command"),
                 "import": lazy_handler("transfer.import_command"),
                 "move": lazy_handler("move.command"),

@@ -138,7 +138,6 @@ def test_bash_completes_global_and_command_flags(bash):
 
 
 def test_bash_completes_argument_choices(bash):
-    assert bash("kvctl bench q") == ["quorum-get"]
     assert bash("kvctl completion ") == ["bash", "zsh", "fish"]
     assert bash("kvctl help exp") == ["export"]
 

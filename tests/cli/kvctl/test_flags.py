@@ -8,7 +8,6 @@ import pytest
 
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.flags import (
-    GLOBAL_FLAGS,
     move_flags_to_front,
     parse,
     parse_flag_declarations,
@@ -129,8 +128,3 @@ def test_flags_of_a_command_are_reordered_before_its_positional_arguments(line, 
 )
 def test_v3_flags_are_reordered_like_etcdctl_3(line, moved):
     assert move_flags_to_front(FLAGS, line.split(), strictly=True) == moved.split()
-
-
-def test_deprecated_flag_name_sets_the_renamed_flag():
-    values, _ = parse(GLOBAL_FLAGS, ["--answer-bytes-max", "7"])
-    assert values["response-bytes-max"] == 7

@@ -235,10 +235,6 @@ def format_json(findings: Sequence[Finding]) -> str:
             "check": finding.about,
             "message": finding.message,
             "advice": finding.advice,
-            # "about" and "seen" are deprecated aliases of the JSON fields "check" and
-            # "message".
-            "about": finding.about,
-            "seen": finding.message,
         }
         for finding in findings
     ]

@@ -71,8 +71,7 @@ export <file>|-               export keys with their leases to a file
     --prefix key              export only keys with this prefix
 """  # noqa: E501, S608 -- help text has one line per flag, and is not SQL
 _SHARED_COMMANDS: Final = (
-    "backup bench certificates check cluster-health completion help import member "
-    "move top"
+    "backup certificates check cluster-health completion help import member move top"
 )
 """Commands that are the same for both API versions."""
 

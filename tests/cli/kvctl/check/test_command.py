@@ -41,7 +41,7 @@ def run_check(*words):
 def test_invalid_flags_are_reported_along_with_other_findings(tmp_path, flags, message):
     status, findings = run_check(*flags, "check", "--data-dir", str(tmp_path))
     assert status == 1
-    reported = {finding["about"]: finding["seen"] for finding in findings}
+    reported = {finding["check"]: finding["message"] for finding in findings}
     assert message in reported["flags"]
     assert "p99 write and fsync latency is" in reported["disk"]
 
@@ -49,7 +49,7 @@ def test_invalid_flags_are_reported_along_with_other_findings(tmp_path, flags, m
 def test_unreachable_endpoint_is_reported():
     status, findings = run_check(*UNREACHABLE, "check")
     assert status == 1
-    (reported,) = [finding["seen"] for finding in findings]
+    (reported,) = [finding["message"] for finding in findings]
     assert reported == "http://127.0.0.1:1 is not responding: connection refused"
 
 
@@ -58,13 +58,13 @@ def test_check_gives_advice_about_lost_quorum_for_an_unresponsive_endpoint():
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         _, findings = run_check("--endpoints", url, "--timeout", "0.2s", "check")
     (reported,) = findings
-    assert reported["seen"].endswith("exceeded header timeout")
+    assert reported["message"].endswith("exceeded header timeout")
     assert "docs/recovery.rst, Majority failure" in reported["advice"]
 
 
 def test_check_reports_no_certificate_problem_for_an_unreachable_https_member():
     _, findings = run_check("--endpoints", "https://127.0.0.1:1", "check")
-    assert {finding["about"] for finding in findings} == {"quorum"}
+    assert {finding["check"] for finding in findings} == {"quorum"}
 
 
 def test_check_inspects_the_parent_file_system_if_the_data_dir_is_missing(
@@ -74,8 +74,8 @@ def test_check_inspects_the_parent_file_system_if_the_data_dir_is_missing(
     file = tmp_path / "kvd.yml"
     file.write_text(f"data-dir: {tmp_path}/not/there/yet\n")
     _, findings = run_check(*UNREACHABLE, "check", "--config", str(file))
-    (reported,) = [finding for finding in findings if finding["about"] == "disk"]
-    assert "is on tmpfs" in reported["seen"]
+    (reported,) = [finding for finding in findings if finding["check"] == "disk"]
+    assert "is on tmpfs" in reported["message"]
     assert reported["level"] == "problem"
 
 
@@ -85,7 +85,7 @@ def test_config_file_is_checked_without_contacting_the_cluster(tmp_path):
     file.write_text(f"data-dir: {tmp_path}/new\n")
     status, findings = run_check("check", "--config", str(file))
     assert status == 0
-    assert {finding["about"] for finding in findings} <= {"config", "disk"}
+    assert {finding["check"] for finding in findings} <= {"config", "disk"}
     file.write_text("snapshot-count: many\n")
     assert run_check("check", "--config", str(file))[0] == 1
 

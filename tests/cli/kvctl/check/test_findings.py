@@ -32,15 +32,13 @@ def test_text_output_shows_advice_below_each_finding():
     ]
 
 
-def test_json_output_has_current_and_deprecated_field_names():
+def test_json_output_has_one_object_per_finding():
     assert json.loads(format_json([ODD])) == [
         {
             "level": "warning",
             "check": "clock",
             "message": "2 s apart",
             "advice": "NTP",
-            "about": "clock",
-            "seen": "2 s apart",
         }
     ]
 
