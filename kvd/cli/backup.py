@@ -11,13 +11,13 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from types import FrameType
-from typing import Final, NoReturn, cast
+from typing import Final, NoReturn
 
 from kvd.cli.kvctl.command import Command, Context
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.table import PROGRAM
+from kvd.cli.kvctl.table import BACKUP_OPTIONS
 from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.backup import (
     UNFINISHED,
@@ -35,8 +35,8 @@ _TIMESTAMP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd backup``, which is also available as ``kvctl backup``."""
-    command = cast(Command, PROGRAM.find("backup"))
-    command = command._replace(help="back up the data of a kvd member", subcommands=())
+    summary = "Back up the data of a running or stopped kvd member."
+    command = Command("backup", run, summary, *BACKUP_OPTIONS)
     return run_kvd_subcommand(command, arguments, streams)
 
 
@@ -75,9 +75,6 @@ def parse_directory_flags(context: Context, *, keep: int = 0) -> dict[str, str]:
 
     :raises CommandError: with one line per invalid flag.
     """
-    context.require_arguments(
-        0, "kvd: this command takes only flags, no positional arguments"
-    )
     given = {name: context.string_flag(name) for name in _DIRECTORY_FLAGS}
     directories = {name: os.path.abspath(path) for name, path in given.items() if path}
     problems = _validate_flags(directories, keep)

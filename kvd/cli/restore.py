@@ -14,8 +14,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from kvd.cli.kvctl.backup import recover
-from kvd.cli.kvctl.command import Context, parse_commands
+from kvd.cli.kvctl.command import Command, Context
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.flags import PATH, argument, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.errors import StorageError, UpgradeRequired
@@ -43,23 +44,24 @@ _CHUNK_BYTES: Final = 1 << 20
 # The size of an etcd database is a multiple of this. Any remainder in a snapshot file
 # is its checksum.
 _SECTOR_BYTES: Final = 512
-_COMMAND: Final = """
-restore [snapshot]            create a data directory from a backup or an etcd snapshot
-    --from url                a backup-url, or a file or URL from kvctl backup save
-    --to-time time            restore the state at this time: 2026-12-26T14:02:59Z
-    --to-revision revision    restore the state at this v3 revision
-    --timeline name           use this timeline from kvctl backup list
-    --data-dir directory      an empty or new directory that is not a mount point
-    --bump-revision number    add this to the revision and compact earlier revisions
-    --skip-hash-check         accept a snapshot whose checksum does not match
-    --wal-dir directory       an empty or new directory for the WAL
-    --name name               the member's name, for the start command that is printed
-    --initial-advertise-peer-urls urls  its peer URLs, for the same command
-    --initial-cluster members           as in etcdutl, but with one member only
-    --initial-cluster-token token       ignored; the new cluster gets a random ID
-    --initial-memory-map-size number    ignored
-    --mark-compacted          accepted for etcdutl compatibility; always in effect
-
+_PARAMETERS: Final = (
+    argument("snapshot", PATH, required=False),
+    option("--from", "A backup-url, or a file or URL from kvctl backup save."),
+    option("--to-time", "Restore the state at this time: 2026-12-26T14:02:59Z."),
+    option("--to-revision", "Restore the state at this v3 revision."),
+    option("--timeline", "Use this timeline from kvctl backup list."),
+    option("--data-dir", "An empty or new directory that is not a mount point.", PATH),
+    option("--bump-revision", "Add this to the revision, and compact.", integer),
+    flag("--skip-hash-check", "Accept a snapshot whose checksum does not match."),
+    option("--wal-dir", "An empty or new directory for the WAL.", PATH),
+    option("--name", "The member's name, for the start command that is printed."),
+    option("--initial-advertise-peer-urls", "Its peer URLs, for the same command."),
+    option("--initial-cluster", "As in etcdutl, but with one member only."),
+    option("--initial-cluster-token", "Ignored. The new cluster gets a random ID."),
+    option("--initial-memory-map-size", "Ignored.", integer),
+    flag("--mark-compacted", "Always in effect. Accepted for etcdutl compatibility."),
+)
+_EPILOG: Final = """
     With --from, the data directory gets all data, by default in its latest state.
 
     From an etcd snapshot, it gets the v3 keys and history, leases, users and roles.
@@ -73,17 +75,19 @@ restore [snapshot]            create a data directory from a backup or an etcd s
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd restore``."""
-    (command,) = parse_commands(_COMMAND, {"restore": run})
+    summary = "Create a data directory from a backup or an etcd snapshot."
+    command = Command("restore", run, summary, *_PARAMETERS, epilog=_EPILOG)
     return run_kvd_subcommand(command, arguments, streams)
 
 
 def run(context: Context) -> None:
     """Create a data directory from ``--from``, or from the given snapshot file."""
     source, target = context.string_flag("from"), _recovery_target(context)
-    files = context.require_arguments(
-        0 if source else 1,
-        "kvd: expected exactly one snapshot file, or --from (see kvd restore --help)",
-    )
+    files = context.args
+    if bool(files) == bool(source):
+        raise CommandError(
+            "kvd: expected exactly one snapshot file, or --from (see --help)"
+        )
     data_dir, bump = context.string_flag("data-dir"), context.int_flag("bump-revision")
     if not data_dir:
         raise CommandError("kvd: data-dir: this flag is required (--data-dir DIR)")
@@ -126,9 +130,9 @@ def run(context: Context) -> None:
     start = ["kvd", "--force-new-cluster", "--data-dir", data_dir]
     if wal_dir:
         start += "--wal-dir", wal_dir
-    for flag in ("name", "initial-advertise-peer-urls"):
-        if context.string_flag(flag):
-            start += f"--{flag}", context.string_flag(flag)
+    for name in ("name", "initial-advertise-peer-urls"):
+        if context.string_flag(name):
+            start += f"--{name}", context.string_flag(name)
     context.print_lines(
         f"revision {v3.revision}, {v3.count(EVERYTHING)} keys, {len(v3.leases)} "
         "leases, "

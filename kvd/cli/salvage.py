@@ -8,19 +8,14 @@ from functools import partial
 from typing import Final
 
 from kvd.cli import backup
-from kvd.cli.kvctl.command import Context, parse_commands
+from kvd.cli.kvctl.command import Command, Context
+from kvd.cli.kvctl.flags import flag
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
+from kvd.cli.kvctl.table import DIRECTORY_OPTIONS
 from kvd.replica.storage.salvage import read_intact_data
 
-_COMMAND: Final = """
-salvage                       build a backup from a corrupt data directory
-    --data-dir directory      the data directory; it is not changed
-    --wal-dir directory       the WAL directory, if the member has a separate one
-    --backup-dir directory    a directory that does not exist yet or is empty
-    --backup-wal-dir directory  a separate directory for the backup's WAL
-    --skip-lost-entries       also include the log entries that follow lost ones
-
+_EPILOG: Final = """
     The backup holds the newest intact snapshot and the log up to the first lost
     entry. The report lists what was left out. Use this command only if there is
     no healthy member to recover from.
@@ -32,7 +27,14 @@ salvage                       build a backup from a corrupt data directory
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd salvage``."""
-    (command,) = parse_commands(_COMMAND, {"salvage": run})
+    command = Command(
+        "salvage",
+        run,
+        "Build a backup from a corrupt data directory.",
+        *DIRECTORY_OPTIONS,
+        flag("--skip-lost-entries", "Also include log entries that follow lost ones."),
+        epilog=_EPILOG,
+    )
     return run_kvd_subcommand(command, arguments, streams)
 
 

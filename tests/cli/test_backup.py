@@ -12,9 +12,10 @@ from functools import partial
 import pytest
 
 from kvd.cli import backup, command
+from kvd.cli.kvctl.command import Command
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.table import PROGRAM
+from kvd.cli.kvctl.table import BACKUP_OPTIONS
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
 from kvd.replica.storage.disk import RealDisk
 from tests.replica.storage.fakes import entries, meta_at, state
@@ -33,8 +34,7 @@ class BackupRunner:
         return str(self.directory / name)
 
     def run(self, *arguments, **others):
-        (made,) = (item for item in PROGRAM.subcommands if item.name == "backup")
-        made = made._replace(run=partial(backup.run, **others))
+        made = Command("backup", partial(backup.run, **others), "", *BACKUP_OPTIONS)
         out, err = io.StringIO(), io.StringIO()
         status = run_kvd_subcommand(made, arguments, Streams(io.BytesIO(), out, err))
         self.out, self.err = out.getvalue(), err.getvalue()
@@ -142,14 +142,14 @@ def test_backup_of_a_member_with_a_separate_wal_dir_needs_the_wal_dir_flag(
                 "kvd: backup-dir: this flag is required (--backup-dir DIR)",
             ],
         ),
-        (["--bogus", "x"], ["flag provided but not defined: -bogus"]),
-        (["--data-dir"], ["flag needs an argument: -data-dir"]),
-        (["one"], ["kvd: this command takes only flags, no positional arguments"]),
+        (["--bogus", "x"], ["Error: No such option '--bogus'."]),
+        (["--data-dir"], ["Error: Option '--data-dir' requires an argument."]),
+        (["one"], ["Error: Got unexpected extra argument (one)"]),
     ],
 )
 def test_invalid_backup_arguments_print_one_line_per_error(shell, arguments, lines):
     assert shell.run(*arguments) == 1
-    assert shell.err.splitlines() == lines
+    assert shell.err.rpartition("for help.\n\n")[2].splitlines() == lines
     assert os.listdir(shell.directory) == []
 
 
@@ -285,7 +285,7 @@ def test_kvd_command_dispatches_to_backup(monkeypatch, capsys):
     with pytest.raises(SystemExit) as ended:
         command.main()
     assert ended.value.code == 0
-    assert "kvd backup [flags]" in capsys.readouterr().out
+    assert "kvd backup [OPTIONS]" in capsys.readouterr().out
 
 
 def test_backup_module_can_be_run_with_python_dash_m():
@@ -338,7 +338,7 @@ def test_old_partial_backups_are_deleted(shell, running_member):
 @pytest.mark.parametrize("keep", ["-1", "many", "", "9" * 30])
 def test_invalid_value_of_the_keep_flag_is_rejected(shell, keep):
     assert shell.backup(f"--keep={keep}") == 1
-    assert "keep: " in shell.err
+    assert "keep" in shell.err
     assert not os.path.exists(shell.path("b"))
 
 

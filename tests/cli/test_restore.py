@@ -363,7 +363,7 @@ def test_database_of_running_etcd_is_rejected(shell):
     ("arguments", "line"),
     [
         ((), "kvd: expected exactly one snapshot"),
-        (("a", "b", "--data-dir", "c"), "kvd: expected exactly one snapshot"),
+        (("a", "b", "--data-dir", "c"), "Error: Got unexpected extra argument"),
         (("a",), "kvd: data-dir: this flag is required (--data-dir DIR)"),
         (
             ("a", "--data-dir", "b", "--bump-revision", "-1"),
@@ -371,10 +371,10 @@ def test_database_of_running_etcd_is_rejected(shell):
         ),
         (
             ("a", "--data-dir", "b", "--skip-hash-check=maybe"),
-            'invalid value "maybe" for flag -skip-hash-check',
+            "Error: Invalid value for '--skip-hash-check'",
         ),
-        (("a", "--data"), "flag provided but not defined: -data"),
-        (("--data-dir",), "flag needs an argument: -data-dir"),
+        (("a", "--data"), "Error: No such option '--data'"),
+        (("--data-dir",), "Error: Option '--data-dir' requires"),
         (
             ("a", "--data-dir", "/proc"),
             "kvd: data-dir: /proc is a mount point",
@@ -388,8 +388,8 @@ def test_database_of_running_etcd_is_rejected(shell):
 )
 def test_invalid_restore_arguments_print_one_error_line(shell, arguments, line):
     assert shell.run(*arguments) == 1
-    assert shell.err.startswith(line)
-    assert shell.err.count("\n") == 1
+    (error,) = shell.err.rpartition("for help.\n\n")[2].splitlines()
+    assert error.startswith(line)
 
 
 def test_truncated_or_modified_snapshot_is_rejected(shell):
@@ -417,7 +417,7 @@ def test_truncated_or_modified_snapshot_is_rejected(shell):
 
 def test_restore_prints_its_help(shell):
     assert shell.run("--help") == 0
-    assert "--bump-revision number" in shell.out
+    assert "--bump-revision INTEGER" in shell.out
 
 
 def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
@@ -426,7 +426,7 @@ def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
     with pytest.raises(SystemExit) as ended:
         command.main()
     assert ended.value.code == 0
-    assert "kvd restore [flags] [snapshot]" in capsys.readouterr().out
+    assert "kvd restore [OPTIONS] [SNAPSHOT]" in capsys.readouterr().out
 
 
 def test_restore_module_can_be_run_with_python_dash_m():
@@ -435,7 +435,7 @@ def test_restore_module_can_be_run_with_python_dash_m():
         capture_output=True,
         check=True,
     )
-    assert b"kvd restore [flags] [snapshot]" in done.stdout
+    assert b"kvd restore [OPTIONS] [SNAPSHOT]" in done.stdout
 
 
 def test_restore_accepts_etcdutl_flags_for_a_single_member(shell):

@@ -19,6 +19,12 @@ COMMAND_SECONDS = 60
 # Use long timeouts, because the machine may be busy.
 LONG_TIMEOUTS = ("--timeout", "20s", "--total-timeout", "50s")
 _STTY = re.compile(r"^stty: .*\n", re.MULTILINE)
+# Both programs must reject the same command lines, but each in its own words.
+_USAGE_ERROR = re.compile(
+    r"Usage: kvctl|Error: (Option '|Invalid value for)"
+    r"|Incorrect Usage|No help topic|No arguments accepted|Please provide a|Provide a"
+    r"|Error:  key (and command to exec )?required"
+)
 
 
 class CommandResult(NamedTuple):
@@ -50,7 +56,7 @@ def etcdctl(
         check=False,
     )
     err = _STTY.sub("", _text(done.stderr))
-    return CommandResult(done.returncode, _text(done.stdout), err)
+    return _result(done.returncode, _text(done.stdout), err)
 
 
 def kvctl(
@@ -60,14 +66,21 @@ def kvctl(
     out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", ERROR_HANDLER) for _ in "oe")
     status = program.run(
         words,
-        {f"ETCDCTL_{name}": text for name, text in environ.items()},
+        {"ETCDCTL_API": "2"}
+        | {f"ETCDCTL_{name}": text for name, text in environ.items()},
         Streams(io.BytesIO(stdin), out, err),
     )
     texts = []
     for stream in (out, err):
         stream.flush()
         texts.append(_text(stream.buffer.getvalue()))
-    return CommandResult(status, *texts)
+    return _result(status, *texts)
+
+
+def _result(status: int, out: str, err: str) -> CommandResult:
+    if status and _USAGE_ERROR.match(out + err):
+        return CommandResult(status, "", "<usage error>")
+    return CommandResult(status, out, err)
 
 
 def _text(data: bytes) -> str:

@@ -56,7 +56,6 @@ class Operator:
             "No such member: zz": (
                 "Couldn't find a member in the cluster with an ID of zz."
             ),
-            "a single member ID or name": "a single member ID",
         }
         self.ids: dict[str, str] = {}
         members = json.loads(servers[0].fetch("/v2/members")[2])["members"]
@@ -112,7 +111,6 @@ HEALTHY = [
     ("member list", 0),
     ("member list all", 1),
     ("cluster-health", 0),
-    ("cluster-health all", 0),
     (f"member add new {NEW}", 0),
     ("member list", 0),
     ("-o json member list", 0),

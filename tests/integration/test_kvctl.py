@@ -233,7 +233,7 @@ def test_non_positive_response_limit_is_rejected(server):
     for number in ("0", "-5"):
         done = run(PROGRAMS["kvctl"], server, "--response-bytes-max", number, "ls")
         assert done.returncode == 1
-        assert b"--response-bytes-max must be greater than 0" in done.stderr
+        assert b"Invalid value for '--response-bytes-max'" in done.stderr
 
 
 def test_unix_socket_endpoint_works(program, server, key):
@@ -255,6 +255,7 @@ def shell(server, line):
     kvctl = f"{PROGRAMS['kvctl'][0]} {' '.join(LONG_TIMEOUTS)} --endpoints {server.url}"
     return subprocess.run(
         ["bash", "-c", line.replace("kvctl", kvctl)],
+        env={**os.environ, "ETCDCTL_API": "2"},
         capture_output=True,
         text=True,
         timeout=COMMAND_SECONDS,

@@ -63,13 +63,18 @@ def etcdctl(member, *words, stdin=""):
         timeout=COMMAND_SECONDS,
         check=False,
     )
-    return done.returncode, done.stdout, _LOG.sub("", done.stderr)
+    return result(done.returncode, done.stdout, _LOG.sub("", done.stderr))
+
+
+def result(status, out, err):
+    """Hide the wording of usage errors, which differs between the two programs."""
+    return status, out, "<usage error>" if status == 128 and err else err
 
 
 def kvctl(member, *words, stdin=""):
     environ = environment(member)
-    return tuple(
-        run_kvctl(*LONG_TIMEOUTS, *words, stdin=stdin.encode(), environ=environ)
+    return result(
+        *run_kvctl(*LONG_TIMEOUTS, *words, stdin=stdin.encode(), environ=environ)
     )
 
 

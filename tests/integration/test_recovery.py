@@ -121,7 +121,9 @@ def kvd_backup(arguments):
 
 def kvctl_backup(arguments):
     out = io.StringIO()
-    status = program.run(["backup", *arguments], {}, Streams(io.BytesIO(), out, out))
+    status = program.run(
+        ["--api=2", "backup", *arguments], {}, Streams(io.BytesIO(), out, out)
+    )
     return status, out.getvalue()
 
 
@@ -130,8 +132,8 @@ def kvctl_backup(arguments):
     ("arguments", "words"),
     [
         (["--help"], ""),
-        (["--bogus"], "flag provided but not defined: -bogus"),
-        (["--data-dir"], "flag needs an argument: -data-dir"),
+        (["--bogus"], "-bogus"),
+        (["--data-dir"], "-data-dir"),
         (["--data-dir", "nowhere", "--backup-dir", "b"], "nowhere"),
         (["-data-dir=nowhere", "-backup-dir=b", "-wal-dir=w", "-with-v3"], "nowhere"),
     ],

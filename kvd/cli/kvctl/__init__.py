@@ -6,7 +6,7 @@ kvctl uses blocking I/O and must start quickly, because scripts call it in loops
 the commands that need Twisted, treq, rich or attrs import them, so the modules that
 every command loads use named tuples instead of attrs.
 
-``table`` and ``v3.table`` declare the commands. A command runs with a
+``table``, ``v2_table`` and ``v3.table`` declare the click commands. Each runs with a
 :class:`kvd.cli.kvctl.command.Context`, sends requests through a
 :class:`kvd.cli.kvctl.cluster.Cluster`, and raises
 :class:`kvd.cli.kvctl.errors.CommandError` to exit with an error message and status.

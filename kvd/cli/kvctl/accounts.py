@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from kvd.base.gocompat import strings
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.command import CommandHandler, Context
+from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.endpoint import escape_path
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.node import encode_json
@@ -74,18 +74,13 @@ def _account_from_args(context: Context) -> Account:
     """
     Return the user or role named by the command's argument.
 
-    :raises CommandError: if there is not exactly one argument, or the cluster is
-        unreachable.
+    :raises CommandError: if the cluster is unreachable.
     """
-    kind = context.path[-2].name
-    missing = "a username" if kind == "user" else "a role name"
-    (name,) = context.require_arguments(1, f"Please provide {missing}")
-    return Account(kind, name, _connect(context))
+    return Account(context.path[-2], context.args[0], _connect(context))
 
 
-def _list_accounts(context: Context) -> None:
-    context.require_arguments(0, "No arguments accepted")
-    kind = context.path[-2].name
+def list_accounts(context: Context) -> None:
+    kind = context.path[-2]
     response = _connect(context).send(Request("GET", _account_path(kind, "")))
     if kind == "user":
         documents.check_status_with_message(response, (200,))
@@ -97,15 +92,14 @@ def _list_accounts(context: Context) -> None:
     context.print_lines(*[documents.text_field(entry, kind) for entry in listed])
 
 
-def _remove_account(context: Context) -> None:
+def remove_account(context: Context) -> None:
     account = _account_from_args(context)
     account.send("DELETE", accepted=(200, 201))
     context.print_lines(f"{account.kind.title()} {account.name} removed")
 
 
-def _toggle_auth(context: Context) -> None:
-    context.require_arguments(0, "No arguments accepted")
-    verb = context.path[-1].name
+def toggle_auth(context: Context) -> None:
+    verb = context.path[-1]
     request = Request("PUT" if verb == "enable" else "DELETE", _AUTH_ENABLE_PATH)
     documents.check_status_with_message(_connect(context).send(request), (200, 201))
     context.print_lines(f"Authentication {verb.title()}d")
@@ -121,13 +115,13 @@ def _account_path(kind: str, name: str) -> str:
 # -- users ---------------------------------------------------------------------------
 
 
-def _show_user(context: Context) -> None:
+def show_user(context: Context) -> None:
     found = documents.parse_object(_account_from_args(context).send("GET").body)
     name, roles = documents.text_field(found, "user"), _parse_role_names(found)
     context.print_lines(f"User: {name}", f"Roles: {' '.join(roles)}")
 
 
-def _add_user(context: Context) -> None:
+def add_user(context: Context) -> None:
     given = _account_from_args(context)
     name, colon, password = given.name.partition(":")
     if not colon:
@@ -137,7 +131,7 @@ def _add_user(context: Context) -> None:
     context.print_lines(f"User {name} created")
 
 
-def _change_password(context: Context) -> None:
+def change_password(context: Context) -> None:
     user = _account_from_args(context)
     password = prompt_password(context.streams, _NEW_PASSWORD)
     _check_user_exists(user)
@@ -145,13 +139,13 @@ def _change_password(context: Context) -> None:
     context.print_lines("Password updated")
 
 
-def _change_roles(context: Context) -> None:
+def change_roles(context: Context) -> None:
     roles = context.repeated_flag("roles")
     if not roles:
         raise CommandError("No roles specified; please use `--roles`")
     user = _account_from_args(context)
     # The subcommand name (grant or revoke) is also the JSON field name.
-    document = {"user": user.name, "roles": None, context.path[-1].name: roles}
+    document = {"user": user.name, "roles": None, context.path[-1]: roles}
     documents.parse_object(user.send("PUT", document).body)
     context.print_lines(f"User {user.name} updated")
 
@@ -201,14 +195,14 @@ def _parse_role_names(user: dict[str, Any]) -> list[str]:
 # -- roles ---------------------------------------------------------------------------
 
 
-def _show_role(context: Context) -> None:
+def show_role(context: Context) -> None:
     name, *patterns = _parse_role(_account_from_args(context).send("GET"))
     context.print_lines(f"Role: {name}")
     for heading, found in zip(("KV Read:", "KV Write:"), patterns, strict=True):
         context.print_lines(heading, *(f"\t{pattern}" for pattern in found or ()))
 
 
-def _add_role(context: Context) -> None:
+def add_role(context: Context) -> None:
     role = _account_from_args(context)
     deadline = role.cluster.deadline()
     try:
@@ -224,9 +218,9 @@ def _add_role(context: Context) -> None:
     context.print_lines(f"Role {role.name} created")
 
 
-def _change_permissions(context: Context) -> None:
+def change_permissions(context: Context) -> None:
     # The subcommand name (grant or revoke) is also the JSON field name.
-    verb = context.path[-1].name
+    verb = context.path[-1]
     path = validate_permission_path(context.string_flag("path"))
     kinds = [kind for kind in ("read", "write", "readwrite") if context.is_set(kind)]
     if len(kinds) != 1:
@@ -286,22 +280,3 @@ def _parse_role(response: EndpointResponse) -> tuple[str, _Patterns, _Patterns]:
         for name in ("read", "write")
     )
     return documents.text_field(document, "role"), read, write
-
-
-HANDLERS: Final[dict[str, CommandHandler]] = {
-    "user add": _add_user,
-    "user get": _show_user,
-    "user list": _list_accounts,
-    "user remove": _remove_account,
-    "user grant": _change_roles,
-    "user revoke": _change_roles,
-    "user passwd": _change_password,
-    "role add": _add_role,
-    "role get": _show_role,
-    "role list": _list_accounts,
-    "role remove": _remove_account,
-    "role grant": _change_permissions,
-    "role revoke": _change_permissions,
-    "auth enable": _toggle_auth,
-    "auth disable": _toggle_auth,
-}

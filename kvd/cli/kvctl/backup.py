@@ -89,7 +89,7 @@ def _as_command_error() -> Iterator[None]:
 
 def save(context: Context) -> None:
     """Save the cluster's complete state to a file or an archive."""
-    (where,) = context.require_arguments(1, "Error: expected one file name or URL")
+    (where,) = context.args
     with _as_command_error(), progress_bar(context, "saving", None) as progress:
         store = open_store(where) if "://" in where else None
         cluster_id, point, received = _download(context, "snapshot")
@@ -139,7 +139,7 @@ def list_timelines(context: Context) -> None:
     """
     Print the range of history that can be restored from each backup in an archive.
     """
-    (url,) = context.require_arguments(1, "Error: expected the URL of one archive")
+    (url,) = context.args
     with _as_command_error():
         timelines = _read_timelines(open_store(url))
     rows = [("TIMELINE", "FROM", "TO", "STATE")]
@@ -172,7 +172,7 @@ def verify(context: Context) -> int:
 
     Unless ``--offline`` is given, also compare the archive with the running cluster.
     """
-    (url,) = context.require_arguments(1, "Error: expected the URL of one archive")
+    (url,) = context.args
     with _as_command_error():
         store, status = open_store(url), 0
         if not context.is_set("offline"):

@@ -1,7 +1,7 @@
 """
 ``kvctl certificates``: generates a CA and TLS certificates for a cluster.
 
-The command only writes local files. It imports the certificate generator lazily.
+The command only writes local files.
 """
 
 from __future__ import annotations
@@ -10,14 +10,11 @@ from datetime import UTC, datetime
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import CommandError
+from kvd.net.tls.generate import export_pkcs12, generate
 
 
 def run(context: Context) -> None:
     """Generate the certificates requested by the command's flags."""
-    from kvd.net.tls.generate import export_pkcs12, generate  # noqa: PLC0415 -- lazy import
-
-    if len(context.args) > 1:
-        raise CommandError("certificates: expected at most one directory")
     directory = context.args[0] if context.args else "certificates"
     try:
         written = generate(

@@ -16,7 +16,7 @@ from kvd.cli.kvctl.errors import (
     NoEndpoints,
     etcdctl_error,
 )
-from kvd.cli.kvctl.flags import GLOBAL_FLAGS
+from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
 from kvd.cli.kvctl.streams import prompt_password
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transport import HttpTransport, TransportSettings
@@ -38,9 +38,8 @@ def environment_variable(environ: Mapping[str, str], name: str) -> str:
 
 def _flag_or_env_var(context: Context, flag: str) -> str:
     """Return a global flag's value, falling back to its environment variables."""
-    names = next(
-        definition.names for definition in GLOBAL_FLAGS if definition.name == flag
-    )
+    (option,) = (option for option in GLOBAL_OPTIONS if f"--{flag}" in option.opts)
+    names = (name.lstrip("-") for name in option.opts)
     variables = (name.upper().replace("-", "_") for name in names if len(name) > 1)
     found = (environment_variable(context.environ, name) for name in variables)
     return context.string_flag(flag) or next(filter(None, found), "")
@@ -111,15 +110,12 @@ def build_settings(context: Context) -> TransportSettings:
     :raises CommandError: if a TLS file is unusable.
     """
     total = context.duration_flag("total-timeout")
-    bytes_max = context.int_flag("response-bytes-max")
-    if bytes_max < 1:
-        raise CommandError("--response-bytes-max must be greater than 0")
     files = tls_files(context)
     files.check()
     return TransportSettings(
         request_seconds=max(0.0, context.duration_flag("timeout")),
         dial_seconds=min(DIAL_SECONDS, total) if total else DIAL_SECONDS,
-        body_bytes_max=bytes_max,
+        body_bytes_max=context.int_flag("response-bytes-max"),
         files=files,
         auth=read_credentials(
             context, _flag_or_env_var(context, "username"), "Password: "

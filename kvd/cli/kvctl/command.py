@@ -1,28 +1,23 @@
 """
-Command declarations, help output, and the context in which a command runs.
+kvctl's click commands, and the context in which their handlers run.
 
-Commands are declared in the same layout as their help. Parsing, help and shell
-completion are all derived from the declaration::
-
-    get <key>                 show the value of a key
-        --quorum, -q          use a linearizable read, which is never stale
-        A longer description, shown in the command's own help.
-    member                    list, add, remove and update members
-    member add <name> <url>   add a new member, before it is started
+Invoking a click command only returns a :class:`ParsedCommand`. Parsing thus has no side
+effects, and kvctl can test whether a rejected command line suits the other API version.
 """
 
 from __future__ import annotations
 
-import re
-import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
+from copy import copy
 from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from importlib import import_module
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-from kvd import __version__
-from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.flags import Flag, FlagValue, parse_flag_declarations
+import click
+from click.core import ParameterSource
+
+from kvd.cli.kvctl.flags import GLOBAL_OPTIONS, translate_go_flags
 from kvd.cli.kvctl.streams import Streams
 
 if TYPE_CHECKING:
@@ -34,99 +29,145 @@ CommandHandler = Callable[["Context"], int | None]
 T = TypeVar("T")
 
 
-class Command(NamedTuple):
+class ParsedCommand(NamedTuple):
     """
-    A kvctl command, or a group of subcommands.
+    A valid command line.
 
-    :ivar name: the command's name on the command line.
-    :ivar help: one-line summary.
-    :ivar run: the handler, which may raise :class:`kvd.cli.kvctl.errors.CommandError`.
-        None for a group.
-    :ivar arguments: positional arguments as shown in the usage line, such as
-        ``<key> <value>``.
-    :ivar flags: the command's own flags, excluding ``--help``.
-    :ivar subcommands: the commands in a group.
-    :ivar about: longer description, shown in the command's own help.
-    :ivar aliases: alternative names.
+    :ivar path: the names of the program, of any group, and of the command.
+    :ivar args: the positional arguments that were given.
+    :ivar values: the options' values, keyed by their first name without dashes.
     """
 
-    name: str
-    help: str
-    run: CommandHandler | None = None
-    arguments: str = ""
-    flags: tuple[Flag, ...] = ()
-    subcommands: tuple[Command, ...] = ()
-    about: str = ""
-    aliases: tuple[str, ...] = ()
-
-    def find(self, word: str) -> Command | None:
-        """Return the subcommand that has this name or alias, if there is one."""
-        return next((it for it in self.subcommands if word in it.names), None)
-
-    @property
-    def names(self) -> tuple[str, ...]:
-        """The command's name, followed by its aliases."""
-        return self.name, *self.aliases
+    handler: CommandHandler
+    path: tuple[str, ...]
+    args: tuple[str, ...]
+    values: Mapping[str, object]
 
 
-def parse_commands(text: str, run: Mapping[str, CommandHandler]) -> tuple[Command, ...]:
-    """
-    Parse command declarations. A group must be declared before its subcommands.
+class HelpRequested(Exception):
+    """Stops parsing. The message is the help text or the version to print."""
 
-    :param run: handlers keyed by full command name, such as ``member add``.
-    """
-    found: dict[str, Command] = {}
-    for declaration in re.split(r"\n(?=\S)", text.strip()):
-        first, _, below = declaration.partition("\n")
-        usage, help_text = re.split("  +", first, maxsplit=1)
-        words = [part for part in usage.split() if part[0] not in "<["]
-        lines = textwrap.dedent(below).splitlines()
-        command = Command(
-            words[-1],
-            help_text,
-            run.get(" ".join(words)),
-            " ".join(usage.split()[len(words) :]),
-            parse_flag_declarations(part for part in lines if part.startswith("-")),
-            about="\n".join(part for part in lines if not part.startswith("-")).strip(),
+
+def _request_help(ctx: click.Context, _: click.Parameter, is_set: bool) -> None:
+    if is_set and not ctx.resilient_parsing:
+        raise HelpRequested(ctx.get_help())
+
+
+def _hide(option: click.Option) -> click.Option:
+    hidden = copy(option)
+    hidden.hidden = True
+    return hidden
+
+
+_HELP: Final = click.Option(
+    ["--help", "-h"], is_flag=True, callback=_request_help, help="Show this help."
+)
+_INHERITED_OPTIONS: Final = tuple(map(_hide, GLOBAL_OPTIONS))
+
+
+class _BaseCommand(click.Command):
+    """What commands and groups have in common."""
+
+    handler: CommandHandler | str = ""
+
+    def get_params(self, ctx: click.Context) -> list[click.Parameter]:
+        # As in etcdctl, global options may follow the command only with the v3 API.
+        inherits = ctx.parent and ctx.find_root().params["api"] == "3"
+        return [*self.params, *(_INHERITED_OPTIONS if inherits else ()), _HELP]
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        is_v2 = ctx.find_root().params.get("api") == "2"
+        takes_text = any(param.name in {"value", "command"} for param in self.params)
+        words = translate_go_flags(
+            args,
+            self.get_params(ctx),
+            is_group=isinstance(self, Group),
+            allows_dashes=is_v2 and takes_text,
         )
-        if len(words) > 1:
-            group = found[words[0]]
-            command = group._replace(subcommands=(*group.subcommands, command))
-        found[words[0]] = command
-    return tuple(found.values())
+        return super().parse_args(ctx, words)
+
+    def load_handler(self) -> CommandHandler:
+        """Return the command's handler, importing its module if necessary."""
+        if not isinstance(self.handler, str):
+            return self.handler
+        module, name = self.handler.split(":")
+        loaded: CommandHandler = getattr(import_module(f".{module}", __package__), name)
+        return loaded
+
+    def _collect(self, **given: str | tuple[str, ...] | None) -> ParsedCommand | None:
+        """Return the parsed command line, or None if a subcommand will do that."""
+        ctx = click.get_current_context()
+        if ctx.invoked_subcommand:
+            return None
+        if not self.handler:
+            raise HelpRequested(ctx.get_help())
+        args: list[str] = []
+        for param in self.params:
+            value = given[param.name]
+            if isinstance(param, click.Argument) and value is not None:
+                args += [value] if isinstance(value, str) else value
+        path = tuple(ctx.command_path.split())
+        return ParsedCommand(self.load_handler(), path, (*args,), option_values(ctx))
 
 
-def format_help(path: Sequence[Command]) -> str:
+class Command(_BaseCommand):
     """
-    Format the help text of the program, a command group or a single command.
+    A command of kvctl, or a subcommand of ``kvd``.
 
-    :param path: the commands from the root command to this one.
+    :param handler: a function, or ``module:function`` to import it only when it is
+        needed. The module is relative to ``kvd.cli.kvctl``, or to ``kvd.cli`` if it
+        starts with a dot.
+    :param epilog: further text for the command's own help.
     """
-    command, name = path[-1], " ".join(subcommand.name for subcommand in path)
-    version = f" {__version__}" if len(path) == 1 else ""
-    flags = " [flags]" if command.flags else ""
-    arguments = command.arguments
-    if command.subcommands:
-        arguments = "command [flags] [arguments]"
-    sections = {
-        "usage": [f"{name}{flags} {arguments}".rstrip()],
-        "commands": align_columns(
-            (", ".join(it.names), it.help) for it in command.subcommands
-        ),
-        "flags": align_columns(map(_flag_help_row, command.flags)),
-        "about": command.about.strip().splitlines(),
-    }
-    lines = [f"{name}{version}: {command.help}"]
-    for title, section in sections.items():
-        if section:
-            lines += ["", f"{title}:", *(f"  {line}".rstrip() for line in section)]
-    return "\n".join(lines) + "\n"
+
+    def __init__(
+        self,
+        name: str,
+        handler: CommandHandler | str,
+        help: str,
+        *params: click.Parameter,
+        epilog: str = "",
+        hidden: bool = False,
+    ) -> None:
+        super().__init__(name, callback=self._collect, params=[*params], help=help)
+        self.handler, self.epilog, self.hidden = handler, epilog, hidden
 
 
-def _flag_help_row(flag: Flag) -> tuple[str, str]:
-    names = f"{', '.join(flag.dashed_names)} {flag.placeholder}".rstrip()
-    default = f" (default: {flag.default})" if flag.default else ""
-    return names, f"{flag.help}{default}"
+class Group(_BaseCommand, click.Group):
+    """
+    A group of commands.
+
+    :param handler: runs if no command is named. By default, the help is shown.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        help: str,
+        *commands: Command,
+        handler: str = "",
+        options: Sequence[click.Option] = (),
+    ) -> None:
+        super().__init__(
+            name,
+            commands,
+            invoke_without_command=True,
+            callback=self._collect,
+            params=[*options],
+            help=help,
+        )
+        self.handler = handler
+
+
+def option_values(ctx: click.Context) -> dict[str, object]:
+    """Merge the options of a command and its groups. The last one given counts."""
+    values = option_values(ctx.parent) if ctx.parent else {}
+    for param in ctx.command.get_params(ctx):
+        name = param.opts[0].lstrip("-")
+        is_given = ctx.get_parameter_source(param.name) is ParameterSource.COMMANDLINE
+        if isinstance(param, click.Option) and (is_given or name not in values):
+            values[name] = ctx.params[param.name]
+    return values
 
 
 def align_columns(rows: Iterable[Sequence[str]]) -> list[str]:
@@ -140,10 +181,6 @@ class Context:
     """
     The arguments, flags, streams and cluster connection of one command invocation.
 
-    :param path: the commands from the root command to the one being run.
-    :param args: the positional arguments.
-    :param values: values of the command's flags and the global flags, keyed by primary
-        name.
     :param environ: the process environment.
     :param connect: connects to the cluster. Its second argument is ``sync``.
     :ivar closing: cleanup callbacks that run when the command exits, even on error.
@@ -151,31 +188,16 @@ class Context:
 
     def __init__(
         self,
-        path: Sequence[Command],
-        args: Sequence[str],
-        values: Mapping[str, FlagValue],
+        parsed: ParsedCommand,
         streams: Streams,
         environ: Mapping[str, str],
         connect: Callable[[Context, bool], Cluster],
     ) -> None:
-        self.path = tuple(path)
-        self.args = tuple(args)
+        self.handler, self.path, self.args, self._values = parsed
         self.streams = streams
         self.environ = environ
-        self._values = values
         self._connect = connect
         self.closing = ExitStack()
-
-    def require_arguments(self, count: int, expected: str) -> tuple[str, ...]:
-        """
-        Return the positional arguments, checking that there are exactly ``count``.
-
-        :param expected: the error message for any other number of arguments.
-        :raises CommandError: if the number of arguments is wrong.
-        """
-        if len(self.args) != count:
-            raise CommandError(expected)
-        return self.args
 
     def string_flag(self, flag: str) -> str:
         """Return the value of a string flag, given its primary name without dashes."""
@@ -199,6 +221,8 @@ class Context:
 
     def _flag_value(self, flag: str, kind: type[T]) -> T:
         value = self._values[flag]
+        if value is None:
+            return kind()
         if type(value) is not kind:
             raise TypeError(f"the value of --{flag} is not of type {kind.__name__}")
         return value
@@ -212,8 +236,6 @@ class Context:
     def cluster(self) -> Cluster:
         """
         The cluster client. The first access connects and discovers the members' URLs.
-
-        Like etcdctl, commands access it before they validate their arguments.
 
         :raises CommandError: if the cluster is unreachable.
         """

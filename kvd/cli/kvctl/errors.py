@@ -11,6 +11,7 @@ BAD_ARGUMENTS: Final = 1
 BAD_CONNECTION: Final = 2
 SERVER_ERROR: Final = 4
 NOT_HEALTHY: Final = 5
+V3_BAD_ARGUMENTS: Final = 128
 DEFAULT_ENDPOINT_URLS: Final = frozenset(
     {"http://127.0.0.1:2379", "http://127.0.0.1:4001"}
 )

@@ -32,7 +32,6 @@ from kvd.cli.kvctl.transport import JSON, Request
 ERROR: Final = 1
 BAD_CONNECTION: Final = 2
 BAD_FEATURE: Final = 4
-BAD_ARGUMENTS: Final = 128
 
 Message: TypeAlias = dict[str, Any]
 """A v3 message as JSON, with the field names from etcd's ``rpc.proto``."""

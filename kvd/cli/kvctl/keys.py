@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
-from kvd.cli.kvctl.command import CommandHandler, Context
+from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError, etcdctl_error
 from kvd.cli.kvctl.node import (
     KeysResponse,
@@ -17,21 +18,6 @@ from kvd.cli.kvctl.node import (
     walk,
 )
 from kvd.cli.kvctl.transport import FORM, Request
-
-
-def key_argument(context: Context) -> str:
-    """
-    Return the command's key argument.
-
-    Like etcdctl, connect first, so that a connection error is reported before a missing
-    key.
-
-    :raises CommandError: if the key is missing or the cluster is unreachable.
-    """
-    _ = context.cluster
-    if not context.args:
-        raise CommandError("Error:  key required")
-    return context.args[0]
 
 
 def value_argument(context: Context, missing: CommandError | None = None) -> str:
@@ -92,14 +78,14 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
         raise
 
 
-def _get_command(context: Context) -> None:
-    response = _read_key(context, key_argument(context), recursive=False)
+def get(context: Context) -> None:
+    response = _read_key(context, context.args[0], recursive=False)
     if response.node.is_dir:
         raise CommandError(f"{response.node.key}: is a directory")
     print_response(context, response)
 
 
-def _ls_command(context: Context) -> None:
+def ls(context: Context) -> None:
     key = context.args[0] if context.args else "/"
     is_tree = context.is_set("tree") or context.is_set("values")
     response = _read_key(context, key, recursive=is_tree or context.is_set("recursive"))
@@ -125,11 +111,11 @@ def print_tree(context: Context, node: Node) -> None:
         context.print_lines(line)
 
 
-def _set_command(context: Context) -> None:
+def set_key(context: Context) -> None:
     _write_key(context, _compare_and_swap_params(context, "swap-with"))
 
 
-def _mk_command(context: Context) -> None:
+def mk(context: Context) -> None:
     if context.is_set("in-order"):
         _write_key(context, {}, "POST")
     else:
@@ -137,28 +123,29 @@ def _mk_command(context: Context) -> None:
 
 
 def _write_key(context: Context, query: dict[str, str], method: str = "PUT") -> None:
-    key, value = key_argument(context), value_argument(context)
+    _ = context.cluster  # On standard input, a password precedes the value.
+    key, value = context.args[0], value_argument(context)
     fields = {"value": value, **_ttl_field(context)}
     print_response(context, send_key_request(context, method, key, query, **fields))
 
 
-def _write_directory(context: Context, **query: str) -> None:
+def setdir(context: Context, **query: str) -> None:
     """Create a directory, or change the TTL of an existing one."""
     query["dir"] = "true"
     response = send_key_request(
-        context, "PUT", key_argument(context), query, **_ttl_field(context)
+        context, "PUT", context.args[0], query, **_ttl_field(context)
     )
     if context.output != "simple":
         print_response(context, response)
 
 
-def _rm_command(context: Context) -> None:
+def rm(context: Context) -> None:
     query = {name: "true" for name in ("dir", "recursive") if context.is_set(name)}
     _delete_key(context, query | _compare_and_swap_params(context, "with"))
 
 
 def _delete_key(context: Context, query: dict[str, str]) -> None:
-    response = send_key_request(context, "DELETE", key_argument(context), query)
+    response = send_key_request(context, "DELETE", context.args[0], query)
     if not response.node.is_dir or context.output != "simple":
         print_response(context, response)
 
@@ -189,15 +176,7 @@ def _compare_and_swap_params(context: Context, flags: str) -> dict[str, str]:
     return condition
 
 
-HANDLERS: Final[dict[str, CommandHandler]] = {
-    "get": _get_command,
-    "ls": _ls_command,
-    "mk": _mk_command,
-    "mkdir": lambda context: _write_directory(context, prevExist="false"),
-    "rm": _rm_command,
-    "rmdir": lambda context: _delete_key(context, {"dir": "true"}),
-    "set": _set_command,
-    "setdir": _write_directory,
-    "update": lambda context: _write_key(context, {"prevExist": "true"}),
-    "updatedir": lambda context: _write_directory(context, prevExist="true"),
-}
+mkdir: Final = partial(setdir, prevExist="false")
+updatedir: Final = partial(setdir, prevExist="true")
+rmdir: Final = partial(_delete_key, query={"dir": "true"})
+update: Final = partial(_write_key, query={"prevExist": "true"})

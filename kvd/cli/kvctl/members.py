@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.base.gocompat import strings
 from kvd.cli.kvctl import documents
-from kvd.cli.kvctl.command import CommandHandler, Context
+from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import (
     NOT_HEALTHY,
     AllEndpointsFailed,
@@ -70,8 +70,7 @@ def _connect(context: Context) -> Membership:
     return Membership(context.cluster, context.cluster.deadline())
 
 
-def _list_command(context: Context) -> None:
-    context.require_arguments(0, "No arguments accepted")
+def list_members(context: Context) -> None:
     membership = _connect(context)
     listed = membership.members()
     leader_id = ""
@@ -88,10 +87,8 @@ def _list_command(context: Context) -> None:
             context.print_lines(_format_member(member, is_leader=is_leader))
 
 
-def _add_member(context: Context) -> None:
-    name, url = context.require_arguments(
-        2, "Provide a name and a single member peerURL"
-    )
+def add_member(context: Context) -> None:
+    name, url = context.args
     membership = _connect(context)
     peer_urls = _parse_peer_urls(url)
     is_replica = context.is_set("read-replica")
@@ -106,8 +103,8 @@ def _add_member(context: Context) -> None:
         context.print_lines('KVD_READ_REPLICA="true"')
 
 
-def _remove_member(context: Context) -> None:
-    (given,) = context.require_arguments(1, "Provide a single member ID or name")
+def remove_member(context: Context) -> None:
+    (given,) = context.args
     membership = _connect(context)
     member = _find_member(membership, given)
     problem = f"Received an error trying to remove member {member.member_id}: "
@@ -116,12 +113,8 @@ def _remove_member(context: Context) -> None:
     context.print_lines(f"Removed member {member.member_id} from cluster")
 
 
-def _update_member(context: Context) -> None:
-    given, urls = context.require_arguments(
-        2,
-        "Provide an ID and a list of comma separated peerURL "
-        "(0xabcd http://example.com,http://example1.com)",
-    )
+def update_member(context: Context) -> None:
+    given, urls = context.args
     membership = _connect(context)
     peer_urls = _parse_peer_urls(*urls.split(","))
     member = _find_member(membership, given)
@@ -281,12 +274,3 @@ def _query_health(cluster: Cluster, url: str) -> bool:
     except ClusterError as error:
         raise InvalidResponse(f'Get "{url}{_HEALTH}": {error}') from None
     return parse_health(response.body)
-
-
-HANDLERS: Final[dict[str, CommandHandler]] = {
-    "member list": _list_command,
-    "member add": _add_member,
-    "member remove": _remove_member,
-    "member update": _update_member,
-    "cluster-health": check_health,
-}

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import io
 import os
-import shlex
 import signal
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn
 
+import click
+
 from kvd import __version__
-from kvd.cli.kvctl.command import Command, Context, format_help
+from kvd.cli.kvctl import table, v2_table
+from kvd.cli.kvctl.command import Command, Context, Group, HelpRequested, ParsedCommand
 from kvd.cli.kvctl.documents import to_command_error
 from kvd.cli.kvctl.errors import (
     BAD_ARGUMENTS,
     V2_DISABLED_HINT,
+    V3_BAD_ARGUMENTS,
     ClusterError,
     CommandError,
 )
-from kvd.cli.kvctl.flags import GLOBAL_FLAGS, FlagValue, move_flags_to_front, parse
+from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
 from kvd.cli.kvctl.streams import Streams, process_streams
-from kvd.cli.kvctl.table import HELP, HELP_FLAG, PROGRAM
+from kvd.cli.kvctl.v3 import table as v3_table
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.cluster import Cluster
@@ -33,6 +37,8 @@ _ONLY_ETCDCTL: Final = (
     "snapshot txn"
 )
 _NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
+_COMMANDS: Final = {"2": v2_table.COMMANDS, "3": v3_table.COMMANDS}
+_OTHER_API: Final = {"2": "3", "3": "2"}
 
 
 def main() -> None:
@@ -91,11 +97,11 @@ def run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> in
 
     :param argv: the arguments without the program name.
     :return: the exit status: 0 success, 1 bad arguments, 2 no connection, 3 unknown
-        command, 4 rejected by the cluster, 5 unhealthy, 130 interrupted, 141 broken
-        pipe.
+        command, 4 rejected by the cluster, 5 unhealthy, 128 bad arguments with the v3
+        API, 130 interrupted, 141 broken pipe.
     :raises OSError: if the output cannot be written.
     """
-    return _run_and_report_errors(lambda: _run(argv, environ, streams), streams)
+    return _run(lambda: parse(argv, environ), environ, streams)
 
 
 def run_kvd_subcommand(
@@ -106,18 +112,14 @@ def run_kvd_subcommand(
 
     :param streams: defaults to the process's standard streams.
     """
-    own = streams or process_streams()
-    path = [command._replace(name=f"kvd {command.name}")]
-    flags = (*command.flags, HELP_FLAG)
 
-    def parse_and_run() -> int:
-        values, args = parse(flags, move_flags_to_front(flags, words, strictly=True))
-        if values["help"] or command.run is None:
-            own.out.write(format_help(path))
-            return 0
-        return command.run(Context(path, args, values, own, {}, _connect)) or 0
+    def parse_subcommand() -> ParsedCommand:
+        try:
+            return _invoke(command, f"kvd {command.name}", words)
+        except click.UsageError as error:
+            raise CommandError(_format_usage_error(error)) from None
 
-    return _run_and_report_errors(parse_and_run, own)
+    return _run(parse_subcommand, {}, streams or process_streams())
 
 
 def _connect(context: Context, sync: bool) -> Cluster:
@@ -126,10 +128,18 @@ def _connect(context: Context, sync: bool) -> Cluster:
     return connect(context, sync=sync)
 
 
-def _run_and_report_errors(run: Callable[[], int], streams: Streams) -> int:
-    """Call ``run``, print any command error, and return the exit status."""
+def _run(
+    parse: Callable[[], ParsedCommand], environ: Mapping[str, str], streams: Streams
+) -> int:
+    """Parse and run a command, print any error, and return the exit status."""
     try:
-        return run()
+        try:
+            context = Context(parse(), streams, environ, _connect)
+        except HelpRequested as text:
+            streams.out.write(f"{text}\n")
+            return 0
+        with context.closing:
+            return context.handler(context) or 0
     except (CommandError, ClusterError) as error:
         failure = error if isinstance(error, CommandError) else to_command_error(error)
         streams.warn(failure.text)
@@ -143,136 +153,119 @@ def _run_and_report_errors(run: Callable[[], int], streams: Streams) -> int:
         return PIPE_CLOSED
 
 
-def _run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> int:
-    path = [PROGRAM]
-    values: dict[str, FlagValue] = {}
-    words = list(argv)
-    while True:
-        command = path[-1]
-        values, words = _parse_flags(path, words, streams, values)
-        if len(path) == 1:
-            api = values["api"] = _select_api(values["api"], environ)
-            path = [root_command(api)]
-            command = path[0]
-        if values["help"]:
-            streams.out.write(format_help(path))
-            return 0
-        if values["version"]:
-            streams.out.write(
-                f"kvctl version: {__version__}\nAPI version: {values['api']}\n"
-            )
-            return 0
-        if not command.subcommands or (command.run and not words):
-            break
-        word = words[0] if words else ""
-        found = command.find(word) or (HELP if word in HELP.names else None)
-        if found is None:
-            return _print_help(path, words, streams)
-        path.append(found)
-        words = words[1:]
-    if command.run is None:
-        return _print_help(path[:-1], words, streams)
-    context = Context(path, words, values, streams, environ, _connect)
-    with context.closing:
-        return command.run(context) or 0
-
-
-def _parse_flags(
-    path: Sequence[Command],
-    words: Sequence[str],
-    streams: Streams,
-    before: Mapping[str, FlagValue],
-) -> tuple[dict[str, FlagValue], list[str]]:
+class Program(Group):
     """
-    Parse the flags that follow a command's name.
+    The top-level command, for one command line. ``--api`` determines its subcommands.
 
-    With the v3 API, global flags may appear there too.
-
-    :param path: the commands from the root command to this one.
-    :param before: values of the flags that preceded the command.
-    :raises CommandError: after printing the error and the help to standard output.
+    :param forced_api: an API version that overrides the option and the environment.
+    :ivar api: the selected API version.
     """
-    command = path[-1]
-    flags = command.flags
-    if len(path) > 1:
-        is_v3 = before["api"] == "3"
-        flags = (*flags, HELP_FLAG, *(GLOBAL_FLAGS if is_v3 else ()))
-        if not command.subcommands:
-            words = move_flags_to_front(flags, words, strictly=is_v3)
-    try:
-        return parse(flags, words, before)
-    except CommandError as problem:
-        sign = "." if command.subcommands else ":"
-        streams.out.write(f"Incorrect Usage{sign} {problem}\n\n{format_help(path)}")
-        raise
 
-
-def _print_help(path: Sequence[Command], words: Sequence[str], streams: Streams) -> int:
-    """
-    Print the help of the subcommand named by the first word, or of the current command.
-
-    :param path: the commands from the root command to the current one.
-    :raises CommandError: if there is no command with that name.
-    """
-    named = path[-1].find(words[0]) if words else None
-    if named or not words or not words[0]:
-        streams.out.write(format_help([*path, named] if named else path))
-        return 0
-    if len(path) == 1 and (elsewhere := suggest_other_api(path[0], words)):
-        raise CommandError(elsewhere, NO_SUCH_COMMAND)
-    known = [name for command in path[-1].subcommands for name in command.names]
-    hint = suggest_command(words[0], known)
-    raise CommandError(f"No help topic for '{words[0]}'", NO_SUCH_COMMAND, hint)
-
-
-def _select_api(flag: FlagValue, environ: Mapping[str, str]) -> str:
-    """
-    Return the API version selected by ``--api`` or the environment.
-
-    :raises CommandError: if the version is not 2 or 3.
-    """
-    version = flag or environ.get("KVCTL_API") or environ.get("ETCDCTL_API") or "2"
-    if version not in {"2", "3"}:
-        raise CommandError(f"unsupported API version {version}; use --api 2 or --api 3")
-    return str(version)
-
-
-def root_command(api: str) -> Command:
-    """Return the top-level kvctl command for API version ``2`` or ``3``."""
-    if api == "2":
-        return PROGRAM
-    from kvd.cli.kvctl.v3 import table  # noqa: PLC0415 -- v2 commands start faster
-
-    return table.PROGRAM
-
-
-def suggest_command(word: str, known: Iterable[str]) -> str:
-    """Return a "did you mean" hint for a mistyped command, or an empty string."""
-    import difflib  # noqa: PLC0415 -- only needed after a typo
-
-    near = difflib.get_close_matches(word, list(known), n=1, cutoff=0.6)
-    return f"did you mean {near[0]}?" if near else ""
-
-
-def suggest_other_api(program: Command, words: Sequence[str]) -> str:
-    """
-    Explain how to run a command that only the other API version or etcdctl has.
-
-    :param program: the root command of the selected API version.
-    :param words: the command line, starting at the command's name.
-    :return: the explanation, or an empty string if the command is unknown.
-    """
-    word = words[0]
-    if word in _ONLY_ETCDCTL.split():
-        return (
-            f"kvctl does not implement the v3 command {word}; use: ETCDCTL_API=3 "
-            f"etcdctl {word}"
+    def __init__(self, environ: Mapping[str, str], forced_api: str = "") -> None:
+        self.api = environ.get("KVCTL_API") or environ.get("ETCDCTL_API") or "2"
+        self._forced_api = forced_api
+        api = click.Option(
+            ["--api"],
+            type=click.Choice(_COMMANDS),
+            default=self.api,
+            is_eager=True,
+            callback=self._select_api,
+            help="API version. The default is KVCTL_API, ETCDCTL_API, or 2.",
         )
-    other = "3" if program is root_command("2") else "2"
-    if root_command(other).find(word) is None:
+        version = click.Option(
+            ["--version", "-v"],
+            is_flag=True,
+            callback=self._request_version,
+            help="Show the version.",
+        )
+        summary = "Command-line client for kvd and etcd."
+        super().__init__("kvctl", summary, options=(api, *GLOBAL_OPTIONS, version))
+
+    def _select_api(self, _ctx: click.Context, _: click.Parameter, api: str) -> str:
+        self.api = self._forced_api or api
+        for command in (*table.COMMANDS, *_COMMANDS[self.api]):
+            self.add_command(command)
+        other = _OTHER_API[self.api]
+        self.epilog = f"For the commands of the v{other} API: kvctl --api {other} help"
+        return self.api
+
+    def _request_version(
+        self, _ctx: click.Context, _: click.Parameter, is_set: bool
+    ) -> None:
+        if is_set:
+            raise HelpRequested(
+                f"kvctl version: {__version__}\nAPI version: {self.api}"
+            )
+
+
+def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ParsedCommand:
+    """
+    Parse a kvctl command line.
+
+    :raises CommandError: if it is invalid.
+    :raises HelpRequested: if it requests help or the version.
+    """
+    program = Program(environ)
+    try:
+        return _invoke(program, "kvctl", argv)
+    except click.UsageError as error:
+        status = V3_BAD_ARGUMENTS if program.api == "3" else BAD_ARGUMENTS
+        if isinstance(error, click.NoSuchCommand):
+            status = NO_SUCH_COMMAND
+        advice = _suggest_alternative(error, argv, program.api)
+        text = f"Error: {advice}" if advice else _format_usage_error(error)
+        raise CommandError(text, status) from None
+
+
+def _invoke(command: click.Command, name: str, words: Sequence[str]) -> ParsedCommand:
+    with command.make_context(name, [*words]) as ctx:
+        parsed: ParsedCommand = command.invoke(ctx)
+        return parsed
+
+
+def _format_usage_error(error: click.UsageError) -> str:
+    text = io.StringIO()
+    error.show(text)
+    return text.getvalue().rstrip()
+
+
+def _unknown_name(error: Exception) -> str:
+    """Return the command or option that an error reports as unknown, or ""."""
+    if isinstance(error, click.NoSuchCommand):
+        return error.command_name
+    return error.option_name if isinstance(error, click.NoSuchOption) else ""
+
+
+def _suggest_alternative(error: click.UsageError, argv: Sequence[str], api: str) -> str:
+    """Say how to use a command or option that is unknown here, or return ""."""
+    name = _unknown_name(error)
+    if not name or api not in _OTHER_API:
         return ""
-    message = f"{word} is a v{other} command; "
-    if name := _NAMES_IN_V3.get(word):
-        message += f"its v3 equivalent is {name}; "
-        words, other = [name, *words[1:]], "3"
-    return f"{message}use: kvctl --api {other} {shlex.join(words)}"
+    if name == "--api" or any(name in option.opts for option in GLOBAL_OPTIONS):
+        return f"put {name} before the command"
+    if name == "bench":
+        return "kvctl bench has been removed; use: etcdctl check perf"
+    if name in _ONLY_ETCDCTL.split():
+        return f"kvctl does not implement {name}; use: etcdctl {name}"
+    if name[0] == "-" and name[1:].isdigit():
+        return "put -- before a value that starts with a dash"
+    other = _OTHER_API[api]
+    try:
+        _invoke(Program({}, other), "kvctl", argv)
+    except (click.UsageError, HelpRequested) as second:
+        # An unknown option belongs to the other API only if the rest does too.
+        unknown = _unknown_name(second)
+        if unknown == name or (unknown and name.startswith("-")):
+            return ""
+    advice = f"put --api {other} before the command, or set KVCTL_API={other}"
+    if name in _NAMES_IN_V3:
+        advice += f" (the v3 equivalent is {_NAMES_IN_V3[name]})"
+    return f"{name} needs the v{other} API; {advice}"
+
+
+def print_help(context: Context) -> int:
+    """Run ``kvctl help``."""
+    # Pass on only names. An option could consume --help, and the command would run.
+    names = [word for word in context.args if word[:1].isalpha()]
+    api = context.string_flag("api")
+    return run(["--api", api, *names, "--help"], {}, context.streams)

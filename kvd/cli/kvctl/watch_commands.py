@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from kvd.cli.kvctl.command import CommandHandler, Context
+from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import (
     EMPTY_BODY,
     ClusterError,
@@ -17,7 +17,6 @@ from kvd.cli.kvctl.errors import (
     KeysApiError,
     etcdctl_error,
 )
-from kvd.cli.kvctl.keys import key_argument
 from kvd.cli.kvctl.node import (
     KeysResponse,
     key_request_path,
@@ -60,8 +59,8 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
         yield response
 
 
-def _watch(context: Context) -> None:
-    key = key_argument(context)
+def watch(context: Context) -> None:
+    key = context.args[0]
     # Ctrl-C is the normal way to stop a watch, so it is not an error.
     with suppress(KeyboardInterrupt):
         for response in watch_changes(context, key):
@@ -75,16 +74,11 @@ def _watch(context: Context) -> None:
                 break
 
 
-def _exec_watch(context: Context) -> None:
-    _ = context.cluster
-    words = list(context.args)
-    if words[1:2] == ["--"]:
-        del words[1]
-    if len(words) < 2:
-        raise CommandError("Error:  key and command to exec required")
+def exec_watch(context: Context) -> None:
+    key, *command = context.args
     # Ctrl-C is the normal way to stop exec-watch, so it is not an error.
     with suppress(KeyboardInterrupt):
-        run_on_each_change(context, words[0], words[1:])
+        run_on_each_change(context, key, command)
 
 
 def run_on_each_change(
@@ -142,9 +136,3 @@ def _spawn_command(
         raise CommandError(
             "cannot run the command: the key or value contains a NUL byte"
         ) from None
-
-
-HANDLERS: Final[dict[str, CommandHandler]] = {
-    "watch": _watch,
-    "exec-watch": _exec_watch,
-}

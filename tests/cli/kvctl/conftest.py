@@ -27,3 +27,14 @@ def run_kvctl(*words: str, stdin: bytes = b"", environ: dict[str, str] | None = 
 @pytest.fixture
 def kvctl():
     return run_kvctl
+
+
+def all_commands(api):
+    """Yield the words and the declaration of each command and group of an API."""
+    root = program.Program({})
+    root.make_context("kvctl", ["--api", api])
+    waiting = [(("--api", api), root)]
+    for words, command in waiting:
+        yield words, command
+        for name, child in getattr(command, "commands", {}).items():
+            waiting.append(((*words, name), child))

@@ -12,9 +12,8 @@ from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.documents import to_command_error
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import ClusterError, CommandError
-from kvd.cli.kvctl.flags import GLOBAL_FLAGS, move_flags_to_front, parse
+from kvd.cli.kvctl.program import parse
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.table import PROGRAM
 from kvd.cli.kvctl.transport import EndpointResponse
 
 URL = "http://m1:2379"
@@ -74,22 +73,17 @@ def _connect(context, _sync):
 
 
 def make_context(line: str, *responses, stdin: bytes = b"") -> Context:
-    """Build the context for a command line whose flags follow the command name."""
-    path, words = [PROGRAM], shlex.split(line)
-    while path[-1].subcommands and not words[0].startswith("-"):
-        word = words.pop(0)
-        path.extend(item for item in path[-1].subcommands if word in item.names)
-    values = {flag.name: flag.default_value for flag in GLOBAL_FLAGS} | {"api": "2"}
-    given, args = parse(path[-1].flags, move_flags_to_front(path[-1].flags, words))
+    """Build the context for a v2 command line."""
+    parsed = parse(shlex.split(line), {"KVCTL_API": "2"})
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
-    context = Context(path, args, values | given, streams, {}, _connect)
+    context = Context(parsed, streams, {}, _connect)
     context.transport = FakeTransport(responses)
     return context
 
 
 def run_command(context: Context, run=None, **others) -> CommandResult:
     """Run the context's command, or ``run`` if given, and return the result."""
-    run = run or context.path[-1].run
+    run = run or context.handler
     try:
         status, message, hint = run(context, **others) or 0, "", ""
     except (CommandError, ClusterError) as error:
@@ -101,4 +95,8 @@ def run_command(context: Context, run=None, **others) -> CommandResult:
 
 
 def run(line: str, *responses, stdin: bytes = b"") -> CommandResult:
-    return run_command(make_context(line, *responses, stdin=stdin))
+    try:
+        context = make_context(line, *responses, stdin=stdin)
+    except CommandError as failure:
+        return CommandResult(failure.status, "", f"{failure.text}\n", [], "")
+    return run_command(context)

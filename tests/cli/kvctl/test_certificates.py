@@ -29,11 +29,12 @@ def test_certificates_are_generated_renewed_and_revoked(tmp_path):
 
 def test_certificate_generation_errors_print_one_line(tmp_path):
     (tmp_path / "file").write_bytes(b"")
-    for words in (f"{tmp_path}/file", f"{tmp_path}/new --revoke nobody", "one two"):
+    for words in (f"{tmp_path}/file", f"{tmp_path}/new --revoke nobody"):
         result = run(f"certificates {words}")
         assert result.status == 1
         assert result.err.startswith("certificates: ")
         assert result.err.count("\n") == 1
+    assert "extra argument" in run("certificates one two").err
 
 
 def test_browser_flag_writes_a_private_pkcs12_file_with_the_printed_password(tmp_path):

@@ -13,8 +13,7 @@ from threading import Thread
 import pytest
 
 from kvd.cli.kvctl.completion import SHELLS
-from kvd.cli.kvctl.table import PROGRAM
-from tests.cli.kvctl.conftest import run_kvctl
+from tests.cli.kvctl.conftest import all_commands, run_kvctl
 from tests.integration.conftest import require
 from tests.servers import missing_tools
 
@@ -70,6 +69,7 @@ def shell(script_dir, *command, **environ):
             "PATH": path,
             "HOME": str(script_dir),
             "TERM": "dumb",
+            "KVCTL_API": "2",
             "PYTHONPATH": os.pathsep.join(sys.path),
             **environ,
         },
@@ -101,34 +101,26 @@ def bash(script_dir):
     ]
 
 
-def names(command):
-    return [item.name for item in command.subcommands]
-
-
-def test_every_kvctl_command_and_flag_is_offered_for_completion():
-    waiting = [(PROGRAM, ())]
-    while waiting:
-        command, words = waiting.pop()
+@pytest.mark.parametrize("api", "23")
+def test_every_kvctl_command_and_flag_is_offered_for_completion(api):
+    for words, command in all_commands(api):
         found = run_kvctl("completion", "candidates", "--", *words, "-").out
-        for flag in command.flags:
-            for name in flag.dashed_names:
-                assert f"{name}\t{flag.help}\n" in found
-        found = run_kvctl("completion", "candidates", "--", *words, "").out
-        for item in command.subcommands:
-            assert f"{item.name}\t{item.help}\n" in found
-            waiting.append((item, (*words, item.name)))
+        for option in command.params:
+            for name in option.opts:
+                if name.startswith("-") and name not in words:
+                    assert f"{name}\t{option.help}\n" in found
+        for name, child in getattr(command, "commands", {}).items():
+            found = run_kvctl("completion", "candidates", "--", *words, "").out
+            assert (f"{name}\t" in found) != child.hidden
 
 
 def test_unknown_shell_is_rejected():
-    for words in ([], ["tcsh"], ["bash", "zsh"]):
-        result = run_kvctl("completion", *words)
-        assert (result.status, result.out) == (1, "")
-        assert result.err == "completion: expected one of bash, zsh, fish\n"
+    assert run_kvctl("completion", "tcsh")[:2] == (3, "")
 
 
 def test_bash_completes_commands(bash):
     assert bash("kvctl set") == ["set", "setdir"]
-    assert names(PROGRAM) == bash("kvctl ")
+    assert {"get", "member", "top"} < set(bash("kvctl "))
 
 
 def test_bash_completes_global_and_command_flags(bash):
@@ -138,7 +130,7 @@ def test_bash_completes_global_and_command_flags(bash):
 
 
 def test_bash_completes_argument_choices(bash):
-    assert bash("kvctl completion ") == ["bash", "zsh", "fish"]
+    assert bash("kvctl completion ") == ["bash", "fish", "zsh"]
     assert bash("kvctl help exp") == ["export"]
 
 

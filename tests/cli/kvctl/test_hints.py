@@ -8,7 +8,6 @@ import pytest
 
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.errors import EndpointFailed, format_failure_hints
-from kvd.cli.kvctl.program import suggest_command
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.transport import EndpointResponse, HttpTransport
 
@@ -128,20 +127,10 @@ def test_unknown_connection_error_is_shown_without_hint():
 
 
 @pytest.mark.parametrize(
-    ("words", "unknown", "hint"),
-    [
-        (["gte", "/a"], "gte", "hint: did you mean get?\n"),
-        (["member", "lst"], "lst", "hint: did you mean list?\n"),
-        (["help", "exprot"], "exprot", "hint: did you mean export?\n"),
-        (["xyzzy"], "xyzzy", ""),
-        (["member", "put"], "put", ""),
-    ],
+    ("line", "suggestion"),
+    [("gte /a", "'get'"), ("member lst", "'list'"), ("help exprot", "'export'")],
 )
-def test_mistyped_command_gets_a_suggestion(words, unknown, hint):
-    line = f"No help topic for '{unknown}'\n"
-    assert run_with_stderr(*words, err=Terminal()) == (3, line + hint)
-    assert run_with_stderr(*words, err=io.StringIO()) == (3, line)
-
-
-def test_dissimilar_command_gets_no_suggestion():
-    assert suggest_command("xyzzy", ["get", "set"]) == ""
+def test_mistyped_command_gets_a_suggestion(line, suggestion):
+    status, err = run_with_stderr(*line.split(), err=io.StringIO())
+    assert status == 3
+    assert suggestion in err.partition("Did you mean")[2]

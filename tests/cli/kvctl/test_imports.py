@@ -33,19 +33,19 @@ print(*(name for name in {HEAVY} if name in sys.modules))
 @pytest.mark.parametrize(
     "line",
     [
-        "--no-sync get",  # fails just before it would send a request
-        "--no-sync set /a",
-        "--no-sync --endpoints http://127.0.0.1:2379/path,https://[::1]:1 rm",
-        "--no-sync --ca-file /none watch",
-        "--no-sync member add",
-        "--no-sync user add",
-        "--no-sync role grant",
-        "--api 3 put",
+        "--api 2 --endpoints unix:///none get /a",
+        "--api 2 --endpoints unix:///none set /a 1",
+        "--api 2 --no-sync --endpoints http://127.0.0.1:1/path,https://[::1]:1 rm /a",
+        "--api 2 --ca-file /none watch /a",
+        "--api 2 --endpoints unix:///none user add a:b",
+        "--endpoints unix:///none member list",
+        "--api 3 --endpoints unix:///none put a 1",
+        "--api 3 --endpoints unix:///none role list",
         "help",
         "zz",
     ],
 )
-def test_basic_kvctl_commands_import_only_the_standard_library(line):
+def test_basic_kvctl_commands_avoid_slow_imports(line):
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, *line.split()],
         capture_output=True,

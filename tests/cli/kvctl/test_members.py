@@ -137,19 +137,19 @@ def test_member_add_reports_success_even_if_listing_fails():
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("member add two", "Provide a name and a single member peerURL"),
+        ("member add two", "Missing argument"),
         ("member add two b:1", "expected a peer URL like http://host:port"),
         ("member update b2 http://b:1/x", "expected a peer URL like http://host:port"),
         ("member update b2 http://b", "expected a peer URL like http://host:port"),
-        ("member update b2", "Provide an ID and a list of comma separated peerURL"),
-        ("member remove", "Provide a single member ID"),
-        ("member list all", "No arguments accepted"),
+        ("member update b2", "Missing argument"),
+        ("member remove", "Missing argument"),
+        ("member list all", "unexpected extra argument"),
     ],
 )
 def test_invalid_member_arguments_send_no_request(line, message):
     result = run(line)
     assert (result.status, result.sent) == (1, [])
-    assert result.err.startswith(message)
+    assert message in result.err
 
 
 def test_membership_change_rejected_by_v3_as_invalid_is_not_retried_through_v2():

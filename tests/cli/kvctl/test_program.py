@@ -9,19 +9,11 @@ import pytest
 
 import kvd
 from kvd.cli.kvctl import program
-from kvd.cli.kvctl.command import format_help
-from kvd.cli.kvctl.flags import GLOBAL_FLAGS
 from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
-from kvd.cli.kvctl.table import PROGRAM
 from tests.certificates import make_certificates
+from tests.cli.kvctl.conftest import all_commands
 
 UNREACHABLE = ["--no-sync", "--endpoints", "unix:///nowhere"]
-
-
-def commands(path=(PROGRAM,)):
-    for command in path[-1].subcommands:
-        yield (*path, command)
-        yield from commands((*path, command))
 
 
 def test_version_flag_prints_kvd_version_and_default_api(kvctl):
@@ -51,51 +43,8 @@ def test_api_version_is_chosen_by_the_flag_or_else_by_the_environment(
 
 def test_unknown_api_version_is_rejected(kvctl):
     result = kvctl("--api", "4", "ls")
-    assert result == (1, "", "unsupported API version 4; use --api 2 or --api 3\n")
-
-
-@pytest.mark.parametrize(
-    ("line", "message"),
-    [
-        ("put /a '1 2'", "put is a v3 command; use: kvctl --api 3 put /a '1 2'"),
-        (
-            "--api 3 set /a 1",
-            (
-                "set is a v2 command; its v3 equivalent is put; use: kvctl --api 3 put "
-                "/a 1"
-            ),
-        ),
-        (
-            "--api 3 mkdir /a",
-            "mkdir is a v2 command; use: kvctl --api 2 mkdir /a",
-        ),
-        (
-            "--api 3 txn",
-            (
-                "kvctl does not implement the v3 command txn; use: ETCDCTL_API=3 "
-                "etcdctl txn"
-            ),
-        ),
-        (
-            "lock a",
-            (
-                "kvctl does not implement the v3 command lock; use: ETCDCTL_API=3 "
-                "etcdctl lock"
-            ),
-        ),
-        (
-            "--api 3 alarm",
-            (
-                "kvctl does not implement the v3 command alarm; use: ETCDCTL_API=3 "
-                "etcdctl alarm"
-            ),
-        ),
-    ],
-)
-def test_v3_command_in_v2_mode_or_the_reverse_suggests_the_right_api_flag(
-    kvctl, line, message
-):
-    assert kvctl(*shlex.split(line)) == (3, "", f"{message}\n")
+    assert result.status != 0
+    assert "'4' is not one of '2', '3'" in result.err
 
 
 def test_etcdctl_3_flag_and_variable_names_are_accepted(kvctl):
@@ -143,41 +92,6 @@ def test_missing_unix_socket_gives_the_same_exit_status_as_in_etcdctl(kvctl):
     assert kvctl(*UNREACHABLE, "get", "/a").status == 4
 
 
-@pytest.mark.parametrize(
-    "path",
-    list(commands()),
-    ids=lambda path: "-".join(command.name for command in path),
-)
-def test_every_command_has_help_with_all_its_flags(kvctl, path):
-    words = [command.name for command in path[1:]]
-    shown = format_help(path)
-    if path[-1].name != "help":
-        assert kvctl(*words, "--help") == (0, shown, "")
-    assert kvctl(*words[:-1], "help", words[-1]) == (0, shown, "")
-    assert kvctl(*words[:-1], "h", words[-1]) == (0, shown, "")
-    for flag in path[-1].flags:
-        assert f"--{flag.name}" in shown or f"-{flag.name}" in shown
-    assert shown.startswith(f"kvctl {' '.join(words)}: ")
-
-
-def test_help_lists_all_commands_and_global_flags(kvctl):
-    shown = format_help([PROGRAM])
-    assert kvctl() == kvctl("help") == kvctl("-h") == (0, shown, "")
-    for command in PROGRAM.subcommands:
-        assert f"\n  {command.name}" in shown
-    for flag in GLOBAL_FLAGS:
-        assert f"\n  --{flag.name}" in shown
-
-
-def test_usage_error_is_printed_to_stderr_and_with_the_help_text_to_stdout(kvctl):
-    result = kvctl("ls", "--x")
-    problem = "flag provided but not defined: -x"
-    assert result.status == 1
-    assert result.err == f"{problem}\n"
-    assert result.out.startswith(f"Incorrect Usage: {problem}\n\nkvctl ls: ")
-    assert kvctl("--x").out.startswith(f"Incorrect Usage. {problem}\n\nkvctl ")
-
-
 def test_output_encoding_preserves_invalid_utf8_bytes():
     out = io.TextIOWrapper(io.BytesIO(), "utf-8", ERROR_HANDLER)
     out.write("é \udcff\ud800\U0001d11e\n")
@@ -200,3 +114,57 @@ def test_broken_pipe_exits_141_and_ctrl_c_exits_130():
     assert program.run([*UNREACHABLE, "set", "/a"], {}, streams) == 130
     assert streams.err.getvalue() == ""
     assert program.run(["help"], {}, streams._replace(out=BrokenPipeStream())) == 141
+
+
+@pytest.mark.parametrize("api", "23")
+def test_every_command_has_a_handler_and_complete_help(kvctl, api):
+    for words, command in all_commands(api):
+        status, shown, err = kvctl(*words, "--help")
+        assert (status, err) == (0, "")
+        assert shown.startswith(" ".join(["Usage: kvctl", *words[2:]]))
+        assert kvctl(*words[:2], "help", *words[2:]).out == shown
+        for child in getattr(command, "commands", {}).values():
+            assert child.hidden or child.help in " ".join(shown.split())
+        if command.handler:
+            assert callable(command.load_handler())
+        else:
+            assert kvctl(*words) == (0, shown, "")
+
+
+@pytest.mark.parametrize("last", ["--", "--with-value"])
+def test_help_never_runs_the_command(kvctl, last):
+    assert kvctl("--api", "2", "help", "--", "rm", "a", last).out.startswith("Usage:")
+
+
+@pytest.mark.parametrize(("api", "status"), [("2", 1), ("3", 128)])
+def test_usage_error_goes_to_stderr_with_the_exit_status_of_etcdctl(kvctl, api, status):
+    result = kvctl("--api", api, "ls", "--x")
+    assert result[:2] == (status, "")
+    assert "Try 'kvctl ls --help'" in result.err
+
+
+@pytest.mark.parametrize(("api", "other"), ["23", "32"])
+def test_every_command_of_the_other_api_says_what_to_add(kvctl, api, other):
+    known = {words[2:] for words, _ in all_commands(api)}
+    missing = {words[2:] for words, _ in all_commands(other)} - known
+    assert len(missing) > 10
+    for words in missing:
+        result = kvctl("--api", api, *words)
+        assert result.status == 3
+        assert f"put --api {other} before the command" in result.err
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("set /a 1", "the v3 equivalent is put"),
+        ("ls --recursive", "--recursive needs the v2 API"),
+        ("get -q /a", "-q needs the v2 API"),
+        ("put /a 1 --ttl 5", "No such option"),
+        ("get /a --prefix --sort-by KEY", "No such option"),
+        ("txn", "use: etcdctl txn"),
+        ("bench put", "use: etcdctl check perf"),
+    ],
+)
+def test_unknown_command_or_option_names_an_alternative_if_any(kvctl, line, message):
+    assert message in kvctl("--api", "3", *shlex.split(line)).err

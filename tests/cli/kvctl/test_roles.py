@@ -135,11 +135,11 @@ def test_canonical_permission_path_is_accepted(path):
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("role list all", "No arguments accepted"),
-        ("role add", "Please provide a role name"),
-        ("role get a b", "Please provide a role name"),
-        ("role remove", "Please provide a role name"),
-        ("role grant", "No path specified; please use `--path`"),
+        ("role list all", "unexpected extra argument"),
+        ("role add", "Missing argument"),
+        ("role get a b", "unexpected extra argument"),
+        ("role remove", "Missing argument"),
+        ("role grant a", "No path specified; please use `--path`"),
         ("role revoke r --read", "No path specified; please use `--path`"),
         (
             "role grant r --path /a",
@@ -149,10 +149,11 @@ def test_canonical_permission_path_is_accepted(path):
             "role grant r --path /a --read --rw",
             "Please specify exactly one of --read, --write or --readwrite",
         ),
-        ("role grant --path /a --read", "Please provide a role name"),
+        ("role grant --path /a --read", "Missing argument"),
     ],
 )
 def test_invalid_role_arguments_send_no_request(line, message):
     result = run(line)
-    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
+    assert (result.status, result.out) == (1, "")
+    assert message in result.err
     assert result.sent == []

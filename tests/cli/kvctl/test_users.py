@@ -148,21 +148,22 @@ def test_user_remove_deletes_the_user():
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("user list all", "No arguments accepted"),
-        ("user add", "Please provide a username"),
-        ("user get", "Please provide a username"),
-        ("user remove a b", "Please provide a username"),
-        ("user passwd", "Please provide a username"),
+        ("user list all", "unexpected extra argument"),
+        ("user add", "Missing argument"),
+        ("user get", "Missing argument"),
+        ("user remove a b", "unexpected extra argument"),
+        ("user passwd", "Missing argument"),
         ("user grant ann", "No roles specified; please use `--roles`"),
-        ("user revoke", "No roles specified; please use `--roles`"),
-        ("user grant --roles r", "Please provide a username"),
-        ("auth enable all", "No arguments accepted"),
-        ("auth disable all", "No arguments accepted"),
+        ("user revoke a", "No roles specified; please use `--roles`"),
+        ("user grant --roles r", "Missing argument"),
+        ("auth enable all", "unexpected extra argument"),
+        ("auth disable all", "unexpected extra argument"),
     ],
 )
 def test_invalid_user_arguments_send_no_request(line, message):
     result = run(line)
-    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
+    assert (result.status, result.out) == (1, "")
+    assert message in result.err
     assert result.sent == []
 
 

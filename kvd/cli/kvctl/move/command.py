@@ -67,9 +67,6 @@ def run(context: Context) -> int:
 
     # Cast to Any, because no single type covers all the reactor's interfaces.
     reactor = cast(Any, installed)
-    context.require_arguments(0, "move: this command takes options only, no arguments")
-    if context.string_flag("only") not in {"", "2", "3"}:
-        raise CommandError("move: --only must be 2 or 3 (the API version to migrate)")
     source, target = _connect_clusters(context, reactor)
     Thread(target=reactor.run, args=(False,), daemon=True).start()
     try:

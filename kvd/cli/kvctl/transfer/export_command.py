@@ -48,9 +48,7 @@ Write = Callable[[bytes], object]
 
 def run(context: Context) -> None:
     """Export the keys, and warn about values that could not be read exactly."""
-    (path,) = context.require_arguments(
-        1, "export: expected one file, or - for standard output"
-    )
+    (path,) = context.args
     is_v3 = context.string_flag("api") == "3"
     try:
         header, records = _read_export(context)

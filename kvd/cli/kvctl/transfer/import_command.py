@@ -34,7 +34,6 @@ from kvd.cli.kvctl.transport import error_text
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
-JOBS_RANGE: Final = (1, 256)
 EXIT_INCOMPLETE: Final = 1
 
 
@@ -163,11 +162,6 @@ def _parse_conflict_policy(context: Context) -> ImportOutcome:
 
     :raises CommandError: if the flags are invalid.
     """
-    context.require_arguments(1, "import: expected one file, or - for standard input")
-    if not JOBS_RANGE[0] <= context.int_flag("jobs") <= JOBS_RANGE[1]:
-        raise CommandError(
-            f"import: --jobs must be between {JOBS_RANGE[0]} and {JOBS_RANGE[1]}"
-        )
     if context.is_set("overwrite") and context.is_set("skip"):
         raise CommandError("import: --overwrite and --skip are mutually exclusive")
     if context.is_set("overwrite"):

@@ -20,20 +20,6 @@ from kvd.cli.kvctl.v3.keys import (
 
 _ROOT: Final = "root"
 _OPEN_END: Final = b"\0"
-_PERMISSION_TYPES: Final = ("read", "write", "readwrite")
-
-
-def _require_arguments(context: Context, count: int) -> tuple[str, ...]:
-    """
-    Return the command's arguments, of which there must be exactly ``count``.
-
-    :raises CommandError: the number of arguments is wrong.
-    """
-    if len(context.args) != count:
-        group, command = context.path[-2:]
-        expected = command.arguments or "no arguments"
-        raise usage_error(f"{group.name} {command.name} command needs {expected}")
-    return context.args
 
 
 def _send_auth_change(
@@ -54,7 +40,7 @@ def _make_auth_command(method: str, fields: str, done: str) -> CommandHandler:
     """
 
     def run(context: Context) -> None:
-        args = _require_arguments(context, len(fields.split()))
+        args = context.args
         message = dict(zip(fields.split(), args, strict=True))
         _send_auth_change(context, method, message, done.format(*args))
 
@@ -65,9 +51,8 @@ def _query_auth(context: Context, method: str, **message: str) -> Message:
     return connect_gateway(context).call(f"auth/{method}", message, reads=True)
 
 
-def _list_accounts(context: Context) -> None:
-    _require_arguments(context, 0)
-    kind = context.path[-2].name
+def list_accounts(context: Context) -> None:
+    kind = context.path[-2]
     response = _query_auth(context, f"{kind}/list")
     print_response(context, response, response.get(f"{kind}s", ()))
 
@@ -87,8 +72,8 @@ def _password_field(password: str) -> Message:
     return {"password": password}
 
 
-def _add_user(context: Context) -> None:
-    name, colon, password = _require_arguments(context, 1)[0].partition(":")
+def add_user(context: Context) -> None:
+    name, colon, password = context.args[0].partition(":")
     if not context.is_set("no-password"):
         fields = _password_field(
             password if colon else _prompt_new_password(context, name)
@@ -102,21 +87,21 @@ def _add_user(context: Context) -> None:
     )
 
 
-def _change_password(context: Context) -> None:
-    (name,) = _require_arguments(context, 1)
+def change_password(context: Context) -> None:
+    (name,) = context.args
     message = {"name": name, **_password_field(_prompt_new_password(context, name))}
     _send_auth_change(context, "user/changepw", message, "Password updated")
 
 
-def _show_user(context: Context) -> None:
-    (name,) = _require_arguments(context, 1)
+def show_user(context: Context) -> None:
+    (name,) = context.args
     response = _query_auth(context, "user/get", name=name)
     roles = " ".join(["Roles:", *response.get("roles", ())])
     print_response(context, response, [f"User: {name}", roles])
 
 
-def _show_role(context: Context) -> None:
-    (name,) = _require_arguments(context, 1)
+def show_role(context: Context) -> None:
+    (name,) = context.args
     response = _query_auth(context, "role/get", role=name)
     print_response(context, response, _format_role(name, response.get("perm", [])))
 
@@ -142,19 +127,14 @@ def _format_range(key: bytes, end: bytes) -> str:
     return key.decode("utf-8", "surrogateescape")
 
 
-def _grant_permission(context: Context) -> None:
-    if len(context.args) < 3 or context.args[1].lower() not in _PERMISSION_TYPES:
-        raise usage_error(
-            "role grant-permission command needs a role, one of read, write and "
-            "readwrite, and a key"
-        )
+def grant_permission(context: Context) -> None:
     role, kind, *keys = context.args
     permission = {"permType": kind.upper(), **key_range_fields(context, keys)}
     message = {"name": role, "perm": permission}
     _send_auth_change(context, "role/grant", message, f"Role {role} updated")
 
 
-def _revoke_permission(context: Context) -> None:
+def revoke_permission(context: Context) -> None:
     fields = key_range_fields(context, context.args[1:])
     role, end = context.args[0], fields["range_end"]
     what = f"{'range' if end else 'key'} {_format_range(fields['key'], end)}"
@@ -162,9 +142,8 @@ def _revoke_permission(context: Context) -> None:
     _send_auth_change(context, "role/revoke", {"role": role, **fields}, done)
 
 
-def _enable_auth(context: Context) -> None:
+def enable(context: Context) -> None:
     """Enable authentication. Like etcdctl, first give the root user the root role."""
-    _require_arguments(context, 0)
     gateway = connect_gateway(context)
     for method, message in (
         ("auth/role/add", {"name": _ROOT}),
@@ -177,8 +156,7 @@ def _enable_auth(context: Context) -> None:
     print_response(context, gateway.call("auth/enable", {}), ["Authentication Enabled"])
 
 
-def _show_status(context: Context) -> None:
-    _require_arguments(context, 0)
+def show_status(context: Context) -> None:
     response = _query_auth(context, "status")
     lines = (
         f"Authentication Status: {str(response.get('enabled', False)).lower()}",
@@ -187,25 +165,13 @@ def _show_status(context: Context) -> None:
     print_response(context, response, lines)
 
 
-HANDLERS: Final[dict[str, CommandHandler]] = {
-    "user add": _add_user,
-    "user delete": _make_auth_command("user/delete", "name", "User {} deleted"),
-    "user get": _show_user,
-    "user list": _list_accounts,
-    "user passwd": _change_password,
-    "user grant-role": _make_auth_command(
-        "user/grant", "user role", "Role {1} is granted to user {0}"
-    ),
-    "user revoke-role": _make_auth_command(
-        "user/revoke", "name role", "Role {1} is revoked from user {0}"
-    ),
-    "role add": _make_auth_command("role/add", "name", "Role {} created"),
-    "role delete": _make_auth_command("role/delete", "role", "Role {} deleted"),
-    "role get": _show_role,
-    "role list": _list_accounts,
-    "role grant-permission": _grant_permission,
-    "role revoke-permission": _revoke_permission,
-    "auth enable": _enable_auth,
-    "auth disable": _make_auth_command("disable", "", "Authentication Disabled"),
-    "auth status": _show_status,
-}
+delete_user: Final = _make_auth_command("user/delete", "name", "User {} deleted")
+grant_role: Final = _make_auth_command(
+    "user/grant", "user role", "Role {1} is granted to user {0}"
+)
+revoke_role: Final = _make_auth_command(
+    "user/revoke", "name role", "Role {1} is revoked from user {0}"
+)
+add_role: Final = _make_auth_command("role/add", "name", "Role {} created")
+delete_role: Final = _make_auth_command("role/delete", "role", "Role {} deleted")
+disable: Final = _make_auth_command("disable", "", "Authentication Disabled")

@@ -21,7 +21,7 @@ from kvd.cli.kvctl.gateway import Message
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.transport import Request
 from kvd.cli.kvctl.tree import TreeStyle, style_for_locale, truncate_value
-from kvd.cli.kvctl.v3.keys import print_response, usage_error
+from kvd.cli.kvctl.v3.keys import print_response
 
 _HEADINGS: Final = ("REVISION", "TIME", "ACTION", "BY", "VALUE")
 _UNKNOWN: Final = "-"
@@ -34,8 +34,6 @@ def run(context: Context) -> None:
     All endpoints are queried, because only the member that received a write knows which
     client sent it.
     """
-    if len(context.args) != 1:
-        raise usage_error("history command needs 1 argument, the key")
     query = urlencode({"root": "v3", "path": context.args[0]}, errors="surrogateescape")
     cluster = context.connect(sync=False)
 

@@ -10,9 +10,8 @@ from typing import Final
 
 from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
 from kvd.cli.kvctl.gateway import (
-    BAD_ARGUMENTS,
     Message,
     as_bytes,
     connect_gateway,
@@ -26,8 +25,6 @@ _BAD_LEASE: Final = "bad lease ID ({}), expecting ID in Hex"
 def put(context: Context) -> None:
     """Write a key."""
     missing = "put command needs 1 argument and input from stdin or 2 arguments"
-    if not context.args:
-        raise usage_error(missing)
     if revision := context.int_flag("from-revision"):
         _put_from_revision(context, revision)
         return
@@ -105,11 +102,6 @@ def key_range_fields(context: Context, args: Sequence[str] | None = None) -> Mes
         raise usage_error(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one"
         )
-    if not 1 <= len(args) <= 2:
-        raise usage_error(
-            f"{context.path[-1].name} command needs one argument as key and an "
-            "optional argument as range_end"
-        )
     key, end = (*map(as_bytes, args), b"")[:2]
     if not is_prefix and not is_open:
         return {"key": key, "range_end": end}
@@ -154,7 +146,7 @@ def print_response(context: Context, response: Message, lines: Iterable[str]) ->
 
 def usage_error(text: str) -> CommandError:
     """Return the error for invalid arguments, with etcdctl 3's exit status."""
-    return CommandError(f"Error: {text}", BAD_ARGUMENTS)
+    return CommandError(f"Error: {text}", V3_BAD_ARGUMENTS)
 
 
 def decode_base64_text(field: str) -> str:

@@ -6,48 +6,36 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kvd.cli.kvctl.command import CommandHandler, Context
+from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.gateway import BAD_CONNECTION, Message, connect_gateway
 from kvd.cli.kvctl.v3.keys import (
     decode_base64_text,
     parse_int64,
     print_response,
-    usage_error,
 )
 
 _BAD_ID: Final = "bad lease ID arg ({}), expecting ID in Hex"
 
 
-def _single_argument(context: Context, missing: str = "lease ID as argument") -> str:
-    """
-    Return the command's only argument.
-
-    :raises CommandError: if there is not exactly one argument.
-    """
-    if len(context.args) != 1:
-        raise usage_error(f"lease {context.path[-1].name} command needs {missing}")
-    return context.args[0]
-
-
-def _grant_lease(context: Context) -> None:
-    ttl = parse_int64(_single_argument(context, "TTL argument"), "bad TTL ({})", 10)
+def grant(context: Context) -> None:
+    ttl = parse_int64(context.args[0], "bad TTL ({})", 10)
     response = connect_gateway(context).call("lease/grant", {"TTL": ttl})
     lease, ttl = response["ID"], response["TTL"]
     line = f"lease {lease:016x} granted with TTL({ttl}s)"
     _print_lease_response(context, response, [line], ID=lease, TTL=ttl, Error="")
 
 
-def _revoke_lease(context: Context) -> None:
-    lease = parse_int64(_single_argument(context, "1 argument"), _BAD_ID)
+def revoke(context: Context) -> None:
+    lease = parse_int64(context.args[0], _BAD_ID)
     response = connect_gateway(context).call(
         "lease/revoke", {"ID": lease}, error="failed to revoke lease ({})"
     )
     print_response(context, response, [f"lease {lease:016x} revoked"])
 
 
-def _show_time_to_live(context: Context) -> None:
-    lease = parse_int64(_single_argument(context), _BAD_ID)
+def show_ttl(context: Context) -> None:
+    lease = parse_int64(context.args[0], _BAD_ID)
     message = {"ID": lease, "keys": context.is_set("keys")}
     response = connect_gateway(context).call("lease/timetolive", message, reads=True)
     ttl, granted = response.get("TTL", 0), response.get("grantedTTL", 0)
@@ -61,17 +49,15 @@ def _show_time_to_live(context: Context) -> None:
     _print_lease_response(context, response, [line], **more)
 
 
-def _list_leases(context: Context) -> None:
+def list_leases(context: Context) -> None:
     response = connect_gateway(context).call("lease/leases", {}, reads=True)
     leases = [{"id": entry["ID"]} for entry in response.get("leases", ())]
     lines = [f"found {len(leases)} leases", *(f"{it['id']:016x}" for it in leases)]
     _print_lease_response(context, response, lines, leases=leases)
 
 
-def _keep_alive(
-    context: Context, pause: Callable[[float], object] = time.sleep
-) -> None:
-    lease = parse_int64(_single_argument(context), _BAD_ID)
+def keep_alive(context: Context, pause: Callable[[float], object] = time.sleep) -> None:
+    lease = parse_int64(context.args[0], _BAD_ID)
     gateway = connect_gateway(context)
     ttl, renewed = 0, time.monotonic()
     while True:
@@ -103,12 +89,3 @@ def _print_lease_response(
     Print a lease response. As in etcdctl, JSON output inlines the header's fields.
     """
     print_response(context, {**response["header"], **fields}, lines)
-
-
-HANDLERS: Final[dict[str, CommandHandler]] = {
-    "lease grant": _grant_lease,
-    "lease revoke": _revoke_lease,
-    "lease timetolive": _show_time_to_live,
-    "lease list": _list_leases,
-    "lease keep-alive": _keep_alive,
-}

@@ -1,101 +1,144 @@
-"""The table of the commands that run with ``--api 3``."""
+"""Declares the commands for the v3 API."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from kvd.cli.kvctl import table
-from kvd.cli.kvctl.command import parse_commands
-from kvd.cli.kvctl.v3 import accounts, keys, leases, listing, watch
+import click
 
-_RANGE_FLAGS: Final = """\
-    --prefix                  select all keys with the prefix <key>
-    --from-key                select all keys greater than or equal to <key>, in byte order"""  # noqa: E501
-_COMMANDS: Final = f"""
-put <key> [value]             write a key
-    --lease id=0              ID of the lease to attach the key to, in hexadecimal
-    --from-revision number    restore the value that the key had at this revision
+from kvd.cli.kvctl.command import Command, Group
+from kvd.cli.kvctl.flags import KEY, PATH, argument, flag, integer, option
+from kvd.cli.kvctl.table import TREE_OPTIONS, VALUE_HELP
 
-    If the value starts with a dash, put -- before it so that it is not parsed as a flag:
-
-      kvctl --api 3 put <key> -- <value>
-
-    If the value is omitted, it is read from standard input, including any trailing newline.
-get <key> [range_end]         get a key, or the keys in the range [key, range_end)
-{_RANGE_FLAGS}
-    --limit number            maximum number of keys; 0 means no limit
-    --rev number              read at this revision; 0 means the latest
-    --keys-only               print only the keys
-    --print-value-only        print only the values
-del <key> [range_end]         delete a key or a range of keys, and print how many were deleted
-{_RANGE_FLAGS}
-history <key>                 show a key's revisions since the last compaction, and who wrote them
-ls [key]                      list keys under a prefix, treating slashes as directory separators
-    -p                        ignored, for compatibility with v2; directories always end with a slash
-    --tree                    show the keys recursively as a tree
-    --values                  like --tree, and show the start of each value
-watch <key> [range_end]       print changes to a key or a range of keys until interrupted
-    --prefix                  select all keys with the prefix <key>
-    --rev number              start at this revision; 0 means now
-lease                         manage leases
-lease grant <ttl>             create a lease with a TTL in seconds
-lease revoke <lease>          revoke a lease and delete its keys
-lease timetolive <lease>      show the remaining TTL of a lease
-    --keys                    also list the attached keys
-lease list                    list all leases
-lease keep-alive <lease>      keep renewing a lease until interrupted
-    --once                    renew the lease once and exit
-user                          manage v3 users
-user add <user>[:password]    create a user; kvctl prompts for a missing password
-    --no-password             the user can log in only with a client certificate
-user delete <user>            delete a user
-user get <user>               show a user's roles
-user list                     list all users
-user passwd <user>            change a user's password
-user grant-role <user> <role>   grant a role to a user
-user revoke-role <user> <role>  revoke a role from a user
-role                          manage v3 roles and their permissions
-role add <role>               create a role, without permissions
-role delete <role>            delete a role
-role get <role>               show a role's permissions
-role list                     list all roles
-role grant-permission <role> <read|write|readwrite> <key> [range_end]  let a role access a key or a range of keys
-{_RANGE_FLAGS}
-role revoke-permission <role> <key> [range_end]  revoke a role's access to a key or a range of keys
-{_RANGE_FLAGS}
-auth                          enable or disable v3 authentication
-auth enable                   enable authentication; the user root must exist
-auth disable                  disable authentication; all clients get full access
-auth status                   show whether authentication is enabled
-export <file>|-               export keys with their leases to a file
-    --prefix key              export only keys with this prefix
-"""  # noqa: E501, S608 -- help text has one line per flag, and is not SQL
-_SHARED_COMMANDS: Final = (
-    "backup certificates check cluster-health completion help import member move top"
+_KEY: Final = argument("key", KEY)
+_KEYS: Final = (
+    _KEY,
+    argument("range_end", required=False),
+    flag("--prefix", "Select all keys with the prefix KEY."),
 )
-"""Commands that are the same for both API versions."""
-
-PROGRAM: Final = table.PROGRAM._replace(
-    help="command-line client for kvd and etcd (v3 API)",
-    subcommands=(
-        *parse_commands(
-            _COMMANDS,
-            {
-                "put": keys.put,
-                "get": keys.get,
-                "del": keys.delete,
-                "history": table.lazy_handler("v3.history"),
-                "ls": listing.run,
-                "watch": watch.run,
-                **leases.HANDLERS,
-                **accounts.HANDLERS,
-                "export": table.lazy_handler("transfer.export_command"),
-            },
+_RANGE: Final = (*_KEYS, flag("--from-key", "Select KEY and all keys after it."))
+_LEASE: Final = argument("lease")
+_USER: Final = argument("user")
+_ROLE: Final = argument("role")
+_ACCESS: Final = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
+COMMANDS: Final = (
+    Command(
+        "put",
+        "v3.keys:put",
+        "Write a key.",
+        _KEY,
+        argument("value", required=False),
+        option("--lease", "Hexadecimal ID of the key's lease.", default="0"),
+        option("--from-revision", "Restore the key's value at this revision.", integer),
+        epilog=VALUE_HELP,
+    ),
+    Command(
+        "get",
+        "v3.keys:get",
+        "Get a key, or the keys in the range [KEY, RANGE_END).",
+        *_RANGE,
+        option("--limit", "Maximum number of keys. 0 means no limit.", integer),
+        option("--rev", "Read at this revision. 0 means the latest.", integer),
+        flag("--keys-only", "Print only the keys."),
+        flag("--print-value-only", "Print only the values."),
+    ),
+    Command("del", "v3.keys:delete", "Delete keys, and print their number.", *_RANGE),
+    Command("history", "v3.history:run", "Show a key's revisions and writers.", _KEY),
+    Command(
+        "ls",
+        "v3.listing:run",
+        "List keys as if slashes separated directories.",
+        argument("key", KEY, required=False),
+        flag("-p", "Ignored. Directories always end with a slash."),
+        *TREE_OPTIONS,
+    ),
+    Command(
+        "watch",
+        "v3.watch:run",
+        "Print changes to keys until interrupted.",
+        *_KEYS,
+        option("--rev", "Start at this revision. 0 means now.", integer),
+    ),
+    Command(
+        "export",
+        "transfer.export_command:run",
+        "Export keys to a file, or - for standard output.",
+        argument("file", PATH),
+        option("--prefix", "Export only keys with this prefix.", KEY),
+    ),
+    Group(
+        "lease",
+        "Manage leases.",
+        Command(
+            "grant",
+            "v3.leases:grant",
+            "Create a lease of TTL seconds.",
+            argument("ttl"),
         ),
-        *(
-            command
-            for command in table.PROGRAM.subcommands
-            if command.name in _SHARED_COMMANDS.split()
+        Command("revoke", "v3.leases:revoke", "Delete a lease and its keys.", _LEASE),
+        Command("list", "v3.leases:list_leases", "List all leases."),
+        Command(
+            "timetolive",
+            "v3.leases:show_ttl",
+            "Show the remaining TTL of a lease.",
+            _LEASE,
+            flag("--keys", "Also list the attached keys."),
         ),
+        Command(
+            "keep-alive",
+            "v3.leases:keep_alive",
+            "Keep renewing a lease until interrupted.",
+            _LEASE,
+            flag("--once", "Renew the lease once and exit."),
+        ),
+    ),
+    Group(
+        "user",
+        "Manage v3 users.",
+        Command(
+            "add",
+            "v3.accounts:add_user",
+            "Create USER[:PASSWORD], prompting for a missing password.",
+            _USER,
+            flag("--no-password", "Allow logins only with a client certificate."),
+        ),
+        Command("delete", "v3.accounts:delete_user", "Delete a user.", _USER),
+        Command("get", "v3.accounts:show_user", "Show a user's roles.", _USER),
+        Command("list", "v3.accounts:list_accounts", "List all users."),
+        Command("passwd", "v3.accounts:change_password", "Change a password.", _USER),
+        Command("grant-role", "v3.accounts:grant_role", "Grant a role.", _USER, _ROLE),
+        Command(
+            "revoke-role", "v3.accounts:revoke_role", "Revoke a role.", _USER, _ROLE
+        ),
+    ),
+    Group(
+        "role",
+        "Manage v3 roles and their permissions.",
+        Command("add", "v3.accounts:add_role", "Create a role.", _ROLE),
+        Command("delete", "v3.accounts:delete_role", "Delete a role.", _ROLE),
+        Command("get", "v3.accounts:show_role", "Show a role's permissions.", _ROLE),
+        Command("list", "v3.accounts:list_accounts", "List all roles."),
+        Command(
+            "grant-permission",
+            "v3.accounts:grant_permission",
+            "Let a role access a key or a range of keys.",
+            _ROLE,
+            argument("access", _ACCESS),
+            *_RANGE,
+        ),
+        Command(
+            "revoke-permission",
+            "v3.accounts:revoke_permission",
+            "Revoke a role's access to a key or a range of keys.",
+            _ROLE,
+            *_RANGE,
+        ),
+    ),
+    Group(
+        "auth",
+        "Enable or disable v3 authentication.",
+        Command("enable", "v3.accounts:enable", "Enable it, once user root exists."),
+        Command("disable", "v3.accounts:disable", "Give all clients full access."),
+        Command("status", "v3.accounts:show_status", "Show whether it is enabled."),
     ),
 )

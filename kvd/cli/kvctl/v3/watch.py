@@ -22,8 +22,6 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
 
     :param pause: sleeps for the given seconds before a lost stream is reopened.
     """
-    if not 1 <= len(context.args) <= 2:
-        raise usage_error("bad number of arguments")
     key, end = (*map(as_bytes, context.args), b"")[:2]
     if context.is_set("prefix"):
         if end:

@@ -157,7 +157,7 @@ def test_export_of_missing_prefix_fails():
 def test_export_requires_exactly_one_file_argument(line):
     result = fake_transport.run(line)
     assert result.status == 1
-    assert result.err == "export: expected one file, or - for standard output\n"
+    assert result.err.startswith("Usage: kvctl export [OPTIONS] FILE")
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.transfer.records import EndMarker, Header, encode
-from tests.cli.kvctl.fake_transport import make_context, run_command
+from tests.cli.kvctl.fake_transport import make_context, run, run_command
 from tests.cli.kvctl.transfer.fake_store import (
     FakeStore,
     FakeStoreTransport,
@@ -149,10 +149,10 @@ def test_invalid_file_imports_nothing(store):
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("import", "import: expected one file, or - for standard input"),
-        ("import a b", "import: expected one file, or - for standard input"),
-        ("import - --jobs 0", "import: --jobs must be between 1 and 256"),
-        ("import - --jobs 257", "import: --jobs must be between 1 and 256"),
+        ("import", "Usage: kvctl import [OPTIONS] FILE"),
+        ("import a b", "Usage: kvctl import [OPTIONS] FILE"),
+        ("import - --jobs 0", "1<=x<=256"),
+        ("import - --jobs 257", "1<=x<=256"),
         (
             "import - --skip --overwrite",
             "import: --overwrite and --skip are mutually exclusive",
@@ -164,7 +164,8 @@ def test_invalid_file_imports_nothing(store):
         ),
     ],
 )
-def test_invalid_import_arguments_send_no_request(store, line, message):
-    result = run_import(store, line)
-    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
-    assert store.sent == []
+def test_invalid_import_arguments_send_no_request(line, message):
+    result = run(line, stdin=export_file(*RECORDS))
+    assert (result.status, result.out) == (1, "")
+    assert message in result.err
+    assert result.sent == []

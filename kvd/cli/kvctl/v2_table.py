@@ -1,0 +1,144 @@
+"""Declares the commands that run with ``--api 2``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from kvd.cli.kvctl.command import Command, Group
+from kvd.cli.kvctl.flags import KEY, PATH, argument, duration, flag, integer, option
+from kvd.cli.kvctl.table import TREE_OPTIONS, VALUE_HELP
+
+_KEY: Final = argument("key", KEY)
+_TTL: Final = option("--ttl", "TTL in seconds. 0 means no expiration.", integer)
+_WRITE: Final = (_KEY, argument("value", required=False), _TTL)
+_READ: Final = (
+    flag("--sort", "Sort the listed keys by name."),
+    flag("--quorum -q", "Use a linearizable read, which is never stale."),
+)
+_WATCH: Final = (
+    _KEY,
+    option("--after-index", "Start with the first change after this index.", integer),
+    flag("--recursive -r", "Also watch all keys under KEY."),
+)
+_USER: Final = argument("user")
+_ROLE: Final = argument("role")
+_ROLES: Final = option("--roles", "Role name.", multiple=True)
+_PERMISSION: Final = (
+    _ROLE,
+    option("--path", "A key, or a key prefix followed by *."),
+    flag("--read", "Permission to read."),
+    flag("--write", "Permission to write."),
+    flag("--readwrite --rw", "Permission to read and write."),
+)
+COMMANDS: Final = (
+    Command("get", "keys:get", "Show the value of a key.", _KEY, *_READ),
+    Command(
+        "ls",
+        "keys:ls",
+        "List a directory.",
+        argument("key", KEY, required=False),
+        *_READ,
+        flag("--recursive -r", "List subdirectories, too."),
+        flag("-p", "Append a slash to directories."),
+        *TREE_OPTIONS,
+    ),
+    Command(
+        "set",
+        "keys:set_key",
+        "Set the value of a key.",
+        *_WRITE,
+        option("--swap-with-value", "Only if the key has this value."),
+        option("--swap-with-index", "Only if it has this modified index.", integer),
+        epilog=VALUE_HELP,
+    ),
+    Command(
+        "mk",
+        "keys:mk",
+        "Create a key, and fail if it exists.",
+        *_WRITE,
+        flag("--in-order", "Generate an increasing name in the directory KEY."),
+        epilog=VALUE_HELP,
+    ),
+    Command(
+        "update", "keys:update", "Change an existing key.", *_WRITE, epilog=VALUE_HELP
+    ),
+    Command(
+        "rm",
+        "keys:rm",
+        "Remove a key or a directory.",
+        _KEY,
+        flag("--dir", "Also remove a directory, if it is empty."),
+        flag("--recursive -r", "Remove a directory and its contents."),
+        option("--with-value", "Only if the key has this value."),
+        option("--with-index", "Only if it has this modified index.", integer),
+    ),
+    Command("mkdir", "keys:mkdir", "Create a new directory.", _KEY, _TTL),
+    Command(
+        "setdir",
+        "keys:setdir",
+        "Turn a key into a directory, or create one.",
+        _KEY,
+        _TTL,
+    ),
+    Command("updatedir", "keys:updatedir", "Change a directory's TTL.", _KEY, _TTL),
+    Command("rmdir", "keys:rmdir", "Remove a key or an empty directory.", _KEY),
+    Command(
+        "watch",
+        "watch_commands:watch",
+        "Wait for a key to change.",
+        *_WATCH,
+        flag("--forever -f", "Keep watching until interrupted."),
+    ),
+    Command(
+        "exec-watch",
+        "watch_commands:exec_watch",
+        "Run a command whenever a key changes.",
+        *_WATCH,
+        click.Argument(["command"], nargs=-1, required=True),
+        epilog="COMMAND receives the change in the environment variables "
+        "ETCD_WATCH_ACTION, ETCD_WATCH_KEY, ETCD_WATCH_VALUE and "
+        "ETCD_WATCH_MODIFIED_INDEX. If COMMAND has options, put -- before it.",
+    ),
+    Command(
+        "export",
+        "transfer.export_command:run",
+        "Export keys to a file, or - for standard output.",
+        argument("file", PATH),
+        option("--prefix", "Key or directory to export.", KEY, "/"),
+        flag("--piecewise", "Read one directory per request."),
+        option("--wait", "Timeout for each request.", duration, "10m"),
+        epilog="The export is a consistent snapshot unless --piecewise is given. "
+        "Hidden keys and v3 keys are not exported.",
+    ),
+    Group(
+        "user",
+        "Manage v2 users.",
+        Command("add", "accounts:add_user", "Create or update USER[:PASSWORD].", _USER),
+        Command("get", "accounts:show_user", "Show a user's roles.", _USER),
+        Command("list", "accounts:list_accounts", "List all users."),
+        Command("remove", "accounts:remove_account", "Remove a user.", _USER),
+        Command("grant", "accounts:change_roles", "Grant roles.", _USER, _ROLES),
+        Command("revoke", "accounts:change_roles", "Revoke roles.", _USER, _ROLES),
+        Command("passwd", "accounts:change_password", "Change a password.", _USER),
+    ),
+    Group(
+        "role",
+        "Manage v2 roles and their permissions.",
+        Command("add", "accounts:add_role", "Create a role.", _ROLE),
+        Command("get", "accounts:show_role", "Show a role's permissions.", _ROLE),
+        Command("list", "accounts:list_accounts", "List all roles."),
+        Command("remove", "accounts:remove_account", "Remove a role.", _ROLE),
+        Command("grant", "accounts:change_permissions", "Grant access.", *_PERMISSION),
+        Command(
+            "revoke", "accounts:change_permissions", "Revoke access.", *_PERMISSION
+        ),
+    ),
+    Group(
+        "auth",
+        "Enable or disable v2 authentication.",
+        Command("enable", "accounts:toggle_auth", "Enable it, once user root exists."),
+        Command("disable", "accounts:toggle_auth", "Give all clients full access."),
+    ),
+)
