@@ -20,6 +20,7 @@ from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.top_clients import TopClients
 from kvd.frontend.grpc.services import Services
+from kvd.frontend.heartbeats import Heartbeats
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import Authorization
@@ -116,10 +117,14 @@ class ClientPort(HttpPort):
         self._make_root = make_root
         self.started_ns: Final = wall_time_ns()
         self.services = Services(rpcs, self)
+        heartbeats = Heartbeats(clock, self.scheduler, member.node.read_index)
         self.gateway: Gateway | None = None
         if rpcs and config.enable_grpc_gateway:
             self.gateway = Gateway(
-                rpcs, self, {calls.method.path: calls for calls in self.services.counts}
+                rpcs,
+                self,
+                {calls.method.path: calls for calls in self.services.counts},
+                heartbeats,
             )
         authenticate = partial(Authentication, config, checks, self.scheduler, secret)
         self.authentication = authenticate(
@@ -132,7 +137,7 @@ class ClientPort(HttpPort):
         )
         self.counts = RequestCounts()
         self.top_clients = TopClients(member.admission, clock)
-        self.watches = Watches(member, self.scheduler)
+        self.watches = Watches(member, self.scheduler, heartbeats)
         self._keys = Keys(
             member,
             authorization=self.authorization,

@@ -16,6 +16,11 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
+HEARTBEAT_HEADER: Final = "Kvd-Heartbeat"
+"""With the value ``true``, requests or announces heartbeats on an HTTP watch."""
+HEARTBEAT_SECONDS: Final = 4.0
+"""The interval between heartbeats, which are empty lines in the response body."""
+
 _URL_PATTERN: Final = re.compile(
     r"(?:(?P<scheme>[A-Za-z]+)://|//)?"
     r"(?P<host>[\w.~-]*|\[[0-9a-fA-F:.]+(?:%[\w.~-]+)?\])"

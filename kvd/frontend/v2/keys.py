@@ -13,6 +13,7 @@ from kvd.base.value_class import ValueClass
 from kvd.errors import KvdError, RequestError, Unavailable, invariant
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.request_counts import RequestCounts
+from kvd.frontend.heartbeats import wants_heartbeats
 from kvd.frontend.v2.authorization import ONLY_V3, Authorization
 from kvd.frontend.v2.key_params import KeyParams, PathLimits, read_params
 from kvd.frontend.v2.key_responses import (
@@ -230,7 +231,7 @@ class Keys:
                     self._received["QGET"] += 1
                 return self._read("QGET", path, params, timing.started_at, timing)
             if params.wait:
-                return self._watch(path, params)
+                return self._watch(request, path, params)
         self._received[method] += 1
         if method in {"GET", "HEAD"}:
             return self._read(method, path, params, timing.started_at, timing)
@@ -315,7 +316,7 @@ class Keys:
         return response.addErrback(self._on_failure, "QGET", parsed)
 
     def _watch(
-        self, path: str, params: KeyParams
+        self, request: Request, path: str, params: KeyParams
     ) -> AnyResponse | Deferred[AnyResponse]:
         try:
             return self._watches.open(
@@ -324,6 +325,7 @@ class Keys:
                 stream=params.stream,
                 since=params.wait_index,
                 headers=self._raft_headers,
+                has_heartbeats=wants_heartbeats(request),
             )
         except RequestError as error:
             return self._error_response("GET", error)

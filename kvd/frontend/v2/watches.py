@@ -10,6 +10,7 @@ from twisted.logger import Logger
 
 from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.admin.member_context import MemberContext
+from kvd.frontend.heartbeats import RESPONSE_HEADER, Heartbeats
 from kvd.frontend.v2.key_json import event_json, event_json_chunks
 from kvd.frontend.v2.key_responses import error_response, estimate_event_size
 from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
@@ -90,7 +91,10 @@ class Watches:
     :ivar backlog_max: maximum number of events queued for a client that is not reading.
     """
 
-    def __init__(self, member: MemberContext, scheduler: Scheduler) -> None:
+    def __init__(
+        self, member: MemberContext, scheduler: Scheduler, heartbeats: Heartbeats
+    ) -> None:
+        self.heartbeats = heartbeats
         self._store = member.v2
         self._cluster_id = f"{member.node.cluster_id:x}"
         self._wall_time_ns = member.wall_time_ns
@@ -112,6 +116,7 @@ class Watches:
         stream: bool,
         since: int,
         headers: Callable[[int], bytes],
+        has_heartbeats: bool,
     ) -> StreamedResponse | Response:
         """
         Start a watch. No event after this call is missed.
@@ -135,7 +140,11 @@ class Watches:
         )
         self.watcher_count += 1
         watch.flow.watchers += 1
-        return StreamedResponse(200, headers(watch.watched.index), watch.start_sending)
+        lines = headers(watch.watched.index)
+        if has_heartbeats:
+            lines += RESPONSE_HEADER
+            self.heartbeats.add(watch, watch.flow)
+        return StreamedResponse(200, lines, watch.start_sending)
 
     def render(self, event: Event) -> Rendered:
         """
@@ -302,6 +311,11 @@ class Watch:
             self._outlet = None
             self._release_watcher()
 
+    def send_heartbeat(self) -> None:
+        """Send an empty line, unless other data is waiting or the stream has ended."""
+        if self._outlet is not None and self.is_idle and not self._outlet.is_blocked:
+            self._outlet.send(b"\n")
+
     def finish(self) -> None:
         """End the response after the event that is being sent."""
         if self._outlet is not None:
@@ -383,6 +397,7 @@ class Watch:
     def _release_watcher(self) -> None:
         self._backlog = None
         self._chunks = None
+        self._watches.heartbeats.discard(self)
         self._watches.watcher_count -= 1
         self.flow.watchers -= 1
         self.watched.cancel()

@@ -21,6 +21,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
+from kvd.frontend.heartbeats import Heartbeats, wants_heartbeats
 from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     READ_ONLY_TRAITS,
@@ -138,6 +139,7 @@ class Gateway:
     _rpcs: Rpcs
     _port: HttpPort
     _counts: Mapping[str, CallCounts]
+    _heartbeats: Heartbeats
 
     def body_bytes_max(self, method: str, path: str) -> int:
         """
@@ -343,7 +345,10 @@ class Gateway:
         # stream ends.
         request.body = b""
         request.is_open_ended = True
-        start = partial(self._start_stream, rpc, caller, seconds, len(data))
+        heartbeats = (
+            self._heartbeats if more is None and wants_heartbeats(request) else None
+        )
+        start = partial(self._start_stream, rpc, caller, heartbeats, seconds, len(data))
         checked = rpc.check_credentials(caller, len(data))
 
         def parse_and_start(_: object = None) -> Deferred[AnyResponse]:
@@ -370,6 +375,7 @@ class Gateway:
         self,
         rpc: Rpc,
         caller: Caller,
+        heartbeats: Heartbeats | None,
         seconds: float | None,
         size: int,
         more: MoreInput | None,
@@ -378,7 +384,7 @@ class Gateway:
     ) -> Deferred[AnyResponse]:
         method = rpc.method
         stream = GatewayStream(
-            self._counts[method.path], _HEADERS, self._port.admission
+            self._counts[method.path], _HEADERS, self._port.admission, heartbeats
         )
         stream.more = more
         if seconds is not None:

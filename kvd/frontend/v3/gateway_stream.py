@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from kvd.frontend.heartbeats import RESPONSE_HEADER, Heartbeats
 from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     CHUNK_BYTES,
@@ -69,14 +70,19 @@ class GatewayStream:
     """
 
     def __init__(
-        self, counts: CallCounts, headers: bytes, admission: AdmissionControl
+        self,
+        counts: CallCounts,
+        headers: bytes,
+        admission: AdmissionControl,
+        heartbeats: Heartbeats | None,
     ) -> None:
         self.http_response: Deferred[AnyResponse] = Deferred(self._on_cancelled)
         self.deadline: IDelayedCall | None = None
         self.more: MoreInput | None = None
         self._method: Final = counts.method
         self._counts: Final = counts
-        self._headers: Final = headers
+        self._headers: Final = headers + RESPONSE_HEADER if heartbeats else headers
+        self._heartbeats: Final = heartbeats
         self._scheduler: Final = admission.scheduler
         self._flow: Final = admission.scheduler.current_flow
         # Memory reserved for the JSON chunk that is being rendered.
@@ -258,6 +264,8 @@ class GatewayStream:
     def start_body(self, outlet: BodySink) -> GatewayStream:
         """Start sending the body, after the response headers have been sent."""
         self._outlet = outlet
+        if self._heartbeats is not None and not self._is_closed:
+            self._heartbeats.add(self, self._flow)
         self._write_responses()
         return self
 
@@ -276,6 +284,11 @@ class GatewayStream:
         self._release_resources()
         if requests is not None:
             requests.stop()
+
+    def send_heartbeat(self) -> None:
+        """Send an empty line, unless other data is waiting or the stream has ended."""
+        if self._outlet is not None and self.is_idle and not self._outlet.is_blocked:
+            self._outlet.send(b"\n")
 
     def finish(self) -> None:
         """End the stream for shutdown, after sending the queued responses."""
@@ -392,6 +405,8 @@ class GatewayStream:
         if self._last is None and not self._is_closed:
             self._counts.count_failed(CANCELED.status)
         self._is_closed = True
+        if self._heartbeats is not None:
+            self._heartbeats.discard(self)
         self._requests = None
         self._outlet = None
         self._waiting.clear()
