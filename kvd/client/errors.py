@@ -14,10 +14,20 @@ _RESOURCE_EXHAUSTED: Final = 8
 
 class ClientError(KvdError):
     """
-    Base class of all errors that a client raises.
+    Base class of all errors that a client raises. They can be pickled.
 
     .. versionadded:: 1.0
     """
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default would pass ``args``, which is the message, to the constructor.
+        return _restore_error, (type(self), self.args), vars(self)
+
+
+def _restore_error(kind: type[ClientError], args: tuple[object, ...]) -> ClientError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
 
 
 @attrs.frozen
