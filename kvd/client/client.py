@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
+import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.client.accounts import Auth
@@ -54,11 +55,13 @@ class Client(ClusterClient):
     :param reactor: the reactor to use for connections and timers.
     :param endpoints: the members' client URLs. The one that responded last is tried
         first.
-    :param tls: certificates for HTTPS. By default, the system's CAs are trusted.
+    :param tls: certificates for HTTPS. By default, the system's CAs are trusted. With
+        ``tls``, an endpoint without a scheme uses HTTPS, and ``http://`` is rejected.
     :param auth: a user name and password.
     :param sync_seconds: update the endpoints before a request if they are older than
         this. If None, they are updated only by :meth:`sync`.
-    :param http: a replacement for the built-in ``treq.client.HTTPClient``.
+    :param http: a ``treq.client.HTTPClient`` to use instead of the client's own
+        connections.
     :param observe: called with the endpoint and the request before each request is
         sent.
     :raises ValueError: an endpoint or certificate is invalid.
@@ -328,7 +331,8 @@ class Client(ClusterClient):
             recursive=recursive,
             index=after_index,
             relists=relist,
-            watch_idle_seconds=self._limits.watch_idle_seconds,
+            limits=self._limits,
+            created_seconds=self.clock.seconds(),
             backoff=Backoff(self.retries),
         )
 
@@ -378,10 +382,16 @@ class Client(ClusterClient):
     def _query_endpoint(
         self, request: Request, parse: Callable[[RawResponse], T], endpoint: str | None
     ) -> Deferred[T]:
-        only = () if endpoint is None else (normalize_endpoint(endpoint),)
+        has_tls = all(url.startswith("https:") for url in self.endpoints)
+        only = (
+            () if endpoint is None else (normalize_endpoint(endpoint, has_tls=has_tls),)
+        )
         return self._failover.send_and_parse(request, parse, only)
 
     def _send(self, request: Request) -> Deferred[Response]:
+        if self._request_options:
+            request = attrs.evolve(request, **self._request_options)
+
         async def sync_endpoints_and_send() -> Response:
             await self._sync_endpoints_if_due()
             return parse_response(await self._failover.send(request))

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from copy import copy
 from math import inf
-from typing import ClassVar, cast
+from typing import Any, ClassVar, Self, cast
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -17,6 +18,7 @@ from kvd.client.errors import ClientError
 from kvd.client.failover import Failover
 from kvd.client.http_transport import HttpClientLike, HttpTransport, Request
 from kvd.client.limits import Limits
+from kvd.client.renewal import renewal_options
 from kvd.client.retries import Retries
 from kvd.client.tls import TLS
 from kvd.client.values import Member
@@ -68,11 +70,25 @@ class ClusterClient:
         self._failover = Failover(
             transport=self._transport,
             clock=self.clock,
-            endpoints=Endpoints(self._initial_endpoints, self._limits),
+            endpoints=Endpoints(
+                self._initial_endpoints, self._limits, has_tls=self._tls is not None
+            ),
             limits=self._limits,
             observe=self._observe,
         )
         self._synced_seconds = -inf
+        # Attributes for each ``Request``. They are typed as Any because they vary.
+        self._request_options: dict[str, Any] = {}
+
+    def for_renewal(self, ttl: int) -> Self:
+        """
+        Return a view of this client whose requests can fail over within a TTL.
+
+        :meta private:
+        """
+        view = copy(self)
+        view._request_options, view._sync_seconds = renewal_options(ttl), None  # noqa: SLF001
+        return view
 
     @property
     def endpoints(self) -> tuple[str, ...]:

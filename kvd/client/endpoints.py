@@ -49,12 +49,15 @@ class Endpoints:
     :raises ValueError: there are no endpoints or too many, or a URL is invalid.
     """
 
-    def __init__(self, configured: Sequence[str], limits: Limits) -> None:
+    def __init__(
+        self, configured: Sequence[str], limits: Limits, *, has_tls: bool = False
+    ) -> None:
         if isinstance(configured, str):
             raise TypeError(
                 f"endpoints must be a list of URLs, such as [{configured!r}]"
             )
-        self._configured = tuple(dict.fromkeys(map(normalize_endpoint, configured)))
+        urls = (normalize_endpoint(url, has_tls=has_tls) for url in configured)
+        self._configured = tuple(dict.fromkeys(urls))
         self._max = limits.endpoints_max
         if not self._configured:
             raise ValueError("at least one endpoint is required")

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import cycle, islice
+from math import inf
 from random import SystemRandom
 from typing import Final, TypeVar
 
 import attrs
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -23,8 +25,9 @@ from kvd.client.errors import (
 )
 from kvd.client.http_transport import HttpTransport, RawResponse, Request
 from kvd.client.limits import Limits
-from kvd.client.ownership import with_cleanup
+from kvd.client.ownership import Semaphore, with_cleanup
 from kvd.client.parsers import parse_etcd_index
+from kvd.net.client_core import Verdict, backoff_seconds
 from kvd.net.http_client import (
     RequestNotSentError,
     ResponseLostError,
@@ -33,9 +36,8 @@ from kvd.net.http_client import (
 
 T = TypeVar("T")
 
-_FIRST_BACKOFF_SECONDS: Final = 0.05
-_BACKOFF_SECONDS_MAX: Final = 2.0
-_OVERLOAD_MESSAGES: Final = (b"too many requests", b"stay within client-memory-bytes")
+# Queued requests fail once no member has responded for this many request timeouts.
+_QUEUE_TIMEOUTS_MAX: Final = 3
 # The backoff jitter comes from the OS, so that forked processes do not share a random
 # state and retry at the same moments.
 _random: Final = SystemRandom()
@@ -49,7 +51,7 @@ class Failover:
     ::
 
         outcome                   read            write
-        not sent                  next endpoint   next endpoint
+        not sent, or a learner    next endpoint   next endpoint
         overloaded (429)          back off and retry, then next endpoint
         no or partial response    next endpoint   OutcomeUnknown
         status 500 or higher      next endpoint   OutcomeUnknown
@@ -66,10 +68,29 @@ class Failover:
     endpoints: Endpoints
     _limits: Limits
     _observe: Callable[[str, Request], None] | None
-    _pending: int = attrs.field(default=0, init=False)
+    _ordinary_slots: Semaphore = attrs.field(init=False)
+    _urgent_slots: Semaphore = attrs.field(init=False)
+    # The last failure of each endpoint since any member responded, and when the first
+    # of these failures occurred.
+    _failures: dict[str, Attempt] = attrs.field(factory=dict, init=False)
+    _failing_since_seconds: float = attrs.field(default=inf, init=False)
     _long_polls: set[Deferred[RawResponse]] = attrs.field(factory=set, init=False)
     closed: bool = attrs.field(default=False, init=False)
     highest_revision: int = attrs.field(default=0, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._ordinary_slots = Semaphore(self._limits.pending_max)
+        self._urgent_slots = Semaphore(self._limits.pending_max)
+
+    def outage(self, seconds: float) -> tuple[Attempt, ...]:
+        """Return the latest failures if there has been nothing else for this long."""
+        is_outage = self._clock.seconds() - self._failing_since_seconds >= seconds
+        return tuple(self._failures.values()) if is_outage else ()
+
+    def record_response(self) -> None:
+        """Record that a member has served a request or a watch."""
+        self._failures.clear()
+        self._failing_since_seconds = inf
 
     def record_seen_revision(self, revision: int) -> None:
         """Record that the cluster has reached a v3 revision or v2 index."""
@@ -82,18 +103,22 @@ class Failover:
         :param only: try only these endpoints instead of all.
         :raises NoResponse: no endpoint responded, and the request had no effect.
         :raises OutcomeUnknown: the request may have been applied.
-        :raises LimitExceeded: too many requests are in flight.
+        :raises LimitExceeded: too many requests are queued.
         :raises Closed: the client is closed.
         """
-        if self._pending >= self._limits.pending_max:
+        slots = self._urgent_slots if request.is_urgent else self._ordinary_slots
+        if not slots.free and len(slots.waiters) >= self._limits.queued_max:
             raise LimitExceeded(
-                f"{self._pending} requests are already in flight (Limits.pending_max)"
+                f"{len(slots.waiters)} requests are already queued (Limits.queued_max)"
             )
-        self._pending += 1
-        try:
+        start_seconds = self._clock.seconds()
+        async with slots:
+            # Without this, a long queue would take hours to time out batch by batch.
+            seconds_max = _QUEUE_TIMEOUTS_MAX * self._limits.request_seconds
+            is_overdue = self._clock.seconds() - start_seconds >= seconds_max
+            if is_overdue and (failures := self.outage(seconds_max)):
+                raise NoResponse(failures)
             return await self._try_endpoints(request, only)
-        finally:
-            self._pending -= 1
 
     def send_and_parse(
         self,
@@ -114,6 +139,9 @@ class Failover:
             raise LimitExceeded(
                 f"{len(self._long_polls)} watches are already open (Limits.watches_max)"
             )
+        # A member accepts a watch without a quorum round trip, so expect that sooner.
+        seconds = self._limits.request_seconds / 2
+        request = attrs.evolve(request, response_seconds=seconds)
         response = Deferred.fromCoroutine(self._try_endpoints(request, (endpoint,)))
         self._long_polls.add(response)
         return with_cleanup(lambda: self._long_polls.discard(response), response)
@@ -127,45 +155,63 @@ class Failover:
     async def _try_endpoints(
         self, request: Request, only: Sequence[str]
     ) -> RawResponse:
-        attempts: list[Attempt] = []
-        may_be_applied = is_overloaded = False
-        for endpoint in only or self.endpoints.in_retry_order:
-            try:
-                response = await self._send_with_backoff(endpoint, request)
-            except RequestNotSentError as error:
-                self.endpoints.mark_failed(endpoint)
-                attempts.append(Attempt(endpoint, str(error)))
+        order = self.endpoints.in_retry_order
+        count = max(len(order), self._transport.attempts_min)
+        attempts: dict[Attempt, None] = {}  # a dict used as an ordered set
+        overloaded: set[str] = set()
+        may_be_applied = False
+        for endpoint in only or islice(cycle(order), count):
+            if endpoint in overloaded:
                 continue
-            except ResponseTooLargeError as error:
-                raise BadResponse(endpoint, str(error)) from None
-            except ResponseLostError as error:
-                self.endpoints.mark_failed(endpoint)
-                attempts.append(Attempt(endpoint, str(error)))
-            else:
-                if _is_overload_response(response):
-                    is_overloaded = True
-                    self.endpoints.mark_failed(endpoint)
-                    attempts.append(_failed_attempt_from_response(response))
-                    continue
-                is_final = response.status < 500 or response.status in request.final
-                if is_final:
-                    self.endpoints.mark_responsive(endpoint)
-                    self.record_seen_revision(parse_etcd_index(response))
-                    # An earlier attempt at this write may have been applied, so an
-                    # error response to the retry leaves the write's outcome unknown.
-                    if response.status == 200 or not may_be_applied:
-                        return response
-                else:
-                    self.endpoints.mark_failed(endpoint)
-                attempts.append(_failed_attempt_from_response(response))
-                if is_final:
-                    break
-            may_be_applied = request.changes
-            if not request.idempotent:
-                raise Unacknowledged(attempts)
+            verdict, outcome = await self._attempt(endpoint, request)
+            if isinstance(outcome, RawResponse):
+                # An earlier attempt at this write may have been applied, so an error
+                # response to the retry leaves the write's outcome unknown.
+                if outcome.status == 200 or not may_be_applied:
+                    return outcome
+                outcome = Attempt(endpoint, _describe_response(outcome))
+            attempts[outcome] = None
+            if verdict is Verdict.OVERLOADED:
+                overloaded.add(endpoint)
+            elif verdict is Verdict.UNKNOWN:
+                may_be_applied = request.changes or not request.idempotent
+            if not verdict.allows_retry(idempotent=request.idempotent):
+                break
         if may_be_applied:
-            raise Unacknowledged(attempts)
-        raise (Overloaded if is_overloaded else NoResponse)(attempts)
+            raise Unacknowledged(tuple(attempts))
+        raise (Overloaded if overloaded else NoResponse)(tuple(attempts))
+
+    async def _attempt(
+        self, endpoint: str, request: Request
+    ) -> tuple[Verdict, RawResponse | Attempt]:
+        """Try one endpoint. Return the verdict, and a final response or the failure."""
+        start_seconds = self._clock.seconds()
+        try:
+            response = await self._send_with_backoff(endpoint, request)
+        except CancelledError as error:
+            if self._transport.is_member_failure(error, request, start_seconds):
+                self.endpoints.mark_failed(endpoint)
+            raise
+        except ResponseTooLargeError as error:
+            raise BadResponse(endpoint, str(error)) from None
+        except RequestNotSentError as error:
+            verdict, problem = Verdict.NOT_APPLIED, str(error)
+        except ResponseLostError as error:
+            verdict, problem = Verdict.UNKNOWN, str(error)
+        else:
+            verdict = response.verdict
+            if verdict is Verdict.FINAL:
+                self.record_response()
+            if verdict is Verdict.FINAL or response.status in request.final:
+                self.endpoints.mark_responsive(endpoint)
+                self.record_seen_revision(parse_etcd_index(response))
+                return Verdict.FINAL, response
+            problem = _describe_response(response)
+        self.endpoints.mark_failed(endpoint)
+        if not self._failures:
+            self._failing_since_seconds = self._clock.seconds()
+        self._failures[endpoint] = attempt = Attempt(endpoint, problem)
+        return verdict, attempt
 
     async def _send_with_backoff(self, endpoint: str, request: Request) -> RawResponse:
         """
@@ -176,38 +222,23 @@ class Failover:
         """
         timeout = min(request.response_seconds, self._limits.request_seconds)
         deadline = self._clock.seconds() + timeout
-        backoff = _FIRST_BACKOFF_SECONDS
+        retries = 0
         while True:
             if self.closed:
                 raise Closed("the client is closed")
             if self._observe is not None:
                 self._observe(endpoint, request)
             response = await self._transport.send(endpoint, request)
-            if not _is_overload_response(response):
+            if response.verdict is not Verdict.OVERLOADED:
                 return response
             retry_after = response.headers.get("retry-after", "")
-            delay = max(backoff, float(retry_after) if retry_after.isdecimal() else 0)
-            delay *= _random.uniform(1, 1.5)
+            delay = backoff_seconds(retries, retry_after) * _random.uniform(1, 1.5)
             if self._clock.seconds() + delay >= deadline:
                 return response
             await deferLater(self._clock, delay)
-            backoff = min(2 * backoff, _BACKOFF_SECONDS_MAX)
+            retries += 1
 
 
-def _is_overload_response(response: RawResponse) -> bool:
-    """
-    Return whether a member rejected a request because it is temporarily overloaded.
-
-    Status 429 alone is not enough, because it also reports conditions that a retry
-    cannot fix, such as a full store or a response that is too large. Retrying is always
-    safe, because a member never returns 429 for a write that it has applied.
-    """
-    return response.status == 429 and (
-        "retry-after" in response.headers
-        or any(message in response.body for message in _OVERLOAD_MESSAGES)
-    )
-
-
-def _failed_attempt_from_response(response: RawResponse) -> Attempt:
+def _describe_response(response: RawResponse) -> str:
     body = response.body[:200].decode(errors="replace").strip()
-    return Attempt(response.endpoint, f"status {response.status}: {body}")
+    return f"status {response.status}: {body}"

@@ -1,5 +1,5 @@
 """
-Sends one HTTP request to one endpoint with treq.
+Sends one HTTP request to one endpoint.
 
 Its errors distinguish a request that was never sent from one whose response was lost.
 """
@@ -13,33 +13,40 @@ import base64
 import json
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, Protocol
 
 import attrs
-from hyperlink import EncodedURL
-from treq.client import HTTPClient
-from twisted.internet.defer import Deferred, succeed
-from twisted.internet.endpoints import HostnameEndpoint, wrapClientTLS
-from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
-from twisted.web.client import URI, Agent, HTTPConnectionPool
-from twisted.web.iweb import IAgentEndpointFactory, IResponse
-from zope.interface import implementer
+from twisted.internet.defer import CancelledError, Deferred, gatherResults
+from twisted.web.iweb import IResponse
 
 from kvd.base.deprecation import renamed
 from kvd.base.reactor import Reactor
+from kvd.client.connections import ConnectionPool
 from kvd.client.limits import Limits
-from kvd.client.private_reactor import PrivateEndpoint, PrivateReactor
 from kvd.client.tls import TLS, ClientTlsPolicy
+from kvd.net.client_core import (
+    HEARTBEAT_HEADER,
+    Verdict,
+    classify_response,
+    parse_endpoint,
+)
 from kvd.net.http.headers import CLIENT_CERTIFICATE_OPTION
 from kvd.net.http_client import (
-    BytesProducer,
+    RequestNotSentError,
+    ResponseLostError,
     classify_failures,
     collect_body,
-    connection_pool,
 )
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
+_ABANDONED_SECONDS_MIN: Final = 0.1
+"""
+A request that its caller cancels after this long counts as a failure of the member.
+
+Otherwise a caller with a short timeout would never leave a member that hangs.
+"""
+_WATCH_HEADERS: Final = {HEARTBEAT_HEADER: "true", "Grpc-Metadata-Hasleader": "true"}
 
 
 @renamed(
@@ -64,6 +71,8 @@ class Request:
         If None, the body is buffered. A client error that it raises fails the request.
     :ivar wants_body: called with the response headers. If it returns False, the
         connection is closed and the response has an empty body.
+    :ivar is_urgent: True if a TTL is running, so that the request must not wait behind
+        ordinary ones.
     """
 
     method: str
@@ -82,6 +91,7 @@ class Request:
     wants_body: Callable[[dict[str, str]], bool] | None = attrs.field(
         default=None, repr=False
     )
+    is_urgent: bool = False
 
     @idempotent.default
     def _default_idempotent(self) -> bool:
@@ -102,6 +112,12 @@ class RawResponse:
     headers: dict[str, str]
     body: bytes = attrs.field(repr=False)
 
+    @property
+    def verdict(self) -> Verdict:
+        """Whether the request may be sent again."""
+        retry_after = self.headers.get("retry-after", "")
+        return classify_response(self.status, self.body, retry_after)
+
 
 class HttpClientLike(Protocol):
     """The part of treq that a client uses, so that a test may replace it."""
@@ -115,52 +131,14 @@ class HttpClientLike(Protocol):
     ) -> Deferred[IResponse]: ...
 
 
-class _Ipv6CapableUrl(EncodedURL):
-    """A URL that allows an IPv6 host, which hyperlink rejects as an invalid name."""
-
-    def to_uri(self) -> EncodedURL:
-        if ":" not in self.host:
-            return super().to_uri()
-        return self.replace(host="name").to_uri().replace(host=self.host)
-
-
-class _Ipv6CapableHttpClient(HTTPClient):
-    # The URL, options and result are typed as Any, because they only pass through to
-    # treq.
-    def request(self, method: str, url: Any, **more: Any) -> Any:  # noqa: ANN401
-        return super().request(method, _Ipv6CapableUrl.from_text(url), **more)
-
-
-@implementer(IAgentEndpointFactory)
-@attrs.frozen
-class _EndpointFactory:
-    """
-    Creates endpoints as ``Agent`` does, but with the client's own reactor for TLS.
-
-    ``Agent``'s endpoints would schedule TLS writes on the global reactor.
-    """
-
-    _reactor: Reactor
-    _policy: ClientTlsPolicy
-    _connect_seconds: float
-
-    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        is_private = isinstance(self._reactor, PrivateReactor)
-        endpoint = (PrivateEndpoint if is_private else HostnameEndpoint)(
-            self._reactor, uri.host.decode("ascii"), uri.port, self._connect_seconds
-        )
-        if uri.scheme == b"http":
-            return endpoint
-        creator = self._policy.creatorForNetloc(uri.host, uri.port)
-        return wrapClientTLS(creator, endpoint, clock=self._reactor)
-
-
 class HttpTransport:
     """
     Sends HTTP requests over one client's connection pool.
 
-    :param http: a replacement HTTP client. If None, treq is used with a new pool.
+    :param http: a replacement HTTP client. If None, the transport opens connections.
     :param auth: a user name and password for Basic authentication.
+    :ivar attempts_min: how many attempts a request deserves even with one endpoint,
+        because each new connection may reach another member.
     """
 
     def __init__(
@@ -172,7 +150,7 @@ class HttpTransport:
         auth: tuple[str, str] | None,
         http: HttpClientLike | None,
     ) -> None:
-        self._clock: IReactorTime = reactor
+        self._reactor = reactor
         self._limits = limits
         self._headers = {"User-Agent": "kvd-client", "Accept": JSON}
         if auth is not None:
@@ -180,26 +158,10 @@ class HttpTransport:
             self._headers["Authorization"] = f"Basic {credentials}"
         if tls is not None and tls.certificate:
             self._headers["Connection"] = CLIENT_CERTIFICATE_OPTION
-        self._pool: HTTPConnectionPool | None = None
-        self._http: HttpClientLike = (
-            self._make_treq_client(reactor, tls or TLS()) if http is None else http
-        )
-
-    def _make_treq_client(self, reactor: Reactor, tls: TLS) -> HttpClientLike:
-        pool = self._pool = connection_pool(reactor)
-        # Disable Twisted's automatic retries, because only ``Failover`` knows whether a
-        # request is safe to send again.
-        pool.retryAutomatically = False
-        pool.maxPersistentPerHost = self._limits.idle_max
-        pool.cachedConnectionTimeout = cast(int, self._limits.idle_seconds)
-        endpoints = _EndpointFactory(
-            reactor, ClientTlsPolicy(tls), self._limits.connect_seconds
-        )
-        agent = Agent.usingEndpointFactory(reactor, endpoints, pool)
-        return cast(
-            HttpClientLike,
-            _Ipv6CapableHttpClient(agent, data_to_body_producer=BytesProducer),
-        )
+        self._http = http
+        self._tls = ClientTlsPolicy(tls or TLS())
+        self._pools: dict[str, ConnectionPool] = {}
+        self.attempts_min = 3 if http is None else 1
 
     async def send(self, endpoint: str, request: Request) -> RawResponse:
         """
@@ -209,23 +171,69 @@ class HttpTransport:
         :raises ResponseLostError: the response is missing, truncated or late.
         :raises ResponseTooLargeError: the response exceeds ``Limits.body_bytes_max``.
         """
-        clock = self._clock
-        seconds = min(request.response_seconds, self._limits.request_seconds)
-        start_seconds = clock.seconds()
+        url, headers = endpoint + request.target, self._request_headers(request)
+        if self._http is not None:
+            pending = self._http.request(
+                request.method,
+                url,
+                headers=headers,
+                data=request.body or None,
+                allow_redirects=False,
+                unbuffered=True,
+                reactor=self._reactor,
+            )
+            return await self._read_response(endpoint, request, pending)
+        pool, start_seconds = self._pool_for(endpoint), self._reactor.seconds()
+        connection = pool.take()
+        pending = connection.request(request.method, url, headers, request.body)
+        try:
+            response = await self._read_response(endpoint, request, pending)
+        except Exception as error:
+            connection.abort()
+            if self.is_member_failure(error, request, start_seconds):
+                pool.record_failure(connection.address, start_seconds)
+            raise
+        if response.verdict in {Verdict.NOT_APPLIED, Verdict.UNKNOWN}:
+            connection.abort()
+            pool.record_failure(connection.address, start_seconds)
+        else:
+            pool.put_back(connection)
+        return response
+
+    def is_member_failure(
+        self, error: Exception, request: Request, start_seconds: float
+    ) -> bool:
+        """Return whether an error of :meth:`send` is a reason to use another member."""
+        if isinstance(error, CancelledError):
+            seconds: float = self._reactor.seconds() - start_seconds
+            return not request.long_poll and seconds >= _ABANDONED_SECONDS_MIN
+        return isinstance(error, RequestNotSentError | ResponseLostError)
+
+    def _pool_for(self, endpoint: str) -> ConnectionPool:
+        if endpoint not in self._pools:
+            if len(self._pools) >= self._limits.endpoints_max:
+                self._pools.pop(next(iter(self._pools))).close()
+            self._pools[endpoint] = ConnectionPool(
+                self._reactor, parse_endpoint(endpoint), self._limits, self._tls
+            )
+        return self._pools[endpoint]
+
+    def _request_headers(self, request: Request) -> dict[str, str]:
         headers = dict(self._headers)
         if request.content_type:
             headers["Content-Type"] = request.content_type
         if request.authorization:
             headers["Authorization"] = request.authorization
-        pending = self._http.request(
-            request.method,
-            endpoint + request.target,
-            headers=headers,
-            data=request.body or None,
-            allow_redirects=False,
-            unbuffered=True,
-            reactor=clock,
-        )
+        if request.long_poll:
+            headers.update(_WATCH_HEADERS)
+        return headers
+
+    async def _read_response(
+        self, endpoint: str, request: Request, pending: Deferred[IResponse]
+    ) -> RawResponse:
+        clock = self._reactor
+        seconds = min(request.response_seconds, self._limits.request_seconds)
+        start_seconds = clock.seconds()
         response = await classify_failures(pending, clock, seconds)
         if request.read_body is not None and response.code == 200:
             reading = request.read_body(response)
@@ -238,9 +246,7 @@ class HttpTransport:
         # Apply no timeout to the body of a long poll or a stream, which can stay open
         # indefinitely. If a streaming request was rejected, its error body does get the
         # timeout.
-        is_endless = request.long_poll and (
-            request.read_body is None or response.code == 200
-        )
+        is_endless = request.long_poll and (response.code == 200)
         body = await classify_failures(
             reading,
             clock,
@@ -251,10 +257,8 @@ class HttpTransport:
 
     def close(self) -> Deferred[None]:
         """Close the idle connections, and fire when they are closed."""
-        if self._pool is None:
-            return succeed(None)
-        closing = self._pool.closeCachedConnections()
-        return cast("Deferred[None]", closing.addCallback(lambda _: None))
+        closing = [done for pool in self._pools.values() for done in pool.close()]
+        return gatherResults(closing).addCallback(lambda _: None)
 
 
 def _response_headers_as_dict(response: IResponse) -> dict[str, str]:

@@ -17,10 +17,12 @@ class Limits:
         tried.
     :ivar request_seconds: the timeout for a complete response from one endpoint. A
         server takes up to 7 seconds to report that it has no quorum.
-    :ivar watch_idle_seconds: the idle time after which a watch checks its member's
-        health.
+    :ivar watch_idle_seconds: the silence after which a watch on kvd reconnects (at
+        least 10 seconds apply), and a watch on etcd checks its member's health.
     :ivar body_bytes_max: the maximum size of a response.
     :ivar pending_max: the maximum number of requests in flight, excluding watches.
+        Further requests wait. Renewals have a separate allowance of the same size.
+    :ivar queued_max: the maximum number of requests that wait to be sent.
     :ivar watches_max: the maximum number of watches that are waiting for an event.
     :ivar changes_max: the maximum number of changes that a v3 watch buffers. A single
         response may exceed it.
@@ -35,12 +37,13 @@ class Limits:
 
     connect_seconds: float = 2.0
     request_seconds: float = 10.0
-    watch_idle_seconds: float = 30.0
+    watch_idle_seconds: float = 10.0
     body_bytes_max: int = 64 << 20
-    pending_max: int = 1000
+    pending_max: int = 32
     watches_max: int = 1000
     changes_max: int = 1000
-    idle_max: int = 8
+    idle_max: int = 32
     idle_seconds: float = 30.0
     endpoints_max: int = 64
     release_seconds: float = 3.0
+    queued_max: int = 100_000

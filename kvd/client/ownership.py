@@ -7,6 +7,7 @@ Tracks ownership of a lock, leadership, claim or lease until it is lost or relea
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar, cast
 
@@ -27,25 +28,60 @@ class Waiters(Generic[T]):
     A Deferred that is canceled is removed from the list.
     """
 
-    _waiting: list[Deferred[T]] = attrs.field(factory=list, init=False)
+    _waiting: OrderedDict[Deferred[T], None] = attrs.field(
+        factory=OrderedDict, init=False
+    )
+
+    def __len__(self) -> int:
+        return len(self._waiting)
 
     def add(self) -> Deferred[T]:
         """Return a Deferred that fires at the next call to :meth:`fire`."""
-
-        def remove_canceled_waiter(waiter: Deferred[T]) -> None:
-            if waiter in self._waiting:
-                self._waiting.remove(waiter)
-
-        waiter: Deferred[T] = Deferred(remove_canceled_waiter)
-        self._waiting.append(waiter)
+        waiter: Deferred[T] = Deferred(lambda _: self._waiting.pop(waiter, None))
+        self._waiting[waiter] = None
         return waiter
+
+    def fire_oldest(self, result: T) -> None:
+        """Fire only the Deferred that has waited longest."""
+        self._waiting.popitem(last=False)[0].callback(result)
 
     def fire(self, result: T | Failure) -> None:
         """Fire all Deferreds that are currently waiting."""
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting = self._waiting, OrderedDict()
         for waiter in waiting:
             if not waiter.called:
                 waiter.callback(cast(T, result))
+
+
+@attrs.define(eq=False, repr=False)
+class Semaphore:
+    """
+    Limits how many ``async with`` blocks run at once. The others wait in arrival order.
+
+    ``DeferredSemaphore`` and ``DeferredLock`` overflow the stack if a few hundred
+    waiters in a row finish without waiting, as they do when a client is closed.
+    """
+
+    free: int
+    waiters: Waiters[None] = attrs.field(factory=Waiters, init=False)
+    _is_waking: bool = attrs.field(default=False, init=False)
+
+    async def __aenter__(self) -> None:
+        if self.waiters or not self.free:
+            await self.waiters.add()
+        else:
+            self.free -= 1
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.free += 1
+        # The garbage collector must not start the next block.
+        if self._is_waking or kind is GeneratorExit:
+            return
+        self._is_waking = True
+        while self.free and self.waiters:
+            self.free -= 1
+            self.waiters.fire_oldest(None)
+        self._is_waking = False
 
 
 def run_shielded(coroutine: Coroutine[Any, Any, None]) -> Deferred[None]:

@@ -1,5 +1,5 @@
 """
-A private reactor, and TCP endpoints that avoid installing Twisted's global reactor.
+The reactor of the blocking and asyncio clients, which is never installed globally.
 """
 
 # Relax mypy, because Twisted has no type annotations for its reactors and endpoints.
@@ -9,38 +9,23 @@ from __future__ import annotations
 
 import select
 import selectors
-import socket
 from collections.abc import Callable
-from contextlib import suppress
 from selectors import EVENT_READ, EVENT_WRITE
 from typing import Any, Final
 
-import attrs
-from twisted.internet.abstract import isIPAddress, isIPv6Address
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.endpoints import TCP4ClientEndpoint
-from twisted.internet.error import ConnectError, DNSLookupError
 from twisted.internet.interfaces import (
-    IProtocol,
-    IProtocolFactory,
     IReactorFDSet,
     IReadDescriptor,
-    IStreamClientEndpoint,
     IWriteDescriptor,
 )
 from twisted.internet.posixbase import PosixReactorBase
-from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvd.base.reactor import Reactor
-
 # Poll for at most this long, so that timers fire soon after the machine wakes from
 # suspend. A poll's timeout does not count the time spent suspended.
 _POLL_SECONDS_MAX: Final = 1.0
-# The minimum connection timeout for each IP address of a host.
-_CONNECT_SECONDS_MIN: Final = 0.5
 _log: Final = Logger()
 _log_failures: Final = _log.failureHandler("internal error in the client's thread")
 
@@ -137,49 +122,3 @@ class PrivateReactor(PosixReactorBase):
         else:
             del self._events[selectable]
             self._selector.unregister(selectable)
-
-
-@implementer(IStreamClientEndpoint)
-@attrs.frozen
-class PrivateEndpoint:
-    """
-    A TCP client endpoint that tries each IP address of a host in turn.
-
-    The connection timeout is divided among the addresses. This replaces
-    ``HostnameEndpoint``, whose ``LoopingCall`` installs the global reactor.
-    """
-
-    _reactor: Reactor
-    _host: str
-    _port: int
-    _timeout: float
-
-    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        return Deferred.fromCoroutine(self._connect(protocolFactory))
-
-    async def _connect(self, factory: IProtocolFactory) -> IProtocol:
-        addresses = await self._resolve()
-        timeout_per_address = max(self._timeout / len(addresses), _CONNECT_SECONDS_MIN)
-        # Despite its name, TCP4ClientEndpoint accepts IPv6 addresses.
-        *others, last = (
-            TCP4ClientEndpoint(self._reactor, address, self._port, timeout_per_address)
-            for address in addresses
-        )
-        for endpoint in others:
-            with suppress(ConnectError):
-                return await endpoint.connect(factory)
-        return await last.connect(factory)
-
-    async def _resolve(self) -> list[str]:
-        if isIPAddress(self._host) or isIPv6Address(self._host):
-            return [self._host]
-        try:
-            found = await deferToThreadPool(
-                self._reactor,
-                self._reactor.getThreadPool(),
-                lambda: socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM),
-            )
-        # Report a failed or canceled lookup as a connection error: no request was sent.
-        except (OSError, CancelledError):
-            raise DNSLookupError(f"no address for {self._host}") from None
-        return [str(address[0]) for *_, address in found]

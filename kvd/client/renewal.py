@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -24,6 +24,16 @@ from kvd.client.errors import (
 from kvd.client.retries import RETRY_DELAY_SECONDS, Retries
 
 _NOT_RENEWED = "the TTL could not be renewed in time"
+
+
+def renewal_options(ttl: int) -> dict[str, Any]:
+    """
+    Return the ``Request`` attributes for one step of renewing a key or lease.
+
+    The timeout leaves time for six attempts, because a load balancer may choose the
+    same failed member repeatedly. A short TTL gets four, so that they can succeed.
+    """
+    return {"is_urgent": True, "response_seconds": max(ttl / 10, min(ttl / 6, 3.0))}
 
 
 @attrs.frozen
@@ -78,6 +88,7 @@ class Renewal:
     _valid_until_seconds: float = attrs.field(default=0.0, init=False)
     """The clock time until which the key or lease is safely held."""
 
+    _overdue_reason: str = attrs.field(default=_NOT_RENEWED, init=False)
     _deadline: IDelayedCall | None = attrs.field(default=None, init=False)
     _renewal_loop: Deferred[str] | None = attrs.field(default=None, init=False)
 
@@ -103,7 +114,7 @@ class Renewal:
         """
         now = self._retries.clock.seconds()
         if self._deadline is not None and now >= self._valid_until_seconds:
-            self._mark_lost(_NOT_RENEWED)
+            self._mark_lost(self._overdue_reason)
 
     def peek_loss(self) -> str:
         """
@@ -112,7 +123,7 @@ class Renewal:
         This has no side effects, so any thread may call it.
         """
         is_overdue = self._retries.clock.seconds() >= self._valid_until_seconds
-        return self.loss_reason or (_NOT_RENEWED if is_overdue else "")
+        return self.loss_reason or (self._overdue_reason if is_overdue else "")
 
     async def stop_and_remove(self) -> None:
         """
@@ -145,21 +156,24 @@ class Renewal:
                     return self._missing_reason
             except Closed:
                 return "the client was closed"
-            except ClientError:
+            except ClientError as problem:
+                self._overdue_reason = f"{_NOT_RENEWED}: {problem}"
                 due_seconds = self._retries.clock.seconds() + RETRY_DELAY_SECONDS
                 continue
             due_seconds = start_seconds + self._ttl_settings.ttl / 3
             self._extend_deadline(start_seconds)
 
     def _extend_deadline(self, start_seconds: float) -> None:
-        clock = self._retries.clock
+        clock, self._overdue_reason = self._retries.clock, _NOT_RENEWED
         self._valid_until_seconds = (
             start_seconds + self._ttl_settings.ttl - self._ttl_settings.margin_seconds
         )
         if self._deadline is not None:
             self._deadline.cancel()
         seconds_left = max(0.0, self._valid_until_seconds - clock.seconds())
-        self._deadline = clock.callLater(seconds_left, self._mark_lost, _NOT_RENEWED)
+        self._deadline = clock.callLater(
+            seconds_left, lambda: self._mark_lost(self._overdue_reason)
+        )
 
     def _mark_lost(self, loss_reason: str) -> None:
         self._stop_renewing()

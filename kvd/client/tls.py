@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from os import PathLike
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from twisted.internet.ssl import (
     platformTrust,
     trustRootFromCertificates,
 )
+from twisted.logger import Logger
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
@@ -44,18 +46,43 @@ class TLS:
     ca_certificates: bytes = b""
     certificate: bytes = b""
     key: bytes = attrs.field(default=b"", repr=False)
+    # The files that the three values were read from, if any.
+    _paths: tuple[Path | None, ...] = attrs.field(
+        default=(), init=False, eq=False, repr=False
+    )
 
     @classmethod
     def from_files(
-        cls, *, ca_file: str = "", cert_file: str = "", key_file: str = ""
+        cls,
+        *,
+        ca_file: str | PathLike[str] = "",
+        cert_file: str | PathLike[str] = "",
+        key_file: str | PathLike[str] = "",
     ) -> TLS:
         """
         Read the PEM data from files. Empty file names are skipped.
 
+        A client reads the files again for each new connection, so certificates can be
+        renewed while it runs.
+
         :raises OSError: a file cannot be read.
+        :raises ValueError: a file is empty.
         """
-        paths = (ca_file, cert_file, key_file)
-        return cls(*(Path(path).read_bytes() if path else b"" for path in paths))
+        files = (ca_file, cert_file, key_file)
+        paths = tuple(Path(file) if file else None for file in files)
+        tls = cls(*map(_read_pem, paths))
+        object.__setattr__(
+            tls, "_paths", tuple(path and path.absolute() for path in paths)
+        )
+        return tls
+
+
+def _read_pem(path: Path | None) -> bytes:
+    data = b"" if path is None else path.read_bytes()
+    # An empty CA file must not select the system's CAs.
+    if path is not None and not data:
+        raise ValueError(f"{path} is empty")
+    return data
 
 
 @implementer(IPolicyForHTTPS)
@@ -67,24 +94,49 @@ class ClientTlsPolicy:
         key is given.
     """
 
+    _log = Logger()
+
     def __init__(self, tls: TLS) -> None:
+        self._paths = tls._paths  # noqa: SLF001
+        self._logged_problem = ""
+        self._load(tls)
+
+    def _reload(self) -> None:
+        """Load renewed files. While they are invalid, keep the previous settings."""
+        try:
+            if (tls := TLS(*map(_read_pem, self._paths))) != self._loaded:
+                self._load(tls)
+        except (OSError, ValueError) as problem:
+            if str(problem) != self._logged_problem:
+                self._log.warn(
+                    "cannot reload the TLS files: {problem}", problem=problem
+                )
+            self._logged_problem = str(problem)
+        else:
+            self._logged_problem = ""
+
+    def _load(self, tls: TLS) -> None:
         if bool(tls.certificate) != bool(tls.key):
             raise ValueError(
                 "a client certificate and its private key must be given together"
             )
         try:
-            self._trust = _trust_root(tls.ca_certificates)
-            self._own = _client_certificate_options(tls) if tls.key else None
+            trust = _trust_root(tls.ca_certificates)
+            own = _client_certificate_options(tls) if tls.key else None
         except (ValueError, TypeError, UnsupportedAlgorithm, Error) as problem:
             raise ValueError(
                 f"invalid PEM certificate or private key: {problem}"
             ) from None
+        self._loaded: TLS = tls
+        self._trust, self._own = trust, own
 
     def creatorForNetloc(
         self,
         hostname: bytes,
         port: int,  # noqa: ARG002 -- required by the interface
     ) -> IOpenSSLClientConnectionCreator:
+        if self._paths:
+            self._reload()
         host = hostname.decode("ascii")
         options = optionsForClientTLS(
             host, trustRoot=self._trust, extraCertificateOptions=self._own

@@ -11,6 +11,7 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
+from twisted.web.iweb import IResponse
 
 from kvd.client.errors import (
     Attempt,
@@ -30,15 +31,17 @@ from kvd.client.keys import (
     build_watch_request,
     is_visible_to_watch,
 )
+from kvd.client.limits import Limits
+from kvd.client.liveness import QuorumProbe, SilenceTimer, has_heartbeats, is_stale
 from kvd.client.ownership import with_cleanup
 from kvd.client.parsers import parse_etcd_index, parse_event, parse_response
-from kvd.client.quorum_probe import QuorumProbe
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
 from kvd.client.values import Event, Node
+from kvd.net.http_client import ResponseLostError, collect_body
 
 _CLUSTER_ID: Final = "x-etcd-cluster-id"
-_PROBES_MAX: Final = 10
+_PROBES_MAX: Final = 30
 """An idle long poll is sent again after this many health probes of its member."""
 
 
@@ -103,7 +106,9 @@ class Watch(Stream[Change]):
     # Whether to read the keys again (True) or raise an error (False) when the watch
     # falls behind the event history.
     _relists: bool
-    _watch_idle_seconds: float
+    _limits: Limits
+    _created_seconds: float
+    _has_heartbeats: bool = attrs.field(default=False, init=False)
     current_seconds: float | None = attrs.field(default=None, init=False)
     """
     The client's clock time at which the watch was last known to be up to date.
@@ -118,6 +123,19 @@ class Watch(Stream[Change]):
 
     def __attrs_post_init__(self) -> None:
         self._quorum_probe = QuorumProbe(self._failover, self._clock)
+
+    @property
+    def is_stale(self) -> bool:
+        """
+        True if the watch has not been known to be up to date for 25 seconds.
+
+        Either no healthy member is reachable, or the changes are not being consumed.
+        The threshold grows with ``Limits.watch_idle_seconds``.
+
+        .. versionadded:: 2.0
+        """
+        known_seconds = self.current_seconds or self._created_seconds
+        return is_stale(self._clock.seconds() - known_seconds, self._limits)
 
     def start(self) -> Deferred[int]:
         """
@@ -181,7 +199,11 @@ class Watch(Stream[Change]):
         request = build_watch_request(
             self._key, recursive=self._recursive, index=index + 1
         )
-        request = attrs.evolve(request, wants_body=self._is_same_cluster_and_not_behind)
+        request = attrs.evolve(
+            request,
+            wants_body=self._is_same_cluster_and_not_behind,
+            read_body=self._read_body,
+        )
         accepted, endpoint = 0, self._failover.endpoints.in_retry_order[0]
         error: ClientError | None = None
         try:
@@ -285,22 +307,25 @@ class Watch(Stream[Change]):
         """
         Wait for a watch response, and give up if the member becomes unhealthy.
 
-        A dead connection and a partitioned member both look like an idle watch, so the
-        member is probed periodically for a quorum.
+        A dead connection and a partitioned member both look like an idle watch, so a
+        member that sends no heartbeats is probed periodically for a quorum.
         """
         failures: list[Attempt] = []
-        if self._quorum_probe.is_probe_due(self._watch_idle_seconds / 2):
+        if self._quorum_probe.is_probe_due(self._limits.watch_idle_seconds / 2):
             # A busy watch never reaches the idle timer that triggers a health probe, so
             # probe the member here.
             failures.extend(await self._quorum_probe.probe(endpoint))
         if failures:
             raise NoResponse(failures)
+        self._has_heartbeats = False
         poll = self._failover.long_poll(request, endpoint)
 
         async def probe_periodically() -> None:
             probes = 0
             while not failures:
-                await deferLater(self._clock, self._watch_idle_seconds)
+                await deferLater(self._clock, self._limits.watch_idle_seconds)
+                if self._has_heartbeats:
+                    return
                 failures.extend(await self._quorum_probe.probe(endpoint))
                 self._mark_up_to_date(endpoint)
                 probes += 1
@@ -318,6 +343,35 @@ class Watch(Stream[Change]):
             if failures:
                 raise NoResponse(failures) from None
             raise
+
+    def _read_body(self, response: IResponse) -> Deferred[bytes]:
+        """Read a long poll's body, in which heartbeats may precede the event."""
+        bytes_max = self._limits.body_bytes_max
+        self._has_heartbeats = has_heartbeats(response)
+        if not self._has_heartbeats:
+            return collect_body(response, bytes_max=bytes_max)
+        has_event = False
+
+        def on_data(data: bytes) -> None:
+            nonlocal has_event
+            has_event = has_event or not data.isspace()
+            seconds = silence.record_data()
+            if not has_event:
+                self._backoff.reset()
+                self.current_seconds = seconds
+
+        def on_silence(error: ResponseLostError) -> None:
+            outcome.errback(error)
+            body.cancel()
+
+        silence = SilenceTimer(self._clock, self._limits, on_silence)
+        silence.start()
+        body = collect_body(response, bytes_max=bytes_max, observe=on_data)
+        outcome: Deferred[bytes] = Deferred(lambda _: body.cancel())
+        body.addBoth(
+            lambda result: None if outcome.called else outcome.callback(result)
+        )
+        return with_cleanup(silence.stop, outcome)
 
     def _mark_up_to_date(self, endpoint: str) -> None:
         """

@@ -171,13 +171,19 @@ class BytesProducer:
     def stopProducing(self) -> None: ...
 
 
-def collect_body(response: IResponse, *, bytes_max: int) -> Deferred[bytes]:
+def collect_body(
+    response: IResponse,
+    *,
+    bytes_max: int,
+    observe: Callable[[bytes], None] = lambda _: None,
+) -> Deferred[bytes]:
     """
     Read a response body into memory. Canceling closes the connection.
 
+    :param observe: called with each chunk.
     :raises ResponseTooLargeError: the body exceeds ``bytes_max``.
     """
-    collector = _BodyCollector(bytes_max)
+    collector = _BodyCollector(bytes_max, observe)
     response.deliverBody(cast(IProtocol, collector))
     return collector.body
 
@@ -185,7 +191,8 @@ def collect_body(response: IResponse, *, bytes_max: int) -> Deferred[bytes]:
 class _BodyCollector(Protocol):
     """Collects a response body, up to a size limit."""
 
-    def __init__(self, bytes_max: int) -> None:
+    def __init__(self, bytes_max: int, observe: Callable[[bytes], None]) -> None:
+        self._observe = observe
         self._max = bytes_max
         self._data = bytearray()
         self.body: Deferred[bytes] = Deferred(lambda _: self._close_connection())
@@ -193,6 +200,7 @@ class _BodyCollector(Protocol):
     def dataReceived(self, data: bytes) -> None:
         if self.body.called:
             return
+        self._observe(data)
         self._data += data
         if len(self._data) > self._max:
             self.body.errback(

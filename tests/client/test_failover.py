@@ -2,7 +2,7 @@
 
 import pytest
 from OpenSSL.SSL import Error as OpenSslError
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, DeferredList
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 from twisted.web.client import ResponseNeverReceived
@@ -189,15 +189,32 @@ def test_tls_error_after_the_handshake_gives_unknown_outcome(cluster):
             result(written)
 
 
-def test_number_of_requests_in_flight_is_limited(cluster):
-    client = cluster.client(limits=Limits(pending_max=2))
-    first = client.get("/a")
-    client.get("/b")
+def test_requests_above_the_limit_wait_in_a_bounded_queue(cluster):
+    client = cluster.client(limits=Limits(pending_max=1, queued_max=2))
+    first, canceled, _ = (client.get(key) for key in "abc")
     with pytest.raises(LimitExceeded):
-        result(client.get("/c"))
-    cluster.requests[0].reply_with(200, event("get"))
+        result(client.get("d"))
+    canceled.addErrback(lambda _: None).cancel()
+    assert len(cluster.requests) == 1
+    cluster.last.reply_with(200, event("get"))
     result(first)
-    assert is_pending(client.get("/c"))
+    assert [request.target[-1] for request in cluster.requests] == ["a", "c"]
+
+
+def test_long_queue_fails_together_in_an_outage(cluster):
+    client = cluster.client(A)
+    writes = [client.set("/k", "v") for _ in range(2000)]
+    outcomes = DeferredList(writes, consumeErrors=True)
+    cluster.clock.pump([10] * 4)
+    unsent = [error for _, error in result(outcomes) if error.check(NoResponse)]
+    assert len(unsent) == 2000 - len(cluster.requests) > 1800
+
+
+def test_write_fails_over_from_a_learner(cluster):
+    cluster.client().set("/k", "v")
+    message = "etcdserver: rpc not supported for learner"
+    cluster.last.reply_with(412, {"code": 9, "message": message})
+    assert cluster.endpoints == [A, B]
 
 
 def test_closed_client_sends_no_requests(cluster):

@@ -92,3 +92,38 @@ def test_server_certificate_must_match_the_host_name(hosts, is_accepted):
     wire.end()
     rejection = "the certificate of server is not valid for host localhost"
     assert outcome[0] == (b"echo hello" if is_accepted else rejection)
+
+
+def test_tls_settings_never_lead_to_a_clear_text_connection():
+    clock = FakeCluster().clock
+    assert Client(clock, ["kvd:1"], tls=TLS()).endpoints == ("https://kvd:1",)
+    with pytest.raises(ValueError, match="not encrypted"):
+        Client(clock, ["https://a", "http://b"], tls=TLS())
+    with pytest.raises(ValueError, match="not encrypted"):
+        client(TLS()).version("http://b")
+
+
+def test_renewed_files_are_used_once_they_are_complete(cert_dir, tmp_path):
+    def install(name):
+        (tmp_path / name[-3:]).write_bytes((cert_dir / name).read_bytes())
+
+    def presented():
+        options = policy.creatorForNetloc(b"kvd", 1)
+        factory = TLSMemoryBIOFactory(
+            options, True, Factory.forProtocol(Protocol), Clock()
+        )
+        connection = options.clientConnectionForTLS(factory.buildProtocol(None))
+        return connection.get_certificate(as_cryptography=True)
+
+    install("client-ann.pem")
+    install("client-ann.key")
+    policy = ClientTlsPolicy(
+        TLS.from_files(cert_file=tmp_path / "pem", key_file=tmp_path / "key")
+    )
+    first = presented()
+    install("server.pem")
+    assert presented() == first
+    (tmp_path / "key").unlink()
+    assert presented() == first
+    install("server.key")
+    assert presented() != first

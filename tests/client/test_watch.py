@@ -74,7 +74,9 @@ def test_watch_resumes_from_the_same_index_after_a_failure(cluster, failure):
 
 
 def test_watch_retries_forever_with_increasing_backoff(cluster):
-    watch = cluster.client(A).watch("/k", after_index=4)
+    watch = cluster.client(A, limits=Limits(watch_idle_seconds=30)).watch(
+        "/k", after_index=4
+    )
     change = watch.next()
     for seconds in (0.05, 0.2, 0.5, 1.0, 2.0, 5.0, 5.0):
         cluster.last.refuse()
@@ -194,11 +196,13 @@ def test_idle_watch_checks_its_members_health_and_fails_over_if_it_is_unreachabl
 
 def test_watch_retries_a_health_check_that_hit_the_clients_request_limit(cluster):
     """One skipped probe does not stop later probes."""
-    client = cluster.client(A, limits=Limits(watch_idle_seconds=30, pending_max=1))
+    client = cluster.client(
+        A, limits=Limits(watch_idle_seconds=30, pending_max=1, queued_max=0)
+    )
     client.watch("/k", after_index=4).next()
     cluster.last.send_headers(200)
     cluster.clock.advance(25)
-    writing = client.set("/other", "v")
+    writing = client.for_renewal(600).set("/other", "v")
     cluster.clock.advance(5)
     assert cluster.last.target == "/v2/keys/other"
     cluster.last.reply_with(200, event())
@@ -230,7 +234,7 @@ def test_idle_long_poll_is_resent_periodically(cluster):
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
     response = poll.send_headers(200)
-    for _ in range(10):
+    for _ in range(30):
         assert not response.dropped
         cluster.clock.advance(30)
         assert cluster.last.target == "/health?exclude=NOSPACE"
@@ -301,7 +305,9 @@ def test_watch_that_keeps_receiving_events_still_checks_its_members_health(clust
 
 
 def test_busy_watch_fails_over_from_a_member_without_quorum(cluster):
-    client = cluster.client(A, B, limits=Limits(watch_idle_seconds=10))
+    client = cluster.client(
+        A, B, limits=Limits(watch_idle_seconds=10, request_seconds=20)
+    )
     watch = client.watch("/k", after_index=4)
     watch.next()
     cluster.clock.advance(6)

@@ -343,7 +343,9 @@ def test_host_whitelist_does_not_apply_in_process():
 
 def test_request_limits_of_member_and_client_also_apply_to_in_process_requests():
     embedded = EmbeddedMember(request_bytes_max=100, watchers_max=1)
-    client = embedded.client(limits=Limits(pending_max=1, body_bytes_max=300))
+    client = embedded.client(
+        limits=Limits(pending_max=1, queued_max=0, body_bytes_max=300)
+    )
     with pytest.raises(KeysError, match="too large"):
         embedded.settle(client.set("/a", "x" * 200))
     for number in range(8):

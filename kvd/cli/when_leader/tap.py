@@ -138,8 +138,8 @@ class Options(usage.Options):
             ),
             auth=self._read_credentials(),
         )
-        Endpoints(settings.endpoints, settings.limits)
         ClientTlsPolicy(settings.tls)
+        Endpoints(settings.endpoints, settings.limits, has_tls=settings.tls != TLS())
         if ttl != settings.ttl or not 0 < margin_seconds <= ttl / 2:
             raise usage.UsageError(
                 "--ttl must be a whole number of seconds, at least 1, and --margin "
@@ -190,7 +190,7 @@ def makeService(options: Options) -> IService:
     client = _CLIENTS[settings.api](
         reactor,
         settings.endpoints,
-        tls=settings.tls,
+        tls=None if settings.tls == TLS() else settings.tls,
         auth=settings.auth,
         limits=settings.limits,
         sync_seconds=SYNC_SECONDS,

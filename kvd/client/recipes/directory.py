@@ -75,6 +75,11 @@ class DirectoryView:
         seconds = self._watch.current_seconds if self._watch is not None else None
         return self._listed_seconds if seconds is None else seconds
 
+    @property
+    def is_stale(self) -> bool:
+        """True before the directory is loaded, and while its watch is stale."""
+        return self._watch is None or self._watch.is_stale
+
     async def load(self) -> None:
         """
         Load the directory with a linearizable read, and start watching it.
@@ -238,6 +243,15 @@ class LiveDirectory:
         if self._view is not None and self._view.is_started:
             self._current_seconds = self._view.current_seconds
         return max(0.0, self._client.clock.seconds() - self._current_seconds)
+
+    @property
+    def is_stale(self) -> bool:
+        """
+        True if the data may be outdated; see :attr:`kvd.client.v3.Watch.is_stale`.
+
+        .. versionadded:: 2.0
+        """
+        return self._view is None or self.problem is not None or self._view.is_stale
 
     def start(self) -> Deferred[None]:
         """

@@ -103,10 +103,11 @@ class RenewedKey(KeyRenewal):
 
     async def _renew(self) -> bool:
         """Refresh the key. Return False if it is gone or belongs to another client."""
+        tree = self.tree.for_renewal(self._ttl_settings.ttl)
         try:
             while True:
                 try:
-                    made = await self.tree.refresh(
+                    made = await tree.refresh(
                         self.key,
                         self._ttl_settings.ttl,
                         prev_value=self._value,
@@ -116,7 +117,7 @@ class RenewedKey(KeyRenewal):
                     # The refresh failed its index comparison. Either another client
                     # owns the key, or an earlier refresh changed the index and its
                     # response was lost.
-                    found = (await self.tree.get(self.key, quorum=True)).node
+                    found = (await tree.get(self.key, quorum=True)).node
                     if found.value != self._value:
                         return False
                     self._index = found.modified_index

@@ -58,11 +58,13 @@ class Client(ClusterClient):
     :param reactor: the reactor to use for connections and timers.
     :param endpoints: the members' client URLs. The one that responded last is tried
         first.
-    :param tls: certificates for HTTPS. By default, the system's CAs are trusted.
+    :param tls: certificates for HTTPS. By default, the system's CAs are trusted. With
+        ``tls``, an endpoint without a scheme uses HTTPS, and ``http://`` is rejected.
     :param auth: a user name and password.
     :param sync_seconds: update the endpoints before a request if they are older than
         this. If None, they are updated only by :meth:`sync`.
-    :param http: a replacement for the built-in ``treq.client.HTTPClient``.
+    :param http: a ``treq.client.HTTPClient`` to use instead of the client's own
+        connections.
     :param observe: called with the endpoint and the request before each request is
         sent.
     :param namespace: a prefix that is added to every key sent and removed from every
@@ -251,7 +253,8 @@ class Client(ClusterClient):
             keys=keys,
             received=after,
             options={"prev_kv": previous, "filters": excluded},
-            changes_max=self._limits.changes_max,
+            limits=self._limits,
+            created_seconds=self.clock.seconds(),
             relists=relist,
         )
 
@@ -299,7 +302,9 @@ class Client(ClusterClient):
 
         async def sync_endpoints_and_send() -> T:
             await self._sync_endpoints_if_due()
-            return await self._gateway.call(method, message, read, **options)
+            return await self._gateway.call(
+                method, message, read, **options, **self._request_options
+            )
 
         return Deferred.fromCoroutine(sync_endpoints_and_send())
 

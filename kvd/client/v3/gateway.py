@@ -12,11 +12,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias, TypeVar
 
 import attrs
-from twisted.internet.defer import DeferredLock
+from twisted.internet.defer import Deferred
 
 from kvd.client.errors import Attempt, BadResponse, NoResponse, RequestRejected
 from kvd.client.failover import Failover
 from kvd.client.http_transport import JSON, RawResponse, Request
+from kvd.client.ownership import Waiters
 from kvd.client.v3.errors import (
     is_token_error,
     is_token_error_on_stream_start,
@@ -28,6 +29,7 @@ from kvd.net.client_core import ErrorKind, encode_message, error_kind
 T = TypeVar("T")
 Message: TypeAlias = Mapping[str, Any]
 """A v3 message, with the field names of etcd's ``rpc.proto``."""
+_LOGIN_SECONDS_MIN = 1.0  # Checking a password is slow by design.
 
 
 class TokenCache:
@@ -37,30 +39,41 @@ class TokenCache:
     Servers discard tokens after five idle minutes and on restart, so renewing on a
     timer would not be enough. Concurrent requests share one authentication call.
 
-    :param authenticate: requests a token from a member.
+    :param authenticate: requests a token, with a timeout in seconds for each member.
     """
 
-    def __init__(self, authenticate: Callable[[], Awaitable[str]]) -> None:
+    def __init__(self, authenticate: Callable[[float], Awaitable[str]]) -> None:
         self._authenticate = authenticate
         self._token: str | None = None
-        self._lock = DeferredLock()
+        # The callers of each login in flight, by its timeout. A renewal must not wait
+        # for a login that allows a hung member more time.
+        self._logins: dict[float, Waiters[str]] = {}
 
-    async def get(self, rejected: str | None = None) -> str:
+    async def get(self, seconds: float, rejected: str | None = None) -> str:
         """
         Return the auth token, which is empty if authentication is disabled.
 
+        :param seconds: the timeout for each member, if a login is needed.
         :param rejected: a token that the server rejected, and that must be replaced.
         :raises AuthenticationFailed: the user name or password is wrong.
         """
-        async with self._lock:
-            if self._token == rejected:
-                try:
-                    self._token = await self._authenticate()
-                except RequestRejected as problem:
-                    if error_kind(problem.message) is not ErrorKind.AUTH_DISABLED:
-                        raise
-                    self._token = ""
-            return self._token or ""
+        if self._token is not None and self._token != rejected:
+            return self._token
+        if seconds in self._logins:
+            return await self._logins[seconds].add()
+        waiter = self._logins.setdefault(seconds, Waiters()).add()
+        login = Deferred.fromCoroutine(self._log_in(seconds))
+        login.addBoth(lambda result: self._logins.pop(seconds).fire(result))
+        return await waiter
+
+    async def _log_in(self, seconds: float) -> str:
+        try:
+            self._token = await self._authenticate(max(seconds, _LOGIN_SECONDS_MIN))
+        except RequestRejected as problem:
+            if error_kind(problem.message) is not ErrorKind.AUTH_DISABLED:
+                raise
+            self._token = ""
+        return self._token
 
 
 @attrs.define(eq=False, repr=False, slots=False)
@@ -134,7 +147,7 @@ class Gateway:
 
         :param received: called with each response. It can close the stream by raising a
             :class:`~kvd.client.ClientError`.
-        :param confirmed: called after each successful health check, with a time at
+        :param confirmed: called after each heartbeat or health check, with a time at
             which the member was known to be up to date.
         :raises NoResponse: the connection was lost, or the member is unhealthy.
         :raises ClientError: the server rejected the request.
@@ -162,7 +175,9 @@ class Gateway:
                     raise
                 # Renew the token, but do not resend the watch request, because its
                 # start revision is outdated. The caller must build a new one.
-                await self._tokens.get(rejected=request.authorization)
+                await self._tokens.get(
+                    request.response_seconds, rejected=request.authorization
+                )
                 raise NoResponse([Attempt(endpoint, str(problem))]) from None
             raise parse_error_response(http_response)
 
@@ -182,19 +197,25 @@ class Gateway:
         """
         if self._auth is None:
             return await send(request)
-        token = await self._tokens.get()
+        token = await self._tokens.get(request.response_seconds)
         try:
             return await send(attrs.evolve(request, authorization=token))
         except RequestRejected as problem:
             if not may_renew(problem):
                 raise
-        token = await self._tokens.get(rejected=token)
+        token = await self._tokens.get(request.response_seconds, rejected=token)
         return await send(attrs.evolve(request, authorization=token))
 
-    async def _authenticate(self) -> str:
+    async def _authenticate(self, seconds: float) -> str:
         name, password = self._auth or ("", "")
         message = {"name": name, "password": password}
-        request = _build_request("auth/authenticate", message, idempotent=True)
+        request = _build_request(
+            "auth/authenticate",
+            message,
+            idempotent=True,
+            is_urgent=True,
+            response_seconds=seconds,
+        )
         http_response = await self._failover.send(request)
         return _parse_response(http_response, lambda document: str(document["token"]))
 

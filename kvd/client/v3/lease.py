@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import secrets
-from typing import Final
 
 import attrs
 from twisted.internet.defer import CancelledError
 
 from kvd.client.errors import RequestRejected
 from kvd.client.ownership import Ownership, run_shielded
-from kvd.client.renewal import Renewal, TtlSettings, remove_with_retries
+from kvd.client.renewal import (
+    Renewal,
+    TtlSettings,
+    remove_with_retries,
+    renewal_options,
+)
 from kvd.client.retries import Retries
 from kvd.client.v3.gateway import Gateway
 from kvd.net.client_core import ErrorKind, error_kind
-
-_TTL_TO_TIMEOUT_RATIO: Final = 6
-"""
-A lease request to one member times out after the lease's TTL divided by this number.
-
-Even if two members do not respond, a third can then be tried before the lease expires.
-"""
 
 
 @attrs.define(eq=False, repr=False)
@@ -98,7 +95,7 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
             {"ID": lease_id, "TTL": ttl},
             lambda response: int(response["TTL"]),
             idempotent=True,
-            response_seconds=ttl / _TTL_TO_TIMEOUT_RATIO,
+            **renewal_options(ttl),
         )
     except RequestRejected as problem:
         if error_kind(problem.message) is not ErrorKind.LEASE_EXISTS:
@@ -119,7 +116,7 @@ async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:
         {"ID": lease_id},
         lambda response: "TTL" in response,
         idempotent=True,
-        response_seconds=ttl / _TTL_TO_TIMEOUT_RATIO,
+        **renewal_options(ttl),
     )
 
 
@@ -130,4 +127,6 @@ async def revoke(gateway: Gateway, lease_id: int) -> None:
     :raises LeaseNotFound: the lease has already expired or was revoked.
     """
     message = {"ID": lease_id}
-    await gateway.call("lease/revoke", message, lambda _: None, idempotent=True)
+    await gateway.call(
+        "lease/revoke", message, lambda _: None, idempotent=True, is_urgent=True
+    )

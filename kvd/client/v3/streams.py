@@ -24,11 +24,12 @@ from twisted.web.iweb import IResponse
 from kvd.client.errors import BadResponse, ClientError
 from kvd.client.failover import Failover
 from kvd.client.limits import Limits
-from kvd.client.quorum_probe import QuorumProbe
+from kvd.client.liveness import QuorumProbe, SilenceTimer, has_heartbeats
+from kvd.client.ownership import with_cleanup
 from kvd.errors import KvdError
 from kvd.net.http_client import ResponseLostError
 
-_IDLE_PROBES_MAX: Final = 25
+_IDLE_PROBES_MAX: Final = 75
 """
 A stream that receives no data during this many health checks is reconnected.
 
@@ -42,6 +43,8 @@ class ResponseStream(Protocol):
 
     :param received: called with each response. It can close the stream by raising a
         :class:`ClientError`.
+    :param confirmed: called for each heartbeat, with a time before it was sent.
+    :ivar silence: the timer that expects heartbeats, if the member sends any.
     :ivar finished: fails when the stream closes.
     :ivar silent_probes: the number of health probes since data was last received.
     """
@@ -50,8 +53,11 @@ class ResponseStream(Protocol):
         self,
         endpoint: str,
         received: Callable[[Any, ResponseStream], None],
+        confirmed: Callable[[float], None],
         bytes_max: int,
     ) -> None:
+        self.silence: SilenceTimer | None = None
+        self._confirmed = confirmed
         self.endpoint = endpoint
         self.finished: Deferred[bytes] = Deferred(lambda _: self._disconnect())
         self.silent_probes = 0
@@ -62,8 +68,12 @@ class ResponseStream(Protocol):
     def dataReceived(self, data: bytes) -> None:
         self.silent_probes = 0
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        seconds = None if self.silence is None else self.silence.record_data()
         for line in lines:
-            self._handle_line(line)
+            if line:
+                self._handle_line(line)
+            elif seconds is not None and not self.finished.called:
+                self._confirmed(seconds)
         if len(self._partial_line) > self._bytes_max:
             problem = (
                 f"the response exceeds {self._bytes_max} bytes (Limits.body_bytes_max)"
@@ -78,9 +88,13 @@ class ResponseStream(Protocol):
         """Stop reading, which applies backpressure to the member."""
         if self.transport is not None and not self.finished.called:
             cast(IPushProducer, self.transport).pauseProducing()
+            if self.silence is not None:
+                self.silence.stop()
 
     def resume(self) -> None:
         """Resume reading after :meth:`pause`."""
+        if self.silence is not None and not self.finished.called:
+            self.silence.start()
         if self.transport is not None:
             cast(IPushProducer, self.transport).resumeProducing()
 
@@ -118,8 +132,8 @@ class StreamHealthMonitor:
     """
     Tracks a client's open streams, and closes those whose member is unhealthy.
 
-    A dead connection and a partitioned member both look like an idle stream. Each
-    member with open streams is therefore probed periodically for a quorum, with one
+    A dead connection and a partitioned member both look like an idle stream. A member
+    that sends no heartbeats is therefore probed periodically for a quorum, with one
     probe for all of its streams.
     """
 
@@ -142,24 +156,38 @@ class StreamHealthMonitor:
         Read a response stream. The Deferred fails when the stream closes.
 
         :param received: called with each response.
-        :param confirmed: called with the start time of each successful probe. The
-            member was up to date at that time.
+        :param confirmed: called with each time at which the member was up to date.
         """
-        responses = ResponseStream(endpoint, received, self._limits.body_bytes_max)
+        responses = ResponseStream(
+            endpoint, received, confirmed, self._limits.body_bytes_max
+        )
+        self._failover.record_response()
+        if has_heartbeats(response):
+            silence = SilenceTimer(
+                self._clock, self._limits, responses.close_with_error
+            )
+            responses.silence = silence
+            silence.start()
+            with_cleanup(silence.stop, responses.finished)
+        else:
+            self._probe_while_open(responses, confirmed)
+        response.deliverBody(cast(IProtocol, responses))
+        return responses.finished
+
+    def _probe_while_open(
+        self, responses: ResponseStream, confirmed: Callable[[float], None]
+    ) -> None:
         self._open[responses] = confirmed
         if self._probing is None:
             self._schedule_health_probe()
 
-        def on_stream_closed(result: Any) -> Any:  # noqa: ANN401 -- passed through unchanged
+        def on_stream_closed() -> None:
             del self._open[responses]
             if not self._open and self._probing is not None:
                 self._probing.cancel()
                 self._probing = None
-            return result
 
-        responses.finished.addBoth(on_stream_closed)
-        response.deliverBody(cast(IProtocol, responses))
-        return responses.finished
+        with_cleanup(on_stream_closed, responses.finished)
 
     def _schedule_health_probe(self) -> None:
         seconds = self._limits.watch_idle_seconds

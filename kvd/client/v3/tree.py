@@ -55,6 +55,8 @@ class _V3ClientLike(Protocol):
     @property
     def endpoints(self) -> Sequence[str]: ...
 
+    def for_renewal(self, ttl: int) -> _V3ClientLike: ...
+
     def range(self, keys: Keys) -> Deferred[Listing]: ...
 
     def delete(self, keys: Keys) -> Deferred[int]: ...
@@ -108,6 +110,10 @@ class V2StyleAdapter:
     def retries(self) -> Retries:
         return self._client.retries
 
+    def for_renewal(self, ttl: int) -> V2StyleAdapter:  # noqa: ARG002
+        """Return this adapter, which already bounds all requests that have a TTL."""
+        return self
+
     async def get(
         self, key: str, *, recursive: bool = False, quorum: bool = False
     ) -> Response:
@@ -157,7 +163,7 @@ class V2StyleAdapter:
         # identifies its owner.
         del prev_value, prev_index
         is_alive = await keep_alive(self._gateway, self._lease_id, ttl)
-        listing = await self._client.range(key)
+        listing = await self._client.for_renewal(ttl).range(key)
         if not is_alive or [record.lease for record in listing.kvs] != [self._lease_id]:
             raise _make_v2_error(KeyNotFound, key, listing.revision)
         return _to_v2_response(_to_v2_node(listing.kvs[0]), listing.revision)
@@ -213,7 +219,7 @@ class V2StyleAdapter:
             await grant(self._gateway, self._lease_id, ttl)
         put = Put(key, value, lease=self._lease_id)
         try:
-            return await self._conditional_write(condition, put, error_class)
+            return await self._conditional_write(condition, put, error_class, ttl)
         except LeaseNotFound:
             late = Attempt(
                 self._client.endpoints[0], "the lease expired before the write arrived"
@@ -230,7 +236,11 @@ class V2StyleAdapter:
         self._has_lease = False
 
     async def _conditional_write(
-        self, condition: Compare, operation: Put | Delete, error_class: type[KeysError]
+        self,
+        condition: Compare,
+        operation: Put | Delete,
+        error_class: type[KeysError],
+        ttl: int = 0,
     ) -> Response:
         """
         Put or delete a key if a condition holds.
@@ -240,7 +250,8 @@ class V2StyleAdapter:
         """
         key = str(condition.keys)
         lease_id = operation.lease if isinstance(operation, Put) else None
-        done = await self._client.txn(
+        client = self._client.for_renewal(ttl) if ttl else self._client
+        done = await client.txn(
             when=[condition],
             then=[operation, Get(key)],
             otherwise=[Get(key)],
@@ -268,6 +279,10 @@ class V2StyleWatch:
     @property
     def current_seconds(self) -> float | None:
         return self._watch.current_seconds
+
+    @property
+    def is_stale(self) -> bool:
+        return self._watch.is_stale
 
     def next(self) -> Deferred[TreeChange]:
         return self._watch.next().addCallback(self._to_v2_change)

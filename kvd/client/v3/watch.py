@@ -15,6 +15,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvd.client.errors import ClientError, NoResponse, Unacknowledged
+from kvd.client.limits import Limits
+from kvd.client.liveness import is_stale
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
 from kvd.client.v3.errors import Compacted, make_request_error
@@ -123,7 +125,8 @@ class Watch(Stream[Change]):
     _pages: Callable[[Keys, int], AsyncIterator[Listing]]
     _keys: Keys
     _options: Message
-    _changes_max: int
+    _limits: Limits
+    _created_seconds: float
     # Whether to read the keys again (True) or raise an error (False) when the watch
     # falls behind a compaction.
     _relists: bool
@@ -156,6 +159,19 @@ class Watch(Stream[Change]):
     def revision(self) -> int | None:
         """The revision up to which changes were delivered, or None before the start."""
         return self._delivered if self._changes.pending else self._received
+
+    @property
+    def is_stale(self) -> bool:
+        """
+        True if the watch has not been known to be up to date for 25 seconds.
+
+        Either no healthy member is reachable, or the changes are not being consumed.
+        The threshold grows with ``Limits.watch_idle_seconds``.
+
+        .. versionadded:: 2.0
+        """
+        known_seconds = self.current_seconds or self._created_seconds
+        return is_stale(self._clock.seconds() - known_seconds, self._limits)
 
     def start(self) -> Deferred[int]:
         """
@@ -206,7 +222,7 @@ class Watch(Stream[Change]):
         if isinstance(change, BaseException):
             raise change
         self._delivered = change.revision
-        is_half_empty = len(self._changes.pending) <= self._changes_max // 2
+        is_half_empty = len(self._changes.pending) <= self._limits.changes_max // 2
         if self._responses is not None and is_half_empty:
             self._responses.resume()
         return change
@@ -231,7 +247,7 @@ class Watch(Stream[Change]):
                 if isinstance(problem, Compacted) and not self._relists:
                     raise
                 await self._backoff.wait(problem)
-            while len(self._changes.pending) >= self._changes_max:
+            while len(self._changes.pending) >= self._limits.changes_max:
                 await self._backoff.wait()
 
     async def _watch_or_relist(self) -> None:
@@ -262,7 +278,7 @@ class Watch(Stream[Change]):
                 "watch",
                 {"create_request": request},
                 self._on_response,
-                self._on_health_probe_succeeded,
+                self._on_member_confirmed,
             )
         except _MemberBehind:
             # The member's revision is below the watch's. Either the member is lagging,
@@ -323,7 +339,7 @@ class Watch(Stream[Change]):
         )
         for change in changes:
             self._deliver_change(change)
-        if len(self._changes.pending) >= self._changes_max:
+        if len(self._changes.pending) >= self._limits.changes_max:
             responses.pause()
         known = int(message["header"]["revision"])
         if not events and not message.get("created"):
@@ -346,9 +362,9 @@ class Watch(Stream[Change]):
             self._received = change.revision
             self._changes.put(change)
 
-    def _on_health_probe_succeeded(self, seconds: float) -> None:
+    def _on_member_confirmed(self, seconds: float) -> None:
         """
-        Update ``current_seconds`` after the watch's member has passed a health check.
+        Update ``current_seconds`` after a heartbeat or a successful health check.
 
         The watch counts as up to date at the time of the check only if it has no
         undelivered changes, and no response since the previous check showed it to be

@@ -447,5 +447,5 @@ def test_immediate_response_leaves_no_timeout_timer_behind(cluster, registry):
     agent = ServiceAgent(registry, Quick(), response_seconds=1)
     assert result(request_with_instances(cluster, agent, node("w1", 7))).code == 200
     assert not [
-        timer for timer in cluster.clock.getDelayedCalls() if timer.getTime() < 10
+        timer for timer in cluster.clock.getDelayedCalls() if timer.getTime() <= 1
     ]

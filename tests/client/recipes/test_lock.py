@@ -182,10 +182,10 @@ def test_holder_is_told_that_the_lock_is_lost_before_its_key_can_expire(cluster,
     """
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
-    cluster.clock.advance(5)
-    accept_refresh(cluster)  # sent at 10 s, acknowledged at 15 s
+    cluster.clock.advance(2)
+    accept_refresh(cluster)  # sent at 10 s, acknowledged at 12 s
     lost = held.when_lost()
-    cluster.clock.advance(21.9)
+    cluster.clock.advance(24.9)
     assert held.is_held
     cluster.clock.advance(0.1)
     assert not held.is_held
@@ -390,7 +390,9 @@ def test_release_is_retried_for_one_ttl_if_a_refresh_is_still_in_flight(cluster,
 def test_lock_release_is_retried_when_the_client_has_too_many_requests_in_flight(
     cluster,
 ):
-    client = cluster.client(A, limits=Limits(watch_idle_seconds=1e6, pending_max=1))
+    client = cluster.client(
+        A, limits=Limits(watch_idle_seconds=1e6, pending_max=1, queued_max=0)
+    )
     held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
     client.set("/other", "v").addErrback(lambda _: None)
     writing = cluster.last

@@ -224,7 +224,7 @@ def test_disconnected_instance_is_notified_before_its_key_expires(cluster, regis
         cluster.last.refuse()
         cluster.clock.advance(0.2)
     assert 26 < cluster.clock.seconds() <= 27.2
-    assert result(lost) == "the TTL could not be renewed in time"
+    assert result(lost).startswith(f"the TTL could not be renewed in time: {A}")
     again = registration.when_registered()
     cluster.last.refuse()
     cluster.clock.advance(0.2)

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.client import LimitExceeded, Limits, RequestRejected
+from kvd.client import Limits, RequestRejected
 from kvd.client.v3 import LeaseNotFound, Put
 from tests.client.cluster import A, B, C, is_pending, result
 
@@ -82,30 +82,29 @@ def test_unrenewable_lease_is_reported_lost_before_it_expires(gateway):
         for _ in range(3):
             gateway.last.refuse()
         gateway.clock.advance(0.2)
-    assert [result(item) for item in lost] == [
-        "the TTL could not be renewed in time"
-    ] * 2
+    (reason,) = {result(item) for item in lost}
+    assert reason.startswith(f"the TTL could not be renewed in time: {A}: An error")
     assert gateway.clock.seconds() == pytest.approx(27, abs=0.21)
     assert not lease.is_held
     assert not gateway.clock.getDelayedCalls()
-    assert result(lease.when_lost()) == "the TTL could not be renewed in time"
+    assert result(lease.when_lost()) == reason
 
 
 def test_lease_deadline_counts_from_when_the_request_was_sent(gateway):
     pending = gateway.client().lease(TTL)
-    gateway.clock.advance(4)
+    gateway.clock.advance(2)
     gateway.respond(TTL=str(TTL))
     lost = result(pending).when_lost()
-    gateway.clock.advance(6)
-    gateway.clock.advance(4)
+    gateway.clock.advance(8)
+    gateway.clock.advance(2)
     renew(gateway)  # it was sent after 10 s
-    gateway.clock.advance(6)
+    gateway.clock.advance(8)
     assert gateway.methods == ["lease/grant", "lease/keepalive", "lease/keepalive"]
     while gateway.clock.seconds() < 36.9:
         assert is_pending(lost)
         gateway.clock.advance(0.1)
     gateway.clock.advance(0.1)
-    assert result(lost) == "the TTL could not be renewed in time"
+    assert result(lost).startswith("the TTL could not be renewed in time")
 
 
 def test_lease_is_seen_as_lost_immediately_after_a_long_process_pause(gateway):
@@ -194,19 +193,21 @@ def test_put_with_expired_lease_raises_lease_not_found(gateway):
         result(pending)
 
 
-def test_lease_renewal_is_retried_when_the_client_has_too_many_requests_in_flight(
-    gateway,
-):
-    client = gateway.client(limits=Limits(pending_max=1))
+def test_lease_renewal_does_not_wait_behind_other_requests(gateway):
+    client = gateway.client(limits=Limits(pending_max=1, request_seconds=60))
     lease = granted(gateway, client)
-    reading = client.get("/a")
-    with pytest.raises(LimitExceeded):
-        result(client.get("/b"))
-    gateway.clock.advance(9)
-    gateway.clock.advance(1)
-    assert gateway.methods[-1] == "kv/range"
-    gateway.respond()
-    assert result(reading) is None
-    gateway.clock.advance(0.2)
+    client.get("/a")
+    client.get("/b")
+    gateway.clock.advance(10)
+    assert gateway.methods[1:] == ["kv/range", "lease/keepalive"]
     renew(gateway)
+    gateway.clock.advance(20)
     assert lease.is_held
+
+
+def test_login_for_a_renewal_does_not_wait_for_a_slower_login(gateway):
+    client = gateway.client(auth=("ann", "secret"))
+    client.get("/a")
+    client.lease(TTL)
+    gateway.clock.advance(3)
+    assert (gateway.methods[-1], gateway.last.endpoint) == ("auth/authenticate", B)

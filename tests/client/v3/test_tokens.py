@@ -96,8 +96,17 @@ def test_canceling_one_request_does_not_stop_others_from_getting_an_auth_token(g
     first, second = client.get("/a"), client.get("/b")
     first.addErrback(lambda _: None)
     first.cancel()
-    assert gateway.methods == ["auth/authenticate"] * 2
+    assert gateway.methods == ["auth/authenticate"]
     gateway.respond(token="t.1")
     gateway.respond()
     assert result(second) is None
-    assert gateway.endpoints == [A, A, A]
+    assert gateway.endpoints == [A, A]
+
+
+def test_thousands_of_calls_share_one_login_and_all_complete(gateway):
+    client = gateway.client(auth=USER)
+    reads = [client.get("/a") for _ in range(2000)]
+    for request in gateway.requests:
+        request.reply_with(200, {"header": {"revision": "9"}, "token": "t.1"})
+    assert {result(read) for read in reads} == {None}
+    assert len(gateway.requests) == 2001

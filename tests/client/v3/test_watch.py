@@ -5,7 +5,7 @@ from twisted.internet.error import ConnectionLost
 
 from kvd.client import BadResponse, Closed, LimitExceeded, Limits, RequestRejected
 from kvd.client.v3 import Changes, Compacted, PermissionDenied, Relisted, prefix
-from tests.client.cluster import A, B, C, is_pending, result
+from tests.client.cluster import A, B, C, FakeResponse, is_pending, result
 from tests.client.v3.gateway import b64, deleted, kv, line
 
 KEYS = prefix("/d/")
@@ -339,7 +339,7 @@ def test_idle_stream_is_reopened_periodically(gateway):
     client = gateway.client(A, limits=Limits(watch_idle_seconds=30))
     client.watch(KEYS, after=4).next()
     response = open_stream(gateway)
-    for _ in range(25):
+    for _ in range(75):
         assert not response.dropped
         gateway.clock.advance(30)
         gateway.last.reply_with(200, {"health": "true"})
@@ -447,3 +447,19 @@ def test_number_of_open_watches_is_limited(gateway):
     with pytest.raises(LimitExceeded):
         result(client.watch(KEYS, after=4).next())
     assert C in client.endpoints
+
+
+def test_missing_heartbeats_close_a_stream_unless_it_is_paused(gateway):
+    watch = gateway.client(limits=Limits(changes_max=1)).watch(KEYS, after=4)
+    watch.next()
+    response = FakeResponse(200, {"Kvd-Heartbeat": "true"})
+    gateway.last.outcome.callback(response)
+    response.send_chunk(line(6, put("/d/a", 5), put("/d/a", 6)))
+    gateway.clock.advance(100)
+    result(watch.next())
+    gateway.clock.advance(9)
+    response.send_chunk(b"\n")
+    gateway.clock.advance(9)
+    assert (response.dropped, watch.current_seconds) == (False, 100)
+    gateway.clock.pump([1, 0.05])
+    assert (response.dropped, gateway.endpoints) == (True, [A, B])

@@ -295,12 +295,13 @@ def test_injected_lost_request_skips_the_write_and_reports_unknown_outcome(membe
         member.result_of(client.get("/a"))
 
 
-def test_read_with_lost_response_raises_no_response_error(member):
+def test_read_raises_no_response_error_after_three_lost_responses(member):
     client = member.client()
-    member.lose_next_response(method="GET")
-    with pytest.raises(NoResponse):
-        member.result_of(client.get("/"))
-    member.lose_next_response(method="GET")
+    for _ in range(2):
+        member.lose_next_response(method="GET")
+    member.result_of(client.get("/"))
+    for _ in range(3):
+        member.lose_next_response(method="GET")
     with pytest.raises(NoResponse):
         member.result_of(client.get("/", quorum=True))
 
@@ -382,9 +383,8 @@ def test_number_of_pending_injected_faults_is_limited(member, monkeypatch):
 
     with pytest.raises(ValueError, match="3 injected faults"):
         member.fail_next()
-    for _ in range(3):
-        with pytest.raises(NoResponse):
-            member.result_of(member.client().get("/"))
+    with pytest.raises(NoResponse):
+        member.result_of(member.client().get("/"))
 
 
 # -- Other features of a member --------------------------------------------------------

@@ -83,7 +83,7 @@ def test_closing_the_cluster_warns_about_an_open_port():
 def test_closing_the_cluster_warns_about_an_injected_fault_that_never_triggered():
     member = InMemoryMember()
     member.lose_next_response(method="PUT", key="/a")
-    member.fail_next(2, method="GET")
+    member.fail_next(4, method="GET")
     with pytest.raises(Exception, match="injected"):
         member.result_of(member.client().get("/"))
 

@@ -168,7 +168,7 @@ def test_timeout_error_of_a_wait_lists_the_requests_in_flight(cluster):
 
 
 def test_timeout_error_of_a_wait_lists_the_active_injected_faults(cluster):
-    cluster.fail_next(3, method="GET", key="/k")
+    cluster.fail_next(5, method="GET", key="/k")
     with pytest.raises(NoResponse):
         cluster.result_of(cluster.client(cluster.members[0]).get("/k"))
     leader = cluster.drop_leader()

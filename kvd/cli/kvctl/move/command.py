@@ -146,9 +146,11 @@ def make_clients(
     files.check()
     options: dict[str, Any] = {"auth": auth, "limits": LIMITS}
     try:
-        options["tls"] = TLS.from_files(
+        tls = TLS.from_files(
             ca_file=files.ca, cert_file=files.certificate, key_file=files.key
         )
+        if tls != TLS() and not all(url.startswith("http://") for url in urls):
+            options["tls"] = tls
         v2, v3 = Client(reactor, urls, **options), V3Client(reactor, urls, **options)
     except (OSError, ValueError) as problem:
         raise CommandError(f"move: invalid {name} options: {problem}") from None

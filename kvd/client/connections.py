@@ -1,0 +1,235 @@
+"""
+The connections to one endpoint, behind which there may be several members.
+
+A failure counts against the connection and its IP address. The next request therefore
+reaches another address of a host name, or lets a load balancer choose again.
+"""
+
+# Relax mypy, because Twisted has no type annotations for parts of its HTTP client.
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Any, Final, cast
+
+import attrs
+from twisted.internet.abstract import isIPAddress, isIPv6Address
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.endpoints import TCP4ClientEndpoint, wrapClientTLS
+from twisted.internet.error import ConnectError, DNSLookupError
+from twisted.internet.interfaces import (
+    IHostResolution,
+    IProtocol,
+    IProtocolFactory,
+    IResolutionReceiver,
+    IStreamClientEndpoint,
+    ISystemHandle,
+)
+from twisted.internet.threads import deferToThreadPool
+from twisted.web.client import URI, Agent
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IAgentEndpointFactory, IResponse
+from zope.interface import implementer
+
+from kvd.base.reactor import Reactor
+from kvd.client.limits import Limits
+from kvd.client.private_reactor import PrivateReactor
+from kvd.client.tls import ClientTlsPolicy
+from kvd.net.client_core import Endpoint
+from kvd.net.http_client import BytesProducer, connection_pool
+
+# The minimum connection timeout for each IP address of a host.
+_CONNECT_SECONDS_MIN: Final = 0.5
+# A connection that responded this recently survives the failure of another one.
+_TRUSTED_SECONDS: Final = 2.0
+# The kernel closes a dead connection after 19 seconds. macOS has TCP_KEEPALIVE in place
+# of TCP_KEEPIDLE.
+_KEEPALIVE_OPTIONS: Final = {
+    "TCP_KEEPIDLE": 10,
+    "TCP_KEEPALIVE": 10,
+    "TCP_KEEPINTVL": 3,
+    "TCP_KEEPCNT": 3,
+}
+
+
+@attrs.define(eq=False, repr=False)
+class ConnectionPool:
+    """The idle connections to one endpoint, and the failures of its IP addresses."""
+
+    reactor: Reactor
+    endpoint: Endpoint
+    limits: Limits
+    tls: ClientTlsPolicy
+    # The time of each idle connection's last response, oldest first.
+    _idle: dict[Connection, float] = attrs.field(factory=dict, init=False)
+    _failed_seconds: dict[str, float] = attrs.field(factory=dict, init=False)
+    _is_closed: bool = attrs.field(default=False, init=False)
+
+    def take(self) -> Connection:
+        """Return the idle connection that responded last, or a new one."""
+        return self._idle.popitem()[0] if self._idle else Connection(self)
+
+    def put_back(self, connection: Connection) -> None:
+        """Keep a connection whose response is complete for another request."""
+        if self._is_closed or len(self._idle) >= self.limits.idle_max:
+            connection.close()
+        else:
+            self._idle[connection] = self.reactor.seconds()
+
+    def record_failure(self, address: str, start_seconds: float) -> None:
+        """
+        Avoid an address, and abort the idle connections that may share its fate.
+
+        :param start_seconds: when the failed attempt started.
+        """
+        self._failed_seconds[address] = now = self.reactor.seconds()
+        for connection, seconds in tuple(self._idle.items()):
+            if seconds <= max(start_seconds, now - _TRUSTED_SECONDS):
+                del self._idle[connection]
+                connection.abort()
+
+    async def addresses(self) -> list[str]:
+        """Resolve the endpoint's host. The address that failed last comes last."""
+        found = await _resolve(self.reactor, self.endpoint.host)
+        failed = {address: self._failed_seconds.get(address, -inf) for address in found}
+        self._failed_seconds = failed
+        return sorted(failed, key=failed.__getitem__)
+
+    def close(self) -> list[Deferred[None]]:
+        """Close the idle connections now, and the others after their responses."""
+        self._is_closed = True
+        idle, self._idle = self._idle, {}
+        return [connection.close() for connection in idle]
+
+
+@implementer(IAgentEndpointFactory, IStreamClientEndpoint)
+class Connection:
+    """
+    One HTTP connection, which is opened or reopened when a request needs it.
+
+    Twisted's pool does not reveal which connection served a request, so each of these
+    has an agent and a Twisted pool to itself. ``Agent``'s own endpoints would install
+    the global reactor.
+
+    :ivar address: the IP address that was last tried.
+    """
+
+    def __init__(self, pool: ConnectionPool) -> None:
+        self.address = ""
+        self._pool = pool
+        self._transport: Any = None  # Any, because it provides several interfaces.
+        self._cache = connection_pool(pool.reactor)
+        # Only ``Failover`` knows whether a request is safe to send again.
+        self._cache.retryAutomatically = False
+        self._cache.cachedConnectionTimeout = cast(int, pool.limits.idle_seconds)
+        self._agent = Agent.usingEndpointFactory(pool.reactor, self, self._cache)
+
+    def request(
+        self, method: str, url: str, headers: Mapping[str, str], body: bytes
+    ) -> Deferred[IResponse]:
+        """Send a request, and fire when the response headers arrive."""
+        pending: Deferred[IResponse] = self._agent.request(
+            method.encode("ascii"),
+            url.encode("ascii"),
+            Headers({name: [value] for name, value in headers.items()}),
+            BytesProducer(body) if body else None,
+        )
+        return pending
+
+    def close(self) -> Deferred[None]:
+        """Close an idle connection, and fire when it is closed."""
+        # A response that still completes must not leave its connection cached.
+        self._cache.cachedConnectionTimeout = 0
+        return cast("Deferred[None]", self._cache.closeCachedConnections())
+
+    def abort(self) -> None:
+        """Close the connection without waiting for the member."""
+        self.close()
+        if self._transport is not None:
+            self._transport.abortConnection()
+
+    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:  # noqa: ARG002
+        return self
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        return Deferred.fromCoroutine(self._try_addresses(protocolFactory))
+
+    async def _try_addresses(self, factory: IProtocolFactory) -> IProtocol:
+        pool = self._pool
+        *others, last = addresses = await pool.addresses()
+        seconds = pool.limits.connect_seconds
+        seconds = max(seconds / len(addresses), min(seconds, _CONNECT_SECONDS_MIN))
+        for address in others:
+            try:
+                return await self._connect(address, seconds, factory)
+            except ConnectError:
+                pool.record_failure(address, -inf)
+        return await self._connect(last, seconds, factory)
+
+    async def _connect(
+        self, address: str, seconds: float, factory: IProtocolFactory
+    ) -> IProtocol:
+        self.address = address
+        reactor, target = self._pool.reactor, self._pool.endpoint
+        # Despite its name, TCP4ClientEndpoint accepts IPv6 addresses.
+        endpoint: IStreamClientEndpoint = TCP4ClientEndpoint(
+            reactor, address, target.port, seconds
+        )
+        if target.secure:
+            name = target.server_name.encode("ascii")
+            creator = self._pool.tls.creatorForNetloc(name, target.port)
+            endpoint = wrapClientTLS(creator, endpoint, clock=reactor)
+        protocol = await endpoint.connect(factory)
+        transport = cast(Any, protocol).transport
+        self._transport = transport.transport if target.secure else transport
+        if ISystemHandle.providedBy(self._transport):
+            _enable_keepalive(cast(socket.socket, self._transport.getHandle()))
+        return protocol
+
+
+def _enable_keepalive(handle: socket.socket) -> None:
+    with suppress(OSError):
+        handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in _KEEPALIVE_OPTIONS.items():
+            if hasattr(socket, name):
+                handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+@implementer(IResolutionReceiver)
+@attrs.define
+class _AddressCollector:
+    done: Deferred[list[str]] = attrs.field(factory=Deferred)
+    _found: list[str] = attrs.field(factory=list)
+
+    def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None: ...
+
+    def addressResolved(self, address: Any) -> None:  # noqa: ANN401 -- IPv4 or IPv6
+        self._found.append(address.host)
+
+    def resolutionComplete(self) -> None:
+        self.done.callback(self._found)
+
+
+async def _resolve(reactor: Reactor, host: str) -> list[str]:
+    if isIPAddress(host) or isIPv6Address(host):
+        return [host]
+    found: list[str] = []
+    # Report a failed or canceled lookup as a connection error: no request was sent.
+    with suppress(OSError, CancelledError):
+        if isinstance(reactor, PrivateReactor):
+            # Twisted's resolver binds getaddrinfo on import, before gevent patches it.
+            lookup = partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
+            entries = await deferToThreadPool(reactor, reactor.getThreadPool(), lookup)
+            found = [str(address[0]) for *_, address in entries]
+        else:
+            collector = _AddressCollector()
+            reactor.nameResolver.resolveHostName(collector, host)
+            found = await collector.done
+    if not found:
+        raise DNSLookupError(f"no address for {host}")
+    return found
