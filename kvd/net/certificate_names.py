@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.x509.oid import NameOID
+from service_identity.hazmat import DNS_ID, DNSPattern, IPAddress_ID, IPAddressPattern
 
 # What the cryptography package raises for a malformed certificate or CRL. OpenSSL
 # accepts some malformed certificates, and cryptography parses their fields lazily, so
@@ -83,20 +84,30 @@ def is_valid_for_host(certificate: x509.Certificate, host: str) -> bool:
     """
     Return whether a certificate is valid for a host name or IP address (RFC 9525).
 
-    As in Go, an invalid name in the certificate does not invalidate the others. Many
-    certificates contain ``*.local``, or list an IP address as a DNS name.
+    A name or certificate that cannot be interpreted matches no host. As in Go, the
+    other names still count, and a wildcard may have only two labels. Many
+    certificates made for etcd contain ``*.etcd`` or list an IP address as a DNS name.
+    service-identity's ``verify_certificate_hostname`` would reject all of those.
     """
-    names = _alternative_names(certificate)
-    if names is None:
-        return False
-    with suppress(ValueError):
-        return ip_address(host) in names.get_values_for_type(x509.IPAddress)
-    with suppress(ValueError):
-        name = host.encode("idna").decode("ascii").lower().removesuffix(".")
-        wanted = {name, f"*.{name.partition('.')[2]}"}
-        return not wanted.isdisjoint(
-            dns_name.lower() for dns_name in dns_names(certificate)
-        )
+    for name in _alternative_names(certificate) or ():
+        with suppress(ValueError):
+            if _matches_host(name, host):
+                return True
+    return False
+
+
+def _matches_host(name: x509.GeneralName, host: str) -> bool:
+    """
+    Return whether one subject alternative name covers a host.
+
+    :raises ValueError: either is malformed, or only one of them is an IP address.
+    """
+    if isinstance(name, x509.IPAddress):
+        return IPAddress_ID(host).verify(IPAddressPattern(ip_address(str(name.value))))
+    if isinstance(name, x509.DNSName):
+        # The codec also rejects empty labels, which a wildcard would match.
+        wanted = DNS_ID(host.encode("idna").decode("ascii").removesuffix("."))
+        return wanted.verify(DNSPattern(name.value.encode("ascii").lower()))
     return False
 
 

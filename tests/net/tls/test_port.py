@@ -96,8 +96,11 @@ def test_one_invalid_subject_alt_name_does_not_invalidate_the_others(host, odd):
         ("a.b.example.com", False),
         ("example.com", False),
         (".example.com", False),
-        ("xn--4ca.example.com", True),
-        ("ä.example.com", True),
+        ("xn--4ca.example.com", False),  # wildcards do not cover IDNA labels
+        ("ä.example.com", False),
+        ("ä.example.org", True),
+        ("*.example.com", False),
+        ("a\0.example.com", False),
         ("10.0.0.7", False),  # this address is not in the certificate
         ("fd::7", True),
         ("fd:0:0::7", True),
@@ -107,7 +110,9 @@ def test_one_invalid_subject_alt_name_does_not_invalidate_the_others(host, odd):
 def test_certificate_matches_its_wildcard_names_and_addresses(
     certificates, host, is_there
 ):
-    issued = certificates.issue("x", hosts=["*.example.com", "fd::7"]).certificate
+    issued = certificates.issue(
+        "x", hosts=["*.example.com", "xn--4ca.example.org", "fd::7"]
+    ).certificate
     assert is_valid_for_host(issued, host) is is_there
     assert not is_valid_for_host(certificates.issue("y").certificate, host)
 
