@@ -54,7 +54,8 @@ def _require_twisted_internals(owner: type | None, purpose: str, *names: str) ->
     if missing:
         raise ConfigError(
             f"Twisted {twisted.__version__} is not supported: {purpose} needs "
-            f"{missing}; reinstall kvd to get a supported release"
+            f"{missing}; upgrade kvd, or install the Twisted release that its "
+            "constraints.txt names"
         )
 
 

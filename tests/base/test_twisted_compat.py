@@ -175,7 +175,7 @@ def test_tls_is_rejected_at_startup_if_twisted_lacks_a_required_private_name(
 ):
     port = Certificates().port(TlsSettings(trusted_ca_file="ca.pem"), Clock())
     monkeypatch.setattr(compat, "BufferingTLSTransport", TLSMemoryBIOProtocol)
-    with pytest.raises(ConfigError, match="TLS needs _aggregator; reinstall kvd"):
+    with pytest.raises(ConfigError, match="TLS needs _aggregator; upgrade kvd"):
         port.load()
 
 
