@@ -455,7 +455,8 @@ audit-log: ""
 # file:///PATH for a directory that all members share; empty disables it
 backup-url: ""
 
-# how far into the past the backup at backup-url can be restored
+# how far into the past the backup at backup-url can be restored; 0 never
+# deletes anything, as an immutable bucket requires
 backup-retention: 168h
 
 # how force-new-cluster raises the v3 revision and the v2 index, marking older

@@ -146,7 +146,15 @@ groups:
           summary: "The continuous backup from {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
           description: >-
             Recent writes would not survive the loss of the cluster. Look for
-            "continuous backup failed" in this member's log.
+            "continuous backup failed" in the leader's log.
+      - alert: KvdBackupFailing
+        expr: kvd_backup_failing == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the backup archive"
+          description: >-
+            Look for "continuous backup failed" in this member's log.
       - alert: KvdCertificateExpiring
         expr: kvd_certificate_days_left < 14
         labels: {severity: ticket}

@@ -438,7 +438,9 @@ class Port:
         return {}
 
     def make_root(self, site: ClientPort):
-        return HttpApi(site, self.ui, self.randbelow, backup_source=None).app.resource()
+        return HttpApi(
+            site, self.ui, self.randbelow, backup_source=None, uploader=None
+        ).app.resource()
 
     def randbelow(self, limit: int) -> int:
         self.tokens += 1

@@ -45,9 +45,16 @@ WORST = {
     ],
     "kvd.replica.archive.stores._ERROR_BODY": [fill("a")],
     "kvd.replica.archive.stores._ERROR_CODE": [fill("a", begin="<Code>")],
-    "kvd.replica.archive.timelines._LINK": [fill("1"), fill("a", begin="1-1-1-")],
-    "kvd.replica.archive.timelines._MANIFEST": [fill("a", begin="kvd-base 1 1 ")],
-    "kvd.replica.archive.timelines._TIMELINE": [fill("a", begin="20260101T000000Z-")],
+    "kvd.replica.archive.timelines._LINK": [
+        fill("1"),
+        fill("a", begin="1-" * 7 + "1."),
+    ],
+    "kvd.replica.archive.timelines._MANIFEST": [fill("a", begin="kvd-base 2 1 ")],
+    "kvd.replica.archive.claims._NAME": [fill("a", begin="0001.00000001.a-" * 2)],
+    "kvd.replica.archive.timelines._TIMELINE": [fill("a", begin="0001-0000000000001-")],
+    "kvd.replica.archive.timelines._OLD_TIMELINE": [
+        fill("a", begin="20260101T000000Z-")
+    ],
     "kvd.server.options.load._SERVICE_LINK": [option("A_SERVICE_PORT_")],
     "kvd.cli.backup._TIMESTAMP_NAME": [fill("0")],
     "kvd.server.discovery.registry._DIGITS": [fill("0")],

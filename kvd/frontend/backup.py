@@ -17,9 +17,17 @@ from kvd.errors import Unavailable
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.v3.pinned_reads import RevisionPinningReads
 from kvd.net.http.common_responses import plain_error
-from kvd.net.http.exchange import AnyResponse, BodySink, Request, StreamedResponse
+from kvd.net.http.exchange import (
+    AnyResponse,
+    BodySink,
+    Request,
+    Response,
+    StreamedResponse,
+)
 from kvd.net.http.long_responses import BodyWriter
-from kvd.replica.archive.uploader import BackupSource
+from kvd.replica.archive.source import BackupSource
+from kvd.replica.archive.stores import ArchiveError
+from kvd.replica.archive.uploader import Uploader
 from kvd.store.state_machine import ChecksumSteps
 
 # A backup stream keeps compacted history in memory, so both the number of streams and
@@ -31,11 +39,14 @@ _HEADERS: Final = b"Cache-Control: no-store\r\nContent-Type: text/plain\r\n"
 
 
 class BackupApi:
-    """Serves ``/backup/snapshot`` and ``/backup/checksum`` to root users."""
+    """Serves the routes below ``/backup`` to root users."""
 
-    def __init__(self, port: ClientPort, source: BackupSource) -> None:
+    def __init__(
+        self, port: ClientPort, source: BackupSource, uploader: Uploader | None
+    ) -> None:
         self._port = port
         self._source = source
+        self._uploader = uploader
         self._streams: WeakSet[Iterator[bytes]] = WeakSet()
 
     async def handle(self, request: Request, *, is_checksum: bool) -> AnyResponse:
@@ -60,6 +71,21 @@ class BackupApi:
         self._streams.add(lines)
         writer = partial(self._start_writing, lines)
         return StreamedResponse(200, _HEADERS, writer, cors=False)
+
+    async def take_over(self, request: Request) -> AnyResponse:
+        """Hand the archive over to this cluster."""
+        try:
+            await self._source.node.read_index()
+            if not await self._port.is_from_root(request):
+                return plain_error(401, "a handover needs a user with the root role")
+            if self._uploader is None:
+                return plain_error(409, "this member has no backup-url")
+            await self._uploader.take_over()
+        except Unavailable as error:
+            return plain_error(503, str(error))
+        except ArchiveError as error:
+            return plain_error(409, str(error))
+        return Response(200, _HEADERS, b"this cluster owns the archive\n", cors=False)
 
     def _start_writing(self, lines: Iterator[bytes], outlet: BodySink) -> BodyWriter:
         """

@@ -29,8 +29,9 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
 from kvd.replica.apply.applier import Applier
+from kvd.replica.archive.source import BackupSource
 from kvd.replica.archive.stores import open_store
-from kvd.replica.archive.uploader import BackupSource, Uploader
+from kvd.replica.archive.uploader import Uploader
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
@@ -339,6 +340,8 @@ class Components:
             node=self.node,
             log=self.raft.log,
             applier=self.applier,
+            cluster=self.cluster,
+            v2=self.v2,
             v3=self.v3,
             clock=self.environment.reactor,
             wall_time_ns=self.environment.wall_time_ns,
@@ -358,7 +361,6 @@ class Components:
             retention_seconds=self.config.backup_retention / 1000,
             log_worker=worker(name="kvd-backup-log"),
             base_worker=worker(name="kvd-backup-base"),
-            is_forced=self.config.force_new_cluster,
             randbelow=self.environment.randbelow,
         )
 
@@ -468,7 +470,13 @@ class Components:
     def _make_root_resource(self, port: ClientPort) -> IResource:
         from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- lazy import
 
-        api = HttpApi(port, self.web_ui, self.environment.randbelow, self.backup_source)
+        api = HttpApi(
+            port,
+            self.web_ui,
+            self.environment.randbelow,
+            self.backup_source,
+            self.uploader,
+        )
         return api.app.resource()
 
     @cached_property

@@ -41,7 +41,8 @@ from kvd.net.http.resources import (
     render_routing_error,
     url_map_of,
 )
-from kvd.replica.archive.uploader import BackupSource
+from kvd.replica.archive.source import BackupSource
+from kvd.replica.archive.uploader import Uploader
 from kvd.server.web_ui import WebUi
 
 _READ_METHODS: Final = ("GET", "HEAD")
@@ -63,10 +64,11 @@ class HttpApi:
         ui: WebUi | None,
         randbelow: Callable[[int], int],
         backup_source: BackupSource,
+        uploader: Uploader | None,
     ) -> None:
         self._port = port
         self._ui = ui
-        self._backup = BackupApi(port, backup_source)
+        self._backup = BackupApi(port, backup_source, uploader)
         self._member = member = port.member
         self._status = StatusEndpoints(member, port.counts)
         self._members = MembersApi(member, port.authorization)
@@ -222,6 +224,12 @@ class HttpApi:
         return Deferred.fromCoroutine(
             self._backup.handle(kvd_request_of(request), is_checksum=what == "checksum")
         )
+
+    @app.route("/backup/take-over", methods=["POST"])
+    @endpoint
+    def take_over_archive(self, request: Request) -> RouteResult:
+        """Make this cluster the owner of the archive at ``backup-url``."""
+        return Deferred.fromCoroutine(self._backup.take_over(kvd_request_of(request)))
 
     # -- the web UI --
 

@@ -436,6 +436,8 @@ class KvdService(PortService):
             await completion_of(self._starting)
         components = self._components
         if components is not None and not self._failed:
+            if components.uploader is not None:
+                await components.uploader.wait_for_timeline()
             await self._transfer_leadership(components)
         if components is not None:
             components.v3_api.stop()
@@ -454,7 +456,7 @@ class KvdService(PortService):
         if components is not None:
             await components.metrics_port.drain(_DRAIN_SECONDS)
             if components.uploader is not None:
-                await components.uploader.stop()
+                await components.uploader.stop(is_graceful=not self._failed)
             await (node_stopped or components.node.stop())
         await self._peer_ports.close()
         await self._bootstrap.finish()

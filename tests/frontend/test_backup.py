@@ -64,3 +64,11 @@ def test_finished_backups_do_not_count_toward_the_concurrent_backup_limit(
 def test_backup_download_that_times_out_lacks_its_final_line(member, monkeypatch):
     monkeypatch.setattr(backup, "SECONDS_MAX", -1)
     assert not download(member)[1].endswith(b"end\n")
+
+
+def test_handover_needs_root_and_a_backup_url(member):
+    enable_v3_auth(member)
+    url = f"{member.url}/backup/take-over"
+    users = (None, ("ann", "v3"), ("root", "v3"))
+    codes = [member.result_of(member.http.post(url, auth=it)).code for it in users]
+    assert codes == [401, 401, 409]

@@ -158,6 +158,7 @@ def test_lost_cluster_is_restored_from_s3_and_a_watching_client_resynchronizes(
         assert seconds <= 2
         until(lambda: isinstance(seen[-1], Relisted), "the watcher to recover")
         assert {kv.key for kv in seen[-1].kvs} == restored
+        run("kvctl", "-C", first.url, "backup", "take-over")
         assert "matches" in run("kvctl", "-C", first.url, "backup", "verify", url)
     finally:
         stop.set()

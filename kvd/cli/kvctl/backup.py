@@ -1,5 +1,5 @@
 """
-``kvctl backup save``, ``list`` and ``verify``, and loading a backup for a restore.
+``kvctl backup save``, ``list``, ``verify`` and ``take-over``, and loading a backup.
 
 A backup archive consists of *timelines*. Each is a base snapshot and an unbroken
 sequence of the Raft log entries after it.
@@ -8,7 +8,6 @@ sequence of the Raft log entries after it.
 from __future__ import annotations
 
 import json
-import secrets
 import time
 from base64 import b64decode
 from collections.abc import Iterator
@@ -20,15 +19,15 @@ from typing import Final, NamedTuple
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transport import Request
+from kvd.cli.kvctl.transport import EndpointResponse, Request
 from kvd.errors import StorageError, UpgradeRequired
 from kvd.replica.apply.sections import SectionReader
 from kvd.replica.archive.replay import (
     LATEST,
     RecoveryTarget,
     ReplayedState,
-    choose_backup_timeline,
-    replay,
+    Restored,
+    restore,
 )
 from kvd.replica.archive.stores import (
     ArchiveError,
@@ -39,9 +38,10 @@ from kvd.replica.archive.stores import (
 from kvd.replica.archive.timelines import (
     OBJECT_BYTES,
     BackupTimeline,
-    BaseSnapshotWriter,
     RestorePoint,
+    find_defect,
     read_timelines,
+    save_snapshot,
 )
 from kvd.store.state_machine import run_to_completion
 
@@ -55,13 +55,8 @@ class _BackupDownload(NamedTuple):
     chunks: Iterator[bytes]
 
 
-def _download(context: Context, what: str) -> _BackupDownload:
-    """
-    Download a member's snapshot or checksum from ``/backup/<what>``.
-
-    :mod:`kvd.frontend.backup` serves these paths.
-    """
-    request = Request("GET", f"/backup/{what}", long_poll=True, streamed=True)
+def _send(context: Context, request: Request) -> EndpointResponse:
+    """Send a request that :mod:`kvd.frontend.backup` serves, and check its status."""
     response = context.connect(sync=False).send(request)
     if response.status != 200:
         advice = {
@@ -70,6 +65,19 @@ def _download(context: Context, what: str) -> _BackupDownload:
         }
         reason = response.body.decode(errors="replace").strip()
         raise CommandError(f"Error: {reason}{advice.get(response.status, '')}")
+    return response
+
+
+def take_over(context: Context) -> None:
+    """Make the cluster the owner of the archive at its ``backup-url``."""
+    response = _send(context, Request("POST", "/backup/take-over", long_poll=True))
+    context.print_lines(response.body.decode().strip())
+
+
+def _download(context: Context, what: str) -> _BackupDownload:
+    """Download a member's snapshot or checksum from ``/backup/<what>``."""
+    request = Request("GET", f"/backup/{what}", long_poll=True, streamed=True)
+    response = _send(context, request)
     # The stream's last line is "end". The transport raises an error if the connection
     # closes before that line.
     lines = takewhile(b"end\n".__ne__, response.lines)
@@ -111,11 +119,7 @@ def save(context: Context) -> None:
             except OSError as error:
                 raise CommandError(f"Error: {where}: {error.strerror}") from None
         else:
-            nonce = secrets.randbits(32)
-            base = BaseSnapshotWriter(store, point, cluster_id=cluster_id, nonce=nonce)
-            for part in upload_parts():
-                base.write([part])
-            base.finish()
+            save_snapshot(store, point, cluster_id, upload_parts())
     context.print_lines(f"saved the state of {point} to {where}")
 
 
@@ -141,28 +145,22 @@ def list_timelines(context: Context) -> None:
     """
     (url,) = context.args
     with _as_command_error():
-        timelines = _read_timelines(open_store(url))
+        store = open_store(url)
+        timelines = _read_timelines(store)
     rows = [("TIMELINE", "FROM", "TO", "STATE")]
     for timeline in timelines:
         if timeline.chain:
-            state = "ok" if timeline.is_intact else "a later segment is missing"
-            end = timeline.chain[-1].point
+            state = find_defect(store, timeline) or "ok"
+            end = timeline.chain[-1].position.point
             rows.append((timeline.name, str(timeline.start_point), str(end), state))
         else:
             rows.append((timeline.name, "-", "-", "no base snapshot"))
     context.print_lines(*align_columns(rows))
 
 
-def _read_timelines(store: ObjectStore, name: str = "") -> list[BackupTimeline]:
-    """
-    Read an archive's timelines (a snapshot and the log after it), or only the named
-    one.
-
-    :raises ArchiveError: there is no such timeline.
-    """
-    found = [it for it in read_timelines(store) if name in {"", it.name}]
-    if not found:
-        raise ArchiveError(f"the archive has no timeline {name}".strip())
+def _read_timelines(store: ObjectStore) -> list[BackupTimeline]:
+    if not (found := read_timelines(store)):
+        raise ArchiveError("the archive has no timeline")
     return found
 
 
@@ -182,21 +180,20 @@ def verify(context: Context) -> int:
                 context.warn(f"Error: {error}")
                 status = 1
         timelines = _read_timelines(store)
-        newest = max(timelines, key=lambda it: (it.end[:2], it.is_intact))
-        for timeline in timelines:
-            # A backup without its base snapshot is an error only if it is the newest.
-            # An older one remains when a leader change interrupts the snapshot's
-            # upload.
-            if not timeline.chain and timeline is not newest:
-                context.print_lines(f"timeline {timeline.name} has no base snapshot")
-                continue
+        # The empty name stands for a restore without options.
+        pending = ["", *(timeline.name for timeline in timelines if timeline.chain)]
+        while pending:
+            name = pending.pop(0)
             try:
-                _replay_timeline(context, store, timeline, LATEST)
+                _, point, replayed, _ = _restore(context, store, LATEST, name)
             except ArchiveError as error:
                 context.warn(f"Error: {error}")
                 status = 1
-            else:
-                context.print_lines(f"timeline {timeline.name} is intact")
+                continue
+            context.print_lines(f"timeline {replayed} is intact")
+            if not name:
+                context.print_lines(f"the archive is restorable up to {point}")
+                pending = [other for other in pending if other != replayed]
     return status
 
 
@@ -204,38 +201,37 @@ def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
     cluster_id, point, chunks = _download(context, "checksum")
     expected = b"".join(chunks)
     for _ in range(CATCH_UP_SECONDS):
-        covering = [
-            it
-            for it in read_timelines(store)
-            if it.cluster_id == cluster_id
+        found = read_timelines(store)
+        # A backup that is just starting never covers an earlier state.
+        if found and found[-1].start_point.log_index > point.log_index:
+            cluster_id, point, chunks = _download(context, "checksum")
+            expected = b"".join(chunks)
+        if any(
+            it.generation == found[-1].generation
+            and it.cluster_id == cluster_id
             and it.chain
             and it.start_point.log_index <= point.log_index <= it.end.log_index
-        ]
-        if covering:
+            for it in found
+        ):
             break
         time.sleep(1)
     else:
         raise ArchiveError(
             f"the archive does not reach the state of cluster {cluster_id:x} at {point}"
-            "; check its backup-url, or pass --offline to skip the comparison"
+            "; run kvctl check, or pass --offline to skip the comparison"
         )
-    timeline = max(covering, key=lambda it: it.end.time_ns)
-    state = _replay_timeline(
-        context, store, timeline, RecoveryTarget("log_index", point.log_index)
-    )
+    target = RecoveryTarget("log_index", point.log_index)
+    state, _, timeline, _ = _restore(context, store, target)
     if run_to_completion(state.applier.checksum()) != expected:
-        raise ArchiveError(f"{timeline.name} differs from the cluster at {point}")
+        raise ArchiveError(f"{timeline} differs from the cluster at {point}")
     context.print_lines(f"the archive matches the cluster at {point}: {expected.hex()}")
 
 
-def _replay_timeline(
-    context: Context,
-    store: ObjectStore,
-    timeline: BackupTimeline,
-    target: RecoveryTarget,
-) -> ReplayedState:
-    with progress_bar(context, timeline.name, len(timeline.chain)) as progress:
-        return replay(store, timeline, target, progress)
+def _restore(
+    context: Context, store: ObjectStore, target: RecoveryTarget, timeline: str = ""
+) -> Restored:
+    with progress_bar(context, timeline or "replaying", None) as progress:
+        return restore(store, target, timeline, progress)
 
 
 def recover(
@@ -250,11 +246,8 @@ def recover(
     :raises OSError: the file cannot be read.
     """
     if "://" in source:
-        store = open_store(source)
-        chosen = choose_backup_timeline(_read_timelines(store, timeline), target)
-        state = _replay_timeline(context, store, chosen, target)
-        reached = chosen.end if target == LATEST else target
-        context.print_lines(f"restored timeline {chosen.name} to {reached}")
+        state, point, name, _ = _restore(context, open_store(source), target, timeline)
+        context.print_lines(f"restored timeline {name} to {point}")
         return state
     if target != LATEST or timeline or Path(source).is_dir():
         raise ArchiveError("from: expected s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH")

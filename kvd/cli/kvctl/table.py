@@ -58,6 +58,13 @@ _BACKUP: Final = Group(
         argument("url"),
         flag("--offline", "Only replay the archive. Do not contact a cluster."),
     ),
+    Command(
+        "take-over",
+        "backup:take_over",
+        "Make this cluster the owner of the archive at its backup-url.",
+        epilog="Run this after a restore or --force-new-cluster, but never in a drill: "
+        "the previous owner is no longer backed up. It needs the root role.",
+    ),
     handler=".backup:run",
     options=BACKUP_OPTIONS,
 )

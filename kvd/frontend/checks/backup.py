@@ -1,4 +1,4 @@
-"""Checks that the leader's continuous backup to ``backup-url`` is up to date."""
+"""Checks that the continuous backup at ``backup-url`` can be restored."""
 
 from __future__ import annotations
 
@@ -13,17 +13,14 @@ ok, warning, problem = finding_factories_for_topic("backup")
 LAG_SECONDS_USUAL: Final = 10.0
 LAG_SECONDS_MAX: Final = 60.0
 _LAG: Final = "kvd_backup_lag_seconds"
+_FAILING: Final = "kvd_backup_failing"
 _LAST_SUCCESS: Final = "kvd_backup_last_success_timestamp_seconds"
 
 
 def check_backup(observations: Sequence[Observation]) -> Iterator[Finding]:
-    """Check the continuous backup's lag, if any member has a ``backup-url``."""
+    """Check the continuous backup, if any member has a ``backup-url``."""
     if all(observed.metric(_LAG) is None for observed in observations):
         return
-    last = max(observed.metric(_LAST_SUCCESS) or 0 for observed in observations)
-    success = "no upload has succeeded yet"
-    if last:
-        success = time.strftime("last upload at %Y-%m-%dT%H:%M:%SZ", time.gmtime(last))
     for observed in observations:
         name, lag = observed.member.display_name, observed.metric(_LAG)
         if lag is None:
@@ -33,9 +30,27 @@ def check_backup(observations: Sequence[Observation]) -> Iterator[Finding]:
                     "set the same backup-url on all members",
                 )
         elif observed.state == "leader":
-            seen = f"continuous backup is {lag:.0f} s behind; {success}"
-            advice = f'look for "continuous backup failed" in the log of {name}'
-            if lag > LAG_SECONDS_MAX:
-                yield problem(seen, advice)
-            else:
-                yield warning(seen, advice) if lag > LAG_SECONDS_USUAL else ok(seen)
+            yield _check_leader(observed, lag)
+        elif observed.metric(_FAILING):
+            yield warning(f"{name} cannot use the backup archive", _advice(observed))
+
+
+def _advice(observed: Observation) -> str:
+    name = observed.member.display_name
+    return f'look for "continuous backup failed" in the log of {name}'
+
+
+def _check_leader(leader: Observation, lag: float) -> Finding:
+    last, is_failing = leader.metric(_LAST_SUCCESS), leader.metric(_FAILING)
+    if last:
+        until = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(last))
+        seen = f"continuous backup is restorable up to {until}, {lag:.0f} s behind"
+    else:
+        seen = "continuous backup is not known to be restorable"
+    if is_failing:
+        seen += ", and is failing"
+    if lag > LAG_SECONDS_MAX or (is_failing and not last):
+        return problem(seen, _advice(leader))
+    if lag > LAG_SECONDS_USUAL or is_failing or not last:
+        return warning(seen, _advice(leader))
+    return ok(seen)

@@ -123,7 +123,8 @@ class MemberCollector(Collector):
         if (backup := self.runtime.uploader) is not None:
             yield from unlabeled_samples(
                 kvd_backup_lag_seconds=backup.lag_seconds,
-                kvd_backup_last_success_timestamp_seconds=backup.last_success_ns / 1e9,
+                kvd_backup_last_success_timestamp_seconds=backup.restorable_ns / 1e9,
+                kvd_backup_failing=backup.is_failing,
                 kvd_backup_failures_total=backup.failures,
             )
 

@@ -141,8 +141,9 @@ gauge     kvd_disk_reserve_bytes                              Free disk space be
 gauge     kvd_out_of_space                                    1 while writes are rejected because disk space is low
 counter   kvd_audit_lines_lost_total                          Number of audit log lines that could not be written
 counter   kvd_health_checks_total{healthy}                    Number of /health responses, by result
-gauge     kvd_backup_lag_seconds                              With backup-url, the time since the leader last knew the backup to be complete; 0 on other members
-gauge     kvd_backup_last_success_timestamp_seconds           With backup-url, the time of the last state that this member uploaded, in seconds since the Unix epoch, or 0
+gauge     kvd_backup_lag_seconds                              With backup-url, the time since the archive was last known to restore the current state
+gauge     kvd_backup_last_success_timestamp_seconds           With backup-url, the time up to which the archive is known to be restorable, in seconds since the Unix epoch, or 0
+gauge     kvd_backup_failing                                  With backup-url, 1 while this member cannot use the archive or has found it corrupt, otherwise 0
 counter   kvd_backup_failures_total                           With backup-url, the number of failed attempts to access the archive
 gauge     kvd_certificate_days_left{file}                     Days until a TLS certificate expires
 """)

@@ -245,7 +245,7 @@ def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:
         ]
         for name in ("lag", "last_success_timestamp")
     )
-    return {"lag": max(lags), "last": max(times, default=0)} if lags else None
+    return {"lag": min(lags), "last": max(times, default=0)} if lags else None
 
 
 def _member_timelines_json(

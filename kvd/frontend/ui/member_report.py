@@ -32,6 +32,7 @@ METRICS: Final = frozenset(
         "etcd_server_is_learner",
         "etcd_server_quota_backend_bytes",
         "kvd_authentication",
+        "kvd_backup_failing",
         "kvd_backup_lag_seconds",
         "kvd_backup_last_success_timestamp_seconds",
         "kvd_certificate_days_left",

@@ -46,6 +46,7 @@ def apply_bump(
     if len(body) != _BODY.size:
         return RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable revision bump")
     minimum, increment = _BODY.unpack(body)
+    cluster.archive_claims = ()  # The old history keeps its backup archive.
     for machine in machines:
         if isinstance(machine, V3):
             machine.accounts.revoke_all_credentials(time_ns)

@@ -7,10 +7,10 @@ This module chooses the timeline that contains the recovery target, and replays 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import permutations, product
-from typing import Final
+from itertools import pairwise
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -21,12 +21,15 @@ from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.request import decode_request, split_request_id_from_change
 from kvd.replica.archive.stores import ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import (
+    CLOCK_TOLERANCE_NS,
     BackupTimeline,
+    Position,
     RestorePoint,
     format_time,
     prefetch_in_threads,
     read_base_snapshot,
     read_log_segment,
+    read_timelines,
 )
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
@@ -34,7 +37,7 @@ from kvd.store.state_machine import IncrementalApply, run_to_completion
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.machine import V2
 
-_CLOCK_SKEW_NS: Final = 2 * 10**9
+_UNWATCHED_NS_MAX: Final = 600 * 10**9
 _GARBAGE_STEP: Final = 10_000
 
 
@@ -84,12 +87,6 @@ class RecoveryTarget:
     field: str = ""
     value: int = 0
 
-    def position_of(self, point: RestorePoint) -> int:
-        """
-        Return a restore point's time, revision or index, to compare with this target.
-        """
-        return int(getattr(point, self.field))
-
     def __str__(self) -> str:
         if self.field == "time_ns":
             return format_time(self.value)
@@ -99,161 +96,282 @@ class RecoveryTarget:
 LATEST: Final = RecoveryTarget()
 
 
-def choose_backup_timeline(
-    timelines: Sequence[BackupTimeline], target: RecoveryTarget
-) -> BackupTimeline:
+class Restored(NamedTuple):
     """
-    Choose the backup (a base snapshot and later entries) to restore the target from.
+    The result of :func:`restore`.
 
-    :param timelines: the archive's backups; at least one.
-    :raises ArchiveError: no backup covers the target, or backups of unrelated cluster
-        histories do.
+    :ivar point: the point that ``state`` has reached.
+    :ivar timeline: the name of the timeline that was replayed.
+    :ivar highest: the last point with the highest revision in the whole archive. Its
+        revision is the v2 index if that is higher.
     """
-    if target == LATEST:
-        # Choose the backup with the newest state even if one of its log segments is
-        # missing, so that replay reports the gap. Choosing an older, intact backup
-        # would silently lose writes.
-        best = max(timelines, key=lambda it: (it.end[:2], it.is_intact, it.end))
-        rivals = [it for it in timelines if it.end.time_ns >= best.start_point.time_ns]
-        # After a disaster, an empty cluster may have been started with the same
-        # archive, and may by now have a higher revision than the lost cluster. Detect
-        # that by a backup that starts from an older state than another had already
-        # reached, and make the operator choose.
-        own = [it for it in timelines if it.cluster_id == best.cluster_id]
-        for one, other in product(timelines, own):
-            if _has_state_regressed(other.start_point, one.end):
-                rivals += one, other
-    else:
-        rivals = [
+
+    state: ReplayedState
+    point: RestorePoint
+    timeline: str
+    highest: RestorePoint
+
+
+class _Route(NamedTuple):
+    """A way to reach a target: a timeline, and the last upload that is needed."""
+
+    timeline: BackupTimeline
+    stop: Position
+
+
+def restore(
+    store: ObjectStore,
+    target: RecoveryTarget = LATEST,
+    timeline: str = "",
+    progress: Callable[[int, int], object] = lambda *_: None,
+) -> Restored:
+    """
+    Rebuild the state at a recovery target. This blocks, and only reads the archive.
+
+    :param timeline: the name of the only timeline to consider, or empty for all.
+    :param progress: called with the number of uploads replayed, and their total.
+    :raises ArchiveError: the target is ambiguous, or cannot be reached. The message
+        names the last point that can.
+    """
+    everything = read_timelines(store)
+    found = [it for it in everything if timeline in {"", it.name}]
+    if not found:
+        raise ArchiveError(f"the archive has no timeline {timeline}".strip())
+    highest = max(
+        it.end._replace(revision=max(it.last.revision, it.last.v2_index))
+        for it in everything
+    )
+    errors = []
+    for route in _find_routes(found, target):
+        try:
+            state, point = _replay(store, route, target, progress)
+        except ArchiveError as error:
+            errors.append(str(error))
+        else:
+            return Restored(state, point, route.timeline.name, highest)
+    raise ArchiveError(errors[0] if errors else _describe_gap(found, target))
+
+
+def _describe_gap(timelines: Sequence[BackupTimeline], target: RecoveryTarget) -> str:
+    earlier = [
+        (value, position.point)
+        for timeline in timelines
+        for position in timeline.positions
+        if (value := getattr(position, target.field)) < target.value
+    ]
+    return f"the archive does not cover {target}; " + (
+        f"the last point before it is {max(earlier)[1]}"
+        if earlier
+        else "it starts later"
+    )
+
+
+def _find_routes(
+    timelines: Sequence[BackupTimeline], target: RecoveryTarget
+) -> list[_Route]:
+    """Return the equivalent routes to a target, the shortest first."""
+    if target.field == "time_ns":
+        return _routes_to_time(timelines, target.value)
+    if target.field != "revision":
+        generation = timelines[-1].generation
+        timelines = [it for it in timelines if it.generation == generation]
+    if target != LATEST:
+        timelines = [
             it
             for it in timelines
             if it.chain
-            and target.position_of(it.start_point)
+            and getattr(it.start_point, target.field)
             <= target.value
-            <= target.position_of(it.end)
+            <= getattr(it.end, target.field)
         ]
-        if not rivals:
-            ends = [it.chain[-1].point for it in timelines if it.chain]
-            earlier = [end for end in ends if target.position_of(end) < target.value]
-            last = max(earlier, key=target.position_of, default=None)
-            raise ArchiveError(
-                f"the archive does not cover {target}; "
-                + (f"the last point before it is {last}" if last else "it starts later")
-            )
-        best = max(
-            rivals,
-            key=lambda it: (target.position_of(it.chain[-1].point), it.start_point),
+    _require_one_history(timelines)
+    routes = []
+    for timeline in reversed(timelines):
+        beyond = [it for it in timeline.positions if _is_sufficient(it, target)]
+        routes.append(_Route(timeline, min(beyond, default=timeline.last)))
+    if sufficient := [it for it in routes if _is_sufficient(it.stop, target)]:
+        return sufficient
+    # Insist on the newest state even if its timeline is broken, so that replay reports
+    # that. An older, intact timeline would silently lose writes.
+    routes.sort(key=lambda it: it.stop, reverse=True)
+    return [it for it in routes if it.stop.log_index == routes[0].stop.log_index]
+
+
+def _is_sufficient(position: Position, target: RecoveryTarget) -> bool:
+    """Return whether no entry after a position belongs to a revision or an index."""
+    if target.field == "revision":
+        return position.revision > target.value
+    return target != LATEST and position.log_index >= target.value
+
+
+def _require_one_history(timelines: Sequence[BackupTimeline]) -> None:
+    for one, other in pairwise(timelines):
+        # Saved backups have no lineage, and a re-created cluster has the same ID.
+        has_regressed = not other.generation and other.last < one.last
+        is_same_owner = (
+            one.generation == other.generation and one.cluster_id == other.cluster_id
         )
-    for one, other in permutations(rivals, 2):
-        if _are_different_histories(one, other):
+        if has_regressed or not is_same_owner:
             raise ArchiveError(
                 f"timelines {one.name} and {other.name} hold different histories; "
                 "choose one with --timeline (see kvctl backup list)"
             )
-    return best
 
 
-def _are_different_histories(one: BackupTimeline, other: BackupTimeline) -> bool:
+def _routes_to_time(timelines: Sequence[BackupTimeline], time_ns: int) -> list[_Route]:
+    """Find the one moment at which a leader's clock showed a time."""
+    watched, unwatched = [], []
+    for timeline in timelines:
+        positions = timeline.positions
+        watched += [_Route(timeline, it) for it in positions if it.time_ns == time_ns]
+        for before, after in pairwise(positions):
+            if before.time_ns < time_ns <= after.since_ns:
+                watched.append(_Route(timeline, before))
+            elif before.time_ns < time_ns < after.time_ns:
+                if after.since_ns and after.has_same_clock(before):
+                    watched.append(_Route(timeline, after))
+                elif not after.since_ns and _is_in_time_order(
+                    before, after, timeline.generation, timelines
+                ):
+                    unwatched.append(_Route(timeline, after))
+    routes = watched or unwatched
+    _require_one_history([route.timeline for route in routes])
+    for one, other in pairwise(watched):
+        if not one.stop.has_same_clock(other.stop):
+            raise ArchiveError(
+                f"a clock was wrong, and showed {format_time(time_ns)} both near "
+                f"revision {one.stop.revision} and near revision "
+                f"{other.stop.revision}; use --to-revision"
+            )
+    return routes[::-1]
+
+
+def _is_in_time_order(
+    before: Position,
+    after: Position,
+    generation: int,
+    timelines: Sequence[BackupTimeline],
+) -> bool:
     """
-    Return whether two backup timelines cannot come from the same cluster history.
+    Return whether the times of a generation confirm an interval that nobody watched.
 
-    That is the case if their cluster IDs differ, or if ``other`` has an older state at
-    a later time. Comparing IDs is not enough, because a cluster that is bootstrapped
-    again from the same configuration has the same ID.
+    Such an interval spans a restart or a failover. A wrong clock may have caused its
+    length if it is long, or if it overlaps the times before or after it.
     """
-    return one.cluster_id != other.cluster_id or any(
-        _has_state_regressed(later, earlier)
-        for earlier, later in product(
-            (one.start_point, one.end), (other.start_point, other.end)
-        )
+    return after.time_ns - before.time_ns <= _UNWATCHED_NS_MAX and not any(
+        (it < before and it.time_ns > before.time_ns + CLOCK_TOLERANCE_NS)
+        or (it > after and it.time_ns < after.time_ns - CLOCK_TOLERANCE_NS)
+        for timeline in timelines
+        if timeline.generation == generation
+        for it in timeline.positions
     )
 
 
-def _has_state_regressed(later: RestorePoint, earlier: RestorePoint) -> bool:
-    """
-    Return whether ``later`` has a newer timestamp but a lower revision or Raft index.
-    """
-    return later.time_ns > earlier.time_ns + _CLOCK_SKEW_NS and later < earlier
+def _read_uploads(
+    store: ObjectStore, route: _Route
+) -> Iterator[tuple[Position, list[Entry]]]:
+    """Yield the position and the entries of each upload, starting with the base."""
+    timeline = route.timeline
+    links = timeline.chain[1:]
+    yield timeline.chain[0].position, []
+    entries: list[Entry] = []
+    read = partial(read_log_segment, store, timeline.name)
+    for link, segment in zip(links, prefetch_in_threads(read, links), strict=True):
+        entries += segment
+        if link.position.time_ns:
+            yield link.position, entries
+            entries = []
 
 
-def replay(
+def _replay(
     store: ObjectStore,
-    timeline: BackupTimeline,
+    route: _Route,
     target: RecoveryTarget,
-    progress: Callable[[int], object] = lambda _: None,
-) -> ReplayedState:
-    """
-    Rebuild the state at the recovery target from a base snapshot and log segments.
-
-    :param timeline: the backup that :func:`choose_backup_timeline` chose.
-    :param progress: called with the number of archive objects (the base snapshot and
-        the log segments) replayed so far.
-    :raises ArchiveError: the target cannot be reached. The message names the last point
-        that can.
-    """
-    state, reached = ReplayedState(), None
+    progress: Callable[[int, int], object],
+) -> tuple[ReplayedState, RestorePoint]:
+    """Follow a route, and return the state and the point that it leads to."""
+    timeline, state, reached = route.timeline, ReplayedState(), Position(0)
+    total = sum(position <= route.stop for position in timeline.positions)
     try:
         state.load_snapshot(read_base_snapshot(store, timeline))
-        segments = prefetch_in_threads(
-            partial(read_log_segment, store, timeline.name), timeline.chain[1:]
-        )
-        for done, (point, _, _) in enumerate(timeline.chain):
-            for entry in next(segments) if done else ():
-                if _must_stop_before_entry(entry, state, point, target):
-                    return state
+        for done, (position, entries) in enumerate(_read_uploads(store, route), 1):
+            index, time_ns = position.log_index, position.time_ns
+            if position == route.stop:
+                if target.field == "revision" and position.revision > target.value:
+                    index = _last_index_of_revision(state, entries, target)
+                    break
+                index, time_ns = _find_cut(reached, position, entries, target)
+            for entry in entries[: index - reached.log_index]:
                 state.apply(entry)
             state.free_memory()
-            progress(done + 1)
-            if not point.time_ns:
-                continue
-            if (state.v3.revision, state.applier.applied_index) != point[:2]:
-                raise ArchiveError(f"replaying it does not lead to {point}")
-            reached = point
-            if target != LATEST and _has_reached_target(point, target):
-                return state
-        if not timeline.is_intact:
-            raise ArchiveError(
-                f"the segment after {timeline.chain[-1].name} is missing"
+            progress(done, total)
+            point = RestorePoint(
+                state.v3.revision, state.applier.applied_index, time_ns
             )
+            if index == position.log_index and point[:2] != position.point[:2]:
+                raise ArchiveError(f"replaying it does not lead to {position.point}")
+            if position == route.stop:
+                return state, point
+            reached = position
+        else:
+            raise ArchiveError(f"the segment after index {index} is missing")
     except KvdError as error:
         advice = "choose an earlier timeline with --timeline (see kvctl backup list)"
-        if reached is not None:
-            advice = f"the last point that can be restored from it is {reached}"
+        if reached.time_ns:
+            advice = f"the last point that can be restored from it is {reached.point}"
         raise ArchiveError(f"timeline {timeline.name}: {error}; {advice}") from None
-    return state
+    # Only applying an entry shows whether it ends a revision, and that cannot be
+    # undone. Start again, now that the index is known.
+    del state
+    return _replay(store, route, RecoveryTarget("log_index", index), progress)
 
 
-def _has_reached_target(point: RestorePoint, target: RecoveryTarget) -> bool:
-    """
-    Return whether the state at ``point`` has reached the recovery target.
+def _last_index_of_revision(
+    state: ReplayedState, entries: Sequence[Entry], target: RecoveryTarget
+) -> int:
+    """Apply entries until one ends the target revision; return the index before it."""
+    for entry in entries:
+        revision = state.v3.revision
+        state.apply(entry)
+        if revision == target.value < state.v3.revision:
+            return entry.index - 1
+    raise ArchiveError(f"the cluster never had {target}")
 
-    :raises ArchiveError: the cluster skipped the target revision, as a key import does.
-    """
-    if target.field == "revision" and point.revision > target.value:
-        raise ArchiveError(f"the cluster never had {target}")
-    return target.position_of(point) >= target.value
+
+def _find_cut(
+    before: Position, after: Position, entries: Sequence[Entry], target: RecoveryTarget
+) -> tuple[int, int]:
+    """Return the index and the time at which to stop within the last upload."""
+    since_ns = after.since_ns or before.time_ns
+    # An entry has its proposer's time. Ignore it if the leader's clock contradicts it.
+    times = {
+        entry.index: time_ns
+        for entry in entries
+        if since_ns - CLOCK_TOLERANCE_NS
+        <= (time_ns := proposal_time_ns(entry))
+        <= after.time_ns + CLOCK_TOLERANCE_NS
+    }
+    if target.field == "log_index" and target.value < after.log_index:
+        return target.value, times.get(target.value, since_ns)
+    if target.field != "time_ns":
+        return after.log_index, after.time_ns
+    if target.value >= after.time_ns:
+        return after.log_index, target.value
+    last = before.log_index
+    for index, time_ns in times.items():
+        if time_ns > target.value:
+            break
+        last = index
+    # Report an earlier time if the next entry might have preceded the target, because
+    # it has no usable time, or because no leader watched the clock.
+    is_exact = after.since_ns and (last == after.log_index or last + 1 in times)
+    return last, target.value if is_exact else times.get(last, since_ns)
 
 
-def _must_stop_before_entry(
-    entry: Entry, state: ReplayedState, end: RestorePoint, target: RecoveryTarget
-) -> bool:
-    """
-    Return whether replay must stop before ``entry``, which lies past the target.
-
-    :param end: the cluster's state at the end of the segment that contains the entry.
-    """
-    if target.field == "revision":
-        return state.v3.revision == target.value
-    if target.field == "log_index":
-        return entry.index > target.value
-    # When restoring to a time, apply a whole log segment if the leader uploaded it at
-    # or before that time. The timestamps of single entries come from their proposers'
-    # clocks, which may be wrong, so they are used only in the last segment.
-    if target == LATEST or 0 < end.time_ns <= target.value:
-        return False
+def proposal_time_ns(entry: Entry) -> int:
+    """Return the wall clock of an entry's proposer, or 0 if the entry has no time."""
     try:
         is_request = entry.kind is EntryKind.NORMAL
-        return is_request and decode_request(entry.data).time_ns > target.value
+        return decode_request(entry.data).time_ns if is_request else 0
     except RequestError:
-        # An undecodable entry changes nothing when applied, so replay can continue.
-        return False
+        return 0

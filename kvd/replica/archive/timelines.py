@@ -4,26 +4,31 @@ The format of a continuous backup archive.
 An archive consists of *timelines*. Each is a base snapshot followed by *segments* of
 Raft entries, which form a hash chain::
 
-    20261226T140000Z-CLUSTER-RANDOM/              a timeline
-        00000000.part ...                         the base snapshot
-        INDEX-TIME-REVISION-0-DIGEST.base         the snapshot's checksum, written last
-        INDEX-TIME-REVISION-PARENT-DIGEST.log     the entries that follow PARENT
+    GENERATION-ELAPSED-CLUSTER-RANDOM/      a timeline
+        00000000.part ...                   the base snapshot
+        POSITION-0-DIGEST.base              the snapshot's checksum, written last
+        POSITION-PARENT-DIGEST.log          the entries that follow PARENT
+
+All functions that take a store block, and raise ``ArchiveError``.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
+import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import cache, partial
 from typing import Final, NamedTuple, TypeVar, cast
 
 import attrs
 
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import ENTRIES_MAX, AppendEntries, Entry
+from kvd.replica.archive import claims
 from kvd.replica.archive.stores import ArchiveError, ObjectStore
 
 T = TypeVar("T")
@@ -35,18 +40,20 @@ The size at which a base snapshot or a batch of Raft entries is split into sever
 objects in the backup archive.
 """
 
+CLOCK_TOLERANCE_NS: Final = 10**9
+"""The largest difference between two clocks that still counts as agreement."""
+
 _DOWNLOADS_MAX: Final = 16
 _NO_PARENT: Final = "0"
-_TIMELINE: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]+-[0-9a-f]{8}")
-_LINK: Final = re.compile(r"(\d+)-(\d+)-(\d+)-(\w+)-(\w{32})\.(?:base|log)")
-_MANIFEST: Final = re.compile(rb"kvd-base 1 (\d+) (\w+)\n")
+_TIMELINE: Final = re.compile(r"\d{4}-\d{13}-[0-9a-f]+-[0-9a-f]{8}")
+_OLD_TIMELINE: Final = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]+-[0-9a-f]{8}")
+_LINK: Final = re.compile(r"(?:\d+-){7}\d+\.[\w.]+-\w+-\w{32}\.(?:base|log)")
+_MANIFEST: Final = re.compile(rb"kvd-base 2 (\d+) (\w+)\n")
 
 
 class RestorePoint(NamedTuple):
     """
     A restore point: the cluster's revision and Raft index at a moment in time.
-
-    The points of one cluster history sort in the order they occurred.
 
     :ivar revision: the v3 revision.
     :ivar log_index: the Raft index of the last applied entry.
@@ -67,42 +74,94 @@ def format_time(time_ns: int) -> str:
     return time.strftime(f"%Y-%m-%dT%H:%M:%S.{milliseconds:03}Z", time.gmtime(seconds))
 
 
+class Position(NamedTuple):
+    """
+    The place in a cluster's history that an archived object leads to.
+
+    The positions of one generation sort in the order in which they occurred.
+
+    :ivar log_index: the Raft index of the last applied entry, whose term is ``term``.
+    :ivar elapsed_ms: the archive's *running time*. Each leader advances it with its
+        monotonic clock, so it never jumps, and it stands still without a leader.
+    :ivar time_ns: the writer's wall clock, which may be wrong. If an upload is split
+        into several segments, it is 0 in all but the last.
+    :ivar since_ns: the last time at which the writer saw the preceding object's state,
+        or 0 if it did not watch the whole interval between the two.
+    :ivar claim: the ID of the writer's claim.
+    """
+
+    log_index: int
+    elapsed_ms: int = 0
+    term: int = 0
+    revision: int = 0
+    v2_index: int = 0
+    time_ns: int = 0
+    since_ns: int = 0
+    claim: str = claims.NO_CLAIM
+
+    @property
+    def point(self) -> RestorePoint:
+        return RestorePoint(self.revision, self.log_index, self.time_ns)
+
+    def has_same_clock(self, other: Position) -> bool:
+        """Return whether wall clock and running time advanced equally from another."""
+        elapsed_ns = (self.elapsed_ms - other.elapsed_ms) * 10**6
+        return abs(self.time_ns - other.time_ns - elapsed_ns) <= CLOCK_TOLERANCE_NS
+
+
 class HashChainLink(NamedTuple):
     """
-    The metadata in the file name of a base snapshot or log segment in the archive.
+    The metadata in the name of a base snapshot or log segment in the archive.
 
-    Each name includes the digest of the preceding object, so the names form a hash
-    chain.
-
-    :ivar point: the cluster's state after this object is applied. If a batch of entries
-        is split into several segments, only the last has a time and a revision; they
-        are 0 in the others.
     :ivar parent: the digest of the preceding object.
+    :ivar digest: covers the timeline's name, the other fields and the content.
     """
 
-    point: RestorePoint
+    position: Position
     parent: str
     digest: str
 
     @classmethod
     def for_archive_object(
-        cls, timeline: str, point: RestorePoint, parent: str, data: bytes
+        cls, timeline: str, position: Position, parent: str, data: bytes
     ) -> HashChainLink:
-        """
-        Compute the digest of a backup object, and return the link that names it.
-
-        The digest covers the timeline's name, the restore point, the preceding object's
-        digest and the content.
-        """
-        digest = hashlib.sha256(f"{timeline} {tuple(point)} {parent}\n".encode())
+        """Compute the digest of an object, and return the link that names it."""
+        digest = hashlib.sha256(f"{timeline} {tuple(position)} {parent}\n".encode())
         digest.update(data)
-        return cls(point, parent, digest.hexdigest()[:32])
+        return cls(position, parent, digest.hexdigest()[:32])
+
+    @classmethod
+    def from_name(cls, name: str) -> HashChainLink:
+        *numbers, claim, parent, digest = name.rpartition(".")[0].split("-")
+        return cls(Position._make([*map(int, numbers), claim]), parent, digest)
 
     @property
     def name(self) -> str:
-        revision, index, time_ns = self.point
-        kind = "base" if self.parent == _NO_PARENT else "log"
-        return f"{index:020}-{time_ns}-{revision}-{self.parent}-{self.digest}.{kind}"
+        index, *others = self.position
+        fields = [f"{index:020}", *map(str, others), self.parent, self.digest]
+        return "-".join(fields) + (".base" if self.parent == _NO_PARENT else ".log")
+
+
+class TimelineName(NamedTuple):
+    """
+    The fields of a timeline's name.
+
+    :ivar generation: counts the archive's owners. It is 0 for a saved backup.
+    :ivar elapsed_ms: the archive's running time at the base snapshot.
+    """
+
+    generation: int
+    elapsed_ms: int
+    cluster_id: int
+    nonce: int
+
+    @classmethod
+    def parse(cls, name: str) -> TimelineName:
+        generation, elapsed, cluster, nonce = name.split("-")
+        return cls(int(generation), int(elapsed), int(cluster, 16), int(nonce, 16))
+
+    def __str__(self) -> str:
+        return "{:04}-{:013}-{:x}-{:08x}".format(*self)
 
 
 @attrs.frozen
@@ -112,47 +171,68 @@ class BackupTimeline:
 
     :ivar chain: the base snapshot, then the segments that continue it without a gap.
         Empty if the base is missing.
-    :ivar end: the newest restore point that any object names, even after a gap.
+    :ivar last: the newest position that any object names, even after a gap.
+    :ivar parts: the number of parts of the base snapshot that exist.
     """
 
     name: str
     chain: tuple[HashChainLink, ...]
-    end: RestorePoint
+    last: Position
+    parts: int
+
+    @property
+    def generation(self) -> int:
+        return TimelineName.parse(self.name).generation
 
     @property
     def cluster_id(self) -> int:
-        return int(self.name.split("-")[1], 16)
+        return TimelineName.parse(self.name).cluster_id
+
+    @property
+    def positions(self) -> list[Position]:
+        """The positions in the chain at which a complete upload ends."""
+        return [link.position for link in self.chain if link.position.time_ns]
 
     @property
     def start_point(self) -> RestorePoint:
-        return self.chain[0].point if self.chain else self.end
+        return self.chain[0].position.point if self.chain else self.end
+
+    @property
+    def end(self) -> RestorePoint:
+        return self.last.point
 
     @property
     def is_intact(self) -> bool:
-        """Whether the base snapshot and all log segments up to ``end`` are present."""
-        return bool(self.chain) and self.chain[-1].point == self.end
+        """Whether the chain leads from the base snapshot to ``last``."""
+        return bool(self.chain) and self.chain[-1].position == self.last
 
 
 def timeline_names(store: ObjectStore) -> list[str]:
-    """List the archive's backup directories (one per base snapshot), oldest first."""
-    return sorted(filter(_TIMELINE.fullmatch, store.list_directories()))
-
-
-def read_timeline(store: ObjectStore, name: str) -> BackupTimeline:
-    """
-    List the objects of one backup (a base snapshot and later log segments).
-
-    The result has the unbroken sequence of objects that leads from the base snapshot to
-    the newest reachable state. No content is downloaded.
-    """
-    links = [
-        HashChainLink(
-            RestorePoint(int(match[3]), int(match[1]), int(match[2])),
-            match[4],
-            match[5],
+    """List the names of the timelines, oldest first, and reject the old format."""
+    names = store.list_directories()
+    if any(map(_OLD_TIMELINE.fullmatch, names)):
+        raise ArchiveError(
+            "the archive has the format of a development version before kvd 2.0.0; "
+            "restore it with the version that wrote it, and use a new backup-url"
         )
-        for match in map(_LINK.fullmatch, store.list_objects(name))
-        if match
+    return sorted(filter(_TIMELINE.fullmatch, names))
+
+
+def archive_exists(store: ObjectStore) -> bool:
+    """Return whether a store holds any backup, with a single request."""
+    return bool(timeline_names(store))
+
+
+def read_timeline(
+    store: ObjectStore, all_claims: Sequence[claims.Claim], name: str
+) -> BackupTimeline:
+    """List a timeline's objects, and find the chain that leads furthest."""
+    names = store.list_objects(name)
+    is_disowned = cache(partial(claims.is_disowned, claims=all_claims))
+    links = [
+        link
+        for link in map(HashChainLink.from_name, filter(_LINK.fullmatch, names))
+        if not is_disowned(link.position.claim)
     ]
     children: dict[str, list[HashChainLink]] = {}
     for link in links:
@@ -163,20 +243,23 @@ def read_timeline(store: ObjectStore, name: str) -> BackupTimeline:
     for link in reachable:
         reachable += children.pop(link.digest, [])
     by_digest = {link.digest: link for link in reachable}
-    chain, digest = [], max(reachable).digest if reachable else _NO_PARENT
+    complete = [link for link in reachable if link.position.time_ns]
+    chain, digest = [], max(complete).digest if complete else _NO_PARENT
     while digest in by_digest:
         chain.append(by_digest.pop(digest))
         digest = chain[-1].parent
-    end = max((link.point for link in links), default=RestorePoint(0, 0, 0))
-    return BackupTimeline(name, tuple(reversed(chain)), end)
+    last = max(
+        (link.position for link in links if link.position.time_ns), default=Position(0)
+    )
+    parts = sum(object_name.endswith(".part") for object_name in names)
+    return BackupTimeline(name, tuple(reversed(chain)), last, parts)
 
 
 def read_timelines(store: ObjectStore) -> list[BackupTimeline]:
-    """List every non-empty backup (base snapshot and log segments), oldest first."""
-    found = prefetch_in_threads(
-        lambda name: read_timeline(store, name), timeline_names(store)
-    )
-    return [timeline for timeline in found if timeline.end.time_ns]
+    """List every non-empty timeline, oldest first."""
+    names = timeline_names(store)
+    read = partial(read_timeline, store, claims.read_claims(store))
+    return [it for it in prefetch_in_threads(read, names) if it.last.time_ns]
 
 
 def prefetch_in_threads(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator[U]:
@@ -191,6 +274,13 @@ def prefetch_in_threads(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator
             yield pending.popleft().result()
 
 
+def put_verified(store: ObjectStore, directory: str, name: str, data: bytes) -> None:
+    """Store an object, and check that it can be read back."""
+    store.put(directory, name, data)
+    if store.get(directory, name) != data:
+        raise ArchiveError(f"{directory}/{name} differs from what was just written")
+
+
 class BaseSnapshotWriter:
     """
     Starts a new backup timeline by uploading its base snapshot. The methods block.
@@ -201,24 +291,25 @@ class BaseSnapshotWriter:
     """
 
     def __init__(
-        self, store: ObjectStore, point: RestorePoint, *, cluster_id: int, nonce: int
+        self, store: ObjectStore, position: Position, *, cluster_id: int, nonce: int
     ) -> None:
-        self.timeline = (
-            f"{_timeline_name_prefix(point.time_ns)}-{cluster_id:x}-{nonce:08x}"
+        generation = claims.generation_of(position.claim)
+        self.timeline = str(
+            TimelineName(generation, position.elapsed_ms, cluster_id, nonce)
         )
         self.link = HashChainLink.for_archive_object(
-            self.timeline, point, _NO_PARENT, b""
+            self.timeline, position, _NO_PARENT, b""
         )
         self.size = 0
         self._store = store
         self._parts = 0
-        self._may_be_complete = False
+        self.may_be_complete = False
         self._checksum = hashlib.sha256(self.link.name.encode())
 
     def write(self, chunks: Sequence[bytes]) -> None:
         """Upload the next part of the base snapshot to the archive."""
         part = b"".join(chunks)
-        self._store.put(self.timeline, f"{self._parts:08}.part", part)
+        put_verified(self._store, self.timeline, f"{self._parts:08}.part", part)
         self._checksum.update(part)
         self._parts += 1
         self.size += len(part)
@@ -227,22 +318,53 @@ class BaseSnapshotWriter:
         """
         Mark the base snapshot as complete by uploading its part count and checksum.
         """
-        manifest = f"kvd-base 1 {self._parts} {self._checksum.hexdigest()}\n"
+        manifest = f"kvd-base 2 {self._parts} {self._checksum.hexdigest()}\n"
         # From here on the snapshot's parts must not be deleted: uploading the checksum
         # completes the snapshot, and may take effect even if it reports a failure.
-        self._may_be_complete = True
-        self._store.put(self.timeline, self.link.name, manifest.encode())
+        self.may_be_complete = True
+        put_verified(self._store, self.timeline, self.link.name, manifest.encode())
 
     def discard(self) -> None:
         """Delete the uploaded parts of a base snapshot that was never completed."""
-        if not self._may_be_complete:
+        if not self.may_be_complete:
             names = self._store.list_objects(self.timeline)
             parts = [name for name in names if name.endswith(".part")]
             self._store.delete(self.timeline, parts)
 
 
-def _timeline_name_prefix(time_ns: int) -> str:
-    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time_ns // 10**9))
+def save_snapshot(
+    store: ObjectStore, point: RestorePoint, cluster_id: int, parts: Iterable[bytes]
+) -> None:
+    """Add a timeline without segments to an archive that no cluster owns."""
+    names = [TimelineName.parse(name) for name in timeline_names(store)]
+    if any(name.generation for name in names):
+        raise ArchiveError(
+            "this URL holds a continuous backup, to which only its owner writes; "
+            "save to a file, or to another prefix or directory"
+        )
+    # Without an owner there is no running time, so that field numbers the backups.
+    number = names[-1].elapsed_ms + 1 if names else 0
+    position = Position(
+        point.log_index, number, revision=point.revision, time_ns=point.time_ns
+    )
+    nonce = secrets.randbits(32)
+    base = BaseSnapshotWriter(store, position, cluster_id=cluster_id, nonce=nonce)
+    for part in parts:
+        base.write([part])
+    base.finish()
+
+
+def _read_manifest(store: ObjectStore, timeline: BackupTimeline) -> tuple[int, str]:
+    """Return the number of parts and the checksum of a base snapshot."""
+    if not timeline.chain:
+        raise ArchiveError("its base snapshot is missing")
+    name = timeline.chain[0].name
+    manifest = _MANIFEST.fullmatch(store.get(timeline.name, name))
+    if manifest is None:
+        raise ArchiveError(f"{name} is corrupt, or from a newer kvd release")
+    if timeline.parts < int(manifest[1]):
+        raise ArchiveError("a part of its base snapshot is missing")
+    return int(manifest[1]), manifest[2].decode()
 
 
 def read_base_snapshot(
@@ -260,39 +382,38 @@ def read_base_snapshot(
     :raises ArchiveError: the snapshot is missing or corrupt. A checksum mismatch is
         raised only after the last part.
     """
-    if not timeline.chain:
-        raise ArchiveError("its base snapshot is missing")
-    name = timeline.chain[0].name
-    manifest = _MANIFEST.fullmatch(store.get(timeline.name, name))
-    if manifest is None:
-        raise ArchiveError(f"{name} is corrupt, or from a newer kvd release")
-    checksum = hashlib.sha256(name.encode())
+    parts, expected = _read_manifest(store, timeline)
+    checksum = hashlib.sha256(timeline.chain[0].name.encode())
     for part in map_parts(
-        lambda number: store.get(timeline.name, f"{number:08}.part"),
-        range(int(manifest[1])),
+        lambda number: store.get(timeline.name, f"{number:08}.part"), range(parts)
     ):
         checksum.update(part)
         yield part
-    if checksum.hexdigest().encode() != manifest[2]:
+    if checksum.hexdigest() != expected:
         raise ArchiveError("its base snapshot does not match its checksum")
 
 
-def has_all_snapshot_parts(store: ObjectStore, timeline: BackupTimeline) -> bool:
-    """Return whether all parts of a backup's base snapshot exist in the archive."""
-    if not timeline.chain:
-        return False
-    manifest = _MANIFEST.fullmatch(store.get(timeline.name, timeline.chain[0].name))
-    parts = sum(name.endswith(".part") for name in store.list_objects(timeline.name))
-    return manifest is not None and parts >= int(manifest[1])
+def find_defect(store: ObjectStore, timeline: BackupTimeline) -> str:
+    """Describe the object that a timeline lacks, or return an empty string."""
+    try:
+        _read_manifest(store, timeline)
+    except ArchiveError as error:
+        return str(error)
+    return "" if timeline.is_intact else "a later segment is missing"
 
 
-def _has_valid_base_snapshot(store: ObjectStore, timeline: BackupTimeline) -> bool:
-    """Download a base snapshot one part at a time; return whether it is intact."""
+def verify_objects(store: ObjectStore, timeline: BackupTimeline) -> str:
+    """Read each object that a restore would; return the first defect, or ``""``."""
+
+    def verify_segment(link: HashChainLink) -> None:
+        _download_segment(store, timeline.name, link)
+
     try:
         deque(read_base_snapshot(store, timeline, map), maxlen=0)
-    except ArchiveError:
-        return False
-    return True
+        deque(prefetch_in_threads(verify_segment, timeline.chain[1:]), maxlen=0)
+    except ArchiveError as error:
+        return str(error)
+    return ""
 
 
 def upload_log_entries(
@@ -300,7 +421,7 @@ def upload_log_entries(
     timeline: str,
     parent: HashChainLink,
     entries: Sequence[Entry],
-    point: RestorePoint,
+    position: Position,
 ) -> HashChainLink:
     """
     Upload Raft entries to a backup as one or more log segments; return the last link.
@@ -309,18 +430,18 @@ def upload_log_entries(
     still up to date at a later time.
 
     :param parent: the backup's last object so far.
-    :param point: the cluster's state after the entries.
+    :param position: the cluster's state after the entries.
     """
     start = size = 0
     for end, entry in enumerate(entries, 1):
         size += len(entry.data)
         if (size >= OBJECT_BYTES or end - start == ENTRIES_MAX) and end < len(entries):
-            partial = RestorePoint(0, entry.index, 0)
+            incomplete = Position(entry.index, claim=position.claim)
             parent = _upload_log_segment(
-                store, timeline, parent, entries[start:end], partial
+                store, timeline, parent, entries[start:end], incomplete
             )
             start, size = end, 0
-    return _upload_log_segment(store, timeline, parent, entries[start:], point)
+    return _upload_log_segment(store, timeline, parent, entries[start:], position)
 
 
 def _upload_log_segment(
@@ -328,12 +449,12 @@ def _upload_log_segment(
     timeline: str,
     parent: HashChainLink,
     entries: Sequence[Entry],
-    point: RestorePoint,
+    position: Position,
 ) -> HashChainLink:
-    term, after = entries[-1].term if entries else 0, parent.point.log_index
+    term, after = entries[-1].term if entries else 0, parent.position.log_index
     data = encode_message(AppendEntries(0, 0, term, after, 0, tuple(entries), 0))
-    link = HashChainLink.for_archive_object(timeline, point, parent.digest, data)
-    store.put(timeline, link.name, data)
+    link = HashChainLink.for_archive_object(timeline, position, parent.digest, data)
+    put_verified(store, timeline, link.name, data)
     return link
 
 
@@ -345,40 +466,13 @@ def read_log_segment(
 
     :raises ArchiveError: the segment is missing, truncated or corrupt.
     """
-    data = store.get(timeline, link.name)
-    if (
-        HashChainLink.for_archive_object(timeline, link.point, link.parent, data)
-        != link
-    ):
-        raise ArchiveError(f"{link.name} is truncated or corrupt")
+    data = _download_segment(store, timeline, link)
     return cast(AppendEntries, decode_message(data)).entries
 
 
-def delete_expired_timelines(
-    store: ObjectStore, cluster_id: int, cutoff_ns: int
-) -> None:
-    """
-    Delete the backups that are not needed to restore to ``cutoff_ns`` or later.
-
-    Only the given cluster's backups (timelines) are considered. One is deleted only if
-    it ended before the cutoff, and a later one with a valid base snapshot had started
-    by then. The last backup before an outage therefore survives.
-    """
-    has_successor = False
-    unverified: list[BackupTimeline] = []
-    for name in reversed(timeline_names(store)):
-        if name >= _timeline_name_prefix(cutoff_ns) or f"-{cluster_id:x}-" not in name:
-            continue
-        timeline = read_timeline(store, name)
-        is_expired = timeline.end.time_ns < cutoff_ns
-        # Verifying a base snapshot means downloading it, so do that only when it would
-        # allow an older backup to be deleted.
-        while is_expired and unverified and not has_successor:
-            has_successor = _has_valid_base_snapshot(store, unverified.pop())
-        if is_expired and has_successor:
-            # Delete the object that marks the base snapshot as complete first, so that
-            # an interrupted deletion leaves no backup that looks restorable.
-            store.delete(name, [link.name for link in timeline.chain[:1]])
-            store.delete(name, store.list_objects(name))
-        elif timeline.is_intact:
-            unverified.append(timeline)
+def _download_segment(store: ObjectStore, timeline: str, link: HashChainLink) -> bytes:
+    data = store.get(timeline, link.name)
+    found = HashChainLink.for_archive_object(timeline, link.position, link.parent, data)
+    if found != link:
+        raise ArchiveError(f"{link.name} is truncated or corrupt")
+    return data

@@ -2,35 +2,38 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from itertools import pairwise
 from typing import Final
 
 import attrs
 from twisted.internet import defer
-from twisted.internet.defer import Deferred, DeferredLock
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from kvd.base.timers import Timers
 from kvd.errors import KvdError, Unavailable
-from kvd.raft.log import Log
-from kvd.raft.messages import Entry, EntryKind
-from kvd.replica.apply.applier import Applier
 from kvd.replica.archive import timelines
+from kvd.replica.archive.claims import read_claims
+from kvd.replica.archive.ownership import NotOwner, Tenure, check_shared_archive
+from kvd.replica.archive.replay import proposal_time_ns
+from kvd.replica.archive.retention import delete_expired
+from kvd.replica.archive.source import BackupSource
 from kvd.replica.archive.stores import ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import (
+    CLOCK_TOLERANCE_NS,
     OBJECT_BYTES,
+    BackupTimeline,
     BaseSnapshotWriter,
     HashChainLink,
-    RestorePoint,
+    Position,
+    TimelineName,
 )
-from kvd.replica.node.node import Node
 from kvd.replica.storage.worker import Worker
-from kvd.store.mvcc.machine import V3
+from kvd.store.membership.feature_level import ARCHIVE_CLAIMS
 
 UPLOAD_SECONDS: Final = 1.0
 HEARTBEAT_SECONDS: Final = 60.0
@@ -42,7 +45,18 @@ RETRY_SECONDS: Final = 5.0
 How long to wait after a failed base snapshot upload, or repeated failures to upload
 Raft entries, before trying again.
 """
-MAINTENANCE_SECONDS: Final = 600.0
+CLAIM_SECONDS: Final = 5.0
+"""How often the leader checks that its claim on the archive is still valid."""
+PRUNE_SECONDS: Final = 60.0
+"""
+How often the leader deletes expired timelines. It also waits this long after its claim,
+so that a clone is disowned before it deletes anything.
+"""
+# The pause between two verifications of the current timeline is this multiple of the
+# time that the last one took, within these bounds.
+VERIFY_PAUSE_FACTOR: Final = 100
+VERIFY_SECONDS_MIN: Final = 10.0
+VERIFY_SECONDS_MAX: Final = 3600.0
 PART_SECONDS_MAX: Final = 120.0
 """
 The timeout for uploading one part of a base snapshot.
@@ -50,7 +64,7 @@ The timeout for uploading one part of a base snapshot.
 A hung upload must be abandoned, because the captured snapshot prevents compacted MVCC
 history from being freed.
 """
-STOP_SECONDS: Final = 2.0
+STOP_SECONDS: Final = 5.0
 # A new base snapshot is uploaded once the current one is this old, or is followed by
 # this many log segments. The limits bound the duration of a restore.
 TIMELINE_SECONDS_MAX: Final = 86_400.0
@@ -59,71 +73,51 @@ TIMELINE_LINKS_MAX: Final = 10_000
 # are larger than that snapshot by this many bytes.
 TIMELINE_LOG_BYTES_MAX: Final = 256 << 20
 
-_RESUME_TIMELINES_MAX: Final = 3
+_STATUS_RPC: Final = "backup-status"
+_TAKE_OVER_RPC: Final = "backup-take-over"
 _log: Final = Logger()
-
-
-@attrs.frozen(kw_only=True)
-class BackupSource:
-    """The live state of a member, from which backups are taken."""
-
-    node: Node
-    log: Log
-    applier: Applier
-    v3: V3
-    clock: IReactorTime
-    wall_time_ns: Callable[[], int]
-
-    async def current_restore_point(self) -> RestorePoint:
-        """
-        Wait until the state is safe to back up; return its revision, index and time.
-
-        The state then has every acknowledged write and no partly applied entry. The
-        caller must capture what it needs before it awaits anything else.
-
-        :raises Unavailable: there is no quorum.
-        """
-        await self.node.read_index()
-        while self.node.driver.is_apply_in_progress:
-            await deferLater(self.clock, 0.001)
-        # Round down to milliseconds, the precision of printed times, so that an
-        # operator can pass a printed time as the restore target.
-        time_ns = self.wall_time_ns() // 10**6 * 10**6
-        return RestorePoint(self.v3.revision, self.node.applied_index, time_ns)
 
 
 @attrs.define(eq=False)
 class _UploadCursor:
     """
-    How far this member has uploaded the Raft entries that follow one base snapshot.
+    How far the Raft entries that follow one base snapshot have been uploaded.
 
+    :ivar is_verified: whether every object up to ``tip`` has been read back.
+    :ivar current_ns: when this leader last saw the state of ``tip``, or 0 if never.
     :ivar bytes_left: how many more bytes of entries may be uploaded before a new base
         snapshot is due.
     """
 
     timeline: str
-    start: RestorePoint
     tip: HashChainLink
+    is_verified: bool = False
+    is_broken: bool = False
+    current_ns: int = 0
     links: int = 1
     bytes_left: int = TIMELINE_LOG_BYTES_MAX
-    has_base: bool = False
+
+
+@attrs.define(eq=False)
+class _Task:
+    """The state of a recurring task. Only its own success clears its ``error``."""
+
+    due_at: float = 0.0
+    error: str = ""
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
 class Uploader:
     """
-    Keeps the continuous backup up to date, without ever delaying a write.
+    Keeps the continuous backup restorable, without ever delaying a write.
 
-    One task uploads the newly applied entries every second. Another resumes or starts
-    timelines (a base snapshot and the entries after it), and deletes expired ones. Each
-    has its own thread, so a large base snapshot does not delay the entries. While a
-    base snapshot is being uploaded, entries go to both the old timeline and the new
-    one.
+    On the leader, one task claims the archive and uploads the newly applied entries
+    every second. Another starts, verifies and deletes timelines. Each has its own
+    thread, so a large base snapshot does not delay the entries. On a follower, the
+    tasks track the leader's progress and check that the archive is the leader's.
 
-    :param is_forced: True after ``force-new-cluster``. The original cluster has the
-        same ID and history, and may still be appending to its timeline.
-    :ivar failures: the number of failed attempts to update the archive.
-    :ivar last_success_ns: the time of the newest state that this member has archived.
+    :param retention_seconds: how long timelines are kept, or 0 to delete nothing.
+    :ivar failures: the number of failed attempts to access the archive.
     """
 
     _source: BackupSource
@@ -132,249 +126,378 @@ class Uploader:
     _log_worker: Worker
     _base_worker: Worker
     _randbelow: Callable[[int], int]
-    _is_forced: bool
 
     def __attrs_post_init__(self) -> None:
         self._node, self._clock = self._source.node, self._source.clock
-        self._timers = Timers(self._clock, partial(_log.failure, "backup has stopped"))
+        self._on_bug = partial(_log.failure, "backup has stopped")
+        self._timers = Timers(self._clock, self._on_bug)
         self._uploading = DeferredLock()
-        # The upload position for each base snapshot to which Raft entries are being
-        # appended, oldest first. There are two while a new snapshot is uploaded.
-        self._cursors: list[_UploadCursor] = []
-        self._term = 0  # The Raft term while this member is the leader, otherwise 0.
-        self._may_resume = False
+        self._tenure: Tenure | None = None  # Set while this member is the leader.
+        # The newest timeline with a complete base. It outlives a leader change.
+        self._current: _UploadCursor | None = None
+        # The timeline whose base is being uploaded. Entries go to both meanwhile.
+        self._next: _UploadCursor | None = None
         self._abandoned: BaseSnapshotWriter | None = None
-        self._synced_at = self._upload_at = self._manage_at = self._maintain_at = 0.0
-        self._is_failing = False
-        self.failures = self.last_success_ns = 0
+        self._syncing, self._managing = _Task(), _Task()
+        self._synced_at = self._check_claim_at = self._verify_at = self._prune_at = 0.0
+        self._base_retry_seconds = RETRY_SECONDS
+        self.failures = 0
+
+    # -- Lifecycle and status ----------------------------------------------------------
 
     def start(self) -> None:
-        """
-        Start the timers that upload entries and manage the archive's base snapshots.
-        """
-        self._node.on_leader_changed(lambda _: self._check_leadership())
-        self._timers.every(UPLOAD_SECONDS, self._flush_entries)
+        """Start both tasks, and serve the RPCs of the other members."""
+        node, self._synced_at = self._node, self._clock.seconds()
+        node.on_leader_changed(lambda _: self._check_leadership())
+        node.register_leader_rpc(_STATUS_RPC, lambda _: succeed(self._encode_status()))
+        node.register_leader_rpc(
+            _TAKE_OVER_RPC, lambda _: self._uploading.run(self._serve_take_over)
+        )
+        self._timers.every(UPLOAD_SECONDS, self._run_sync)
         self._timers.every(
             UPLOAD_SECONDS / 4,
-            partial(self._run_backup_task, self._manage_backup_timelines),
+            lambda: Deferred.fromCoroutine(self._run(self._managing, self._manage)),
         )
 
-    async def stop(self) -> None:
-        """Upload the last entries, waiting at most ``STOP_SECONDS``, and stop."""
+    async def wait_for_timeline(self) -> None:
+        """Before a shutdown, give a new leader ``STOP_SECONDS`` to open a timeline."""
+        deadline = self._clock.seconds() + STOP_SECONDS
+        while self._tenure and not self._current and not self.is_failing:
+            if self._clock.seconds() >= deadline:
+                return
+            await deferLater(self._clock, 0.05)
+
+    async def stop(self, *, is_graceful: bool = True) -> None:
+        """
+        Upload the last entries, waiting at most ``STOP_SECONDS``, and stop.
+
+        :param is_graceful: False to upload nothing, because the state may be corrupt.
+        """
         self._timers.stop()
-        if self._term and not self._is_failing:
-            flushed: Deferred[None] = Deferred()
-            self._flush_entries().chainDeferred(flushed)
-            await flushed.addTimeout(STOP_SECONDS, self._clock, lambda *_: None)
-        self._term, self._cursors = 0, []
+        was_leader = self._tenure is not None
+        self._check_leadership()
+        try:
+            if is_graceful and (self._current or was_leader):
+                flushed = Deferred.fromCoroutine(self._upload_last_entries())
+                await flushed.addTimeout(STOP_SECONDS, self._clock)
+        except (KvdError, defer.TimeoutError) as error:
+            reason = error if isinstance(error, KvdError) else "the upload timed out"
+            _log.warn("the backup may lack the last writes: {reason}", reason=reason)
         self._log_worker.stop()
         self._base_worker.stop()
 
+    async def take_over(self) -> None:
+        """
+        Make this cluster the archive's owner, unless it is already. Any member can.
+
+        :raises ArchiveError: the leader cannot use the archive.
+        :raises Unavailable: the leader did not respond in time.
+        """
+        if error := await self._node.call_leader(_TAKE_OVER_RPC, b""):
+            raise ArchiveError(error.decode())
+
     @property
     def lag_seconds(self) -> float:
-        """The seconds since the backup archive was last up to date; 0 on a follower."""
-        return self._clock.seconds() - self._synced_at if self._term else 0.0
+        """The seconds since the archive was last known to restore the current state."""
+        return self._clock.seconds() - self._synced_at
+
+    @property
+    def restorable_ns(self) -> int:
+        """The time up to which the archive is known to be restorable, or 0."""
+        cursor = self._current
+        return cursor.tip.position.time_ns if cursor and cursor.is_verified else 0
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether this member has a problem with the archive, which it has logged."""
+        return bool(self._syncing.error or self._managing.error)
 
     def _check_leadership(self) -> None:
-        term = self._node.term if self._node.is_leader else 0
-        if term != self._term:
-            self._term, self._may_resume = term, not self._is_forced
-            self._synced_at = self._clock.seconds()
-            self._set_upload_cursors([])
+        term = self._node.term if self._node.is_leader and self._timers.running else 0
+        if self._tenure and self._tenure.term != term:
+            self._tenure.is_over = True
+            self._tenure = None
+            self._set_cursors(self._current)
+        if term and not self._tenure:
+            self._tenure = Tenure(
+                self._source, self._store, self._log_worker, self._randbelow, term
+            )
+            self._syncing.due_at = 0.0
+            self._run_sync().addErrback(self._on_bug)
 
-    def _set_upload_cursors(self, cursors: list[_UploadCursor]) -> None:
-        self._cursors = cursors
-        indexes = [cursor.tip.point.log_index for cursor in cursors]
+    def _set_cursors(
+        self, current: _UploadCursor | None, upcoming: _UploadCursor | None = None
+    ) -> None:
+        self._current, self._next = current, upcoming
+        indexes = [it.tip.position.log_index for it in (current, upcoming) if it]
         self._node.driver.archived_index = min(indexes, default=None)
 
-    def _flush_entries(self) -> Deferred[None]:
-        return self._uploading.run(self._run_backup_task, self._upload_entries)
+    async def _run(self, task: _Task, work: Callable[[], Awaitable[bool]]) -> None:
+        """Run a task if it is due. ``work`` returns False if it had nothing to do."""
+        if self._clock.seconds() < task.due_at:
+            return
+        try:
+            if await work() and task.error:
+                task.error = ""
+                if not self.is_failing and self._tenure and self.restorable_ns:
+                    _log.info("continuous backup has recovered")
+        except Unavailable:
+            pass  # There is no quorum, or another leader. The node logs that itself.
+        except KvdError as error:
+            self.failures += 1
+            if task.error:
+                task.due_at = max(task.due_at, self._clock.seconds() + RETRY_SECONDS)
+            is_news = isinstance(error, NotOwner) and str(error) != task.error
+            if (is_news or not task.error) and self._timers.running:
+                _log.error("continuous backup failed: {error}", error=error)
+            task.error = str(error)
 
-    def _run_backup_task(self, task: Callable[[], Awaitable[None]]) -> Deferred[None]:
-        async def run() -> None:
+    # -- Claiming the archive and uploading entries ------------------------------------
+
+    def _run_sync(self) -> Deferred[None]:
+        return self._uploading.run(self._run, self._syncing, self._sync)
+
+    async def _sync(self) -> bool:
+        tenure = self._tenure
+        if tenure is None:
+            await self._follow_leader()
+        else:
+            if not tenure.claim or self._clock.seconds() >= self._check_claim_at:
+                await self._claim(tenure)
+            await self._upload_entries(tenure)
+        return True
+
+    def _encode_status(self) -> bytes:
+        cursor = self._current
+        place = cursor and [cursor.timeline, cursor.tip.name, cursor.is_verified]
+        return json.dumps({"lag": self.lag_seconds, "cursor": place}).encode()
+
+    async def _follow_leader(self) -> None:
+        """Copy the leader's progress, which a failover or a shutdown will need."""
+        if self._source.cluster.feature_level < ARCHIVE_CLAIMS:
+            return
+        status = json.loads(await self._node.call_leader(_STATUS_RPC, b""))
+        if self._tenure:
+            return
+        synced_at, cursor = self._clock.seconds() - status["lag"], None
+        if status["cursor"]:
+            timeline, tip, is_verified = status["cursor"]
+            cursor = _UploadCursor(timeline, HashChainLink.from_name(tip), is_verified)
+        # A leader without a timeline may have just started, and know less.
+        self._synced_at = synced_at if cursor else min(synced_at, self._synced_at)
+        self._set_cursors(cursor)
+
+    async def _serve_take_over(self) -> bytes:
+        tenure = self._tenure
+        if tenure is None:
+            return b"the leader has changed; try again"
+        try:
             try:
-                if self._term:
-                    await task()
-            except Unavailable:
-                # The cluster has no quorum. The node logs that itself, and it is not a
-                # backup failure.
-                pass
-            except KvdError as error:
-                self.failures += 1
-                if self._term and not self._is_failing:
-                    _log.error("continuous backup failed: {error}", error=error)
-                self._is_failing = True
+                await self._claim(tenure)
+            except NotOwner:
+                await tenure.take_over()
+                self._resume(None)
+        except ArchiveError as error:
+            return str(error).encode()
+        self._syncing = _Task()
+        return b""
 
-        return Deferred.fromCoroutine(run())
+    async def _claim(self, tenure: Tenure) -> None:
+        try:
+            if tenure.claim:
+                await tenure.defend()
+            else:
+                self._resume(await tenure.acquire())
+        except NotOwner:
+            self._set_cursors(None)
+            raise
+        self._check_claim_at = self._clock.seconds() + CLAIM_SECONDS
 
-    async def _upload_entries(self) -> None:
-        if self._is_archive_current():
-            self._synced_at = self._clock.seconds()
+    def _resume(self, timeline: BackupTimeline | None) -> None:
+        """Continue a timeline under a new claim, and have it verified."""
+        known, cursor = self._current, None
+        if timeline:
+            _log.info("continuing backup timeline {name}", name=timeline.name)
+            chain = timeline.chain
+            cursor = _UploadCursor(timeline.name, chain[-1], links=len(chain))
+            if known and known.timeline == timeline.name:
+                cursor.is_verified = known.is_verified
+        self._set_cursors(cursor)
+        self._managing.due_at = self._verify_at = 0.0
+        self._prune_at = self._clock.seconds() + PRUNE_SECONDS
+
+    async def _upload_entries(self, tenure: Tenure) -> None:
+        position, log = tenure.position(), self._source.log
+        if self._current and not self._next and self._is_idle(self._current, position):
+            self._record_progress(self._current, position, self._clock.seconds())
             return
-        if not self._cursors or self._clock.seconds() < self._upload_at:
-            return
-        point = await self._source.current_restore_point()
-        now, log = self._clock.seconds(), self._source.log
-        kept = [it for it in self._cursors if it.tip.point.log_index >= log.offset]
-        if kept != self._cursors:
+        await tenure.confirm()
+        position, now = tenure.position(), self._clock.seconds()
+        cursors = [self._current, self._next]
+        kept = [
+            it if it and it.tip.position.log_index >= log.offset else None
+            for it in cursors
+        ]
+        if kept != cursors:
             _log.warn("the backup fell too far behind; its timeline ends here")
-        self._set_upload_cursors(kept)
+        self._set_cursors(*kept)
         # Copy the Raft entries for every upload before starting the first one, because
         # the Raft log may be compacted while an upload runs.
-        batches = []
-        for cursor in kept:
-            after, last = cursor.tip.point.log_index, point.log_index
-            size = log.bytes_between(after, last)
-            batches.append((cursor, log.slice(after + 1, last), size))
-        if self._is_failing:
-            self._upload_at = now + RETRY_SECONDS
-        for cursor, entries, size in batches:
-            if cursor not in self._cursors:
-                continue
-            upload = partial(timelines.upload_log_entries, self._store, cursor.timeline)
-            cursor.tip = await self._log_worker.call(
-                partial(upload, cursor.tip, entries, point)
-            )
+        uploads = []
+        for cursor in filter(None, kept):
+            end = position._replace(since_ns=cursor.current_ns)
+            size = log.bytes_between(cursor.tip.position.log_index, end.log_index)
+            uploads.append((cursor, self._prepare_upload(cursor, end), size))
+        for cursor, upload, size in uploads:
+            cursor.tip = await tenure.call(upload)
             cursor.links += 1
             cursor.bytes_left -= size
-            if cursor.has_base:
-                self._record_upload_success(point, now)
+            self._record_progress(cursor, position, now)
 
-    def _is_archive_current(self) -> bool:
+    def _prepare_upload(
+        self, cursor: _UploadCursor, end: Position
+    ) -> Callable[[], HashChainLink]:
+        first = cursor.tip.position.log_index + 1
+        entries = self._source.log.slice(first, end.log_index)
+        upload = timelines.upload_log_entries
+        return partial(upload, self._store, cursor.timeline, cursor.tip, entries, end)
+
+    def _is_idle(self, cursor: _UploadCursor, position: Position) -> bool:
+        """Return whether there is no entry, heartbeat or clock jump to upload."""
+        tip = cursor.tip.position
+        return (
+            tip.log_index == position.log_index
+            and position.elapsed_ms - tip.elapsed_ms < HEARTBEAT_SECONDS * 1000
+            and position.has_same_clock(tip)
+            and not self._syncing.error
+        )
+
+    def _record_progress(
+        self, cursor: _UploadCursor, position: Position, at_seconds: float
+    ) -> None:
+        cursor.current_ns = position.time_ns
+        if cursor.is_verified:
+            self._synced_at = at_seconds
+
+    async def _upload_last_entries(self) -> None:
         """
-        Return whether the archive has every applied entry and was written to recently.
+        Upload what this member has applied, which includes all that it acknowledged.
+
+        Applied entries are committed, so this needs neither leadership nor a quorum.
         """
-        if len(self._cursors) != 1 or not self._cursors[0].has_base:
+        source = self._source
+        await source.wait_between_entries()
+        cursor, end = self._current, source.position()
+        if cursor is None or cursor.tip.position.log_index < source.log.offset:
+            raise ArchiveError("there is no timeline to append them to")
+        tip = cursor.tip.position
+        if end.log_index > tip.log_index:
+            # The state may be outdated by now, so it gets the time of its last entry.
+            entries = reversed(source.log.slice(tip.log_index + 1, end.log_index))
+            proposed_ns = next(filter(None, map(proposal_time_ns, entries)), 0)
+            if tip.time_ns - CLOCK_TOLERANCE_NS <= proposed_ns <= end.time_ns:
+                time_ms = max(proposed_ns, tip.time_ns) // 10**6 + 1
+                end = end._replace(time_ns=time_ms * 10**6)
+            end = end._replace(elapsed_ms=tip.elapsed_ms, claim=tip.claim)
+            await self._log_worker.call(self._prepare_upload(cursor, end))
+
+    # -- Starting, verifying and deleting timelines ------------------------------------
+
+    async def _manage(self) -> bool:
+        tenure, cursor, now = self._tenure, self._current, self._clock.seconds()
+        if tenure is None and cursor:
+            claim_id = cursor.tip.position.claim
+            check = partial(check_shared_archive, self._store, claim_id)
+            await self._base_worker.call(check)
+            if self._tenure is None:
+                self._managing.due_at = now + HEARTBEAT_SECONDS
+            return True
+        if tenure is None or not tenure.claim:
             return False
-        tip = self._cursors[0].tip.point
-        return (
-            tip.log_index == self._node.applied_index
-            and self._restore_point_age_seconds(tip) < HEARTBEAT_SECONDS
-            and not self._is_failing
-        )
-
-    def _restore_point_age_seconds(self, point: RestorePoint) -> float:
-        # Use the absolute value, so that a timestamp in the future counts as old. That
-        # happens when a clock has been set back.
-        return abs(self._source.wall_time_ns() - point.time_ns) / 1e9
-
-    def _record_upload_success(self, point: RestorePoint, at_seconds: float) -> None:
-        self._synced_at, self.last_success_ns = at_seconds, point.time_ns
-        if self._is_failing:
-            self._is_failing, self._upload_at = False, 0.0
-            _log.info("continuous backup has recovered")
-
-    async def _manage_backup_timelines(self) -> None:
-        if self._clock.seconds() < self._manage_at:
-            return
-        try:
-            if self._may_resume:
-                await self._resume_backup_timeline()
-            elif self._abandoned is not None:
-                await self._delete_abandoned_snapshot(self._abandoned)
-            elif not self._cursors or self._needs_new_base_snapshot(self._cursors[0]):
-                await self._start_backup_timeline()
-            elif self._clock.seconds() >= self._maintain_at:
-                await self._verify_and_prune_archive(self._cursors[0])
-        except ArchiveError:
-            self._manage_at = self._clock.seconds() + RETRY_SECONDS
-            raise
-
-    def _needs_new_base_snapshot(self, cursor: _UploadCursor) -> bool:
-        seconds_max = min(TIMELINE_SECONDS_MAX, self._retention_seconds / 2)
-        return (
-            cursor.links >= TIMELINE_LINKS_MAX
-            or cursor.bytes_left < 0
-            or self._restore_point_age_seconds(cursor.start) >= seconds_max
-        )
-
-    async def _resume_backup_timeline(self) -> None:
-        """
-        As a new leader, continue the previous leader's backup if it matches the Raft
-        log.
-        """
-        term, store, call = self._term, self._store, self._base_worker.call
-        await self._source.current_restore_point()
-        names = await call(partial(timelines.timeline_names, store))
-        own = [name for name in names if f"-{self._node.cluster_id:x}-" in name]
-        for name in reversed(own[-_RESUME_TIMELINES_MAX:]):
-            timeline = await call(partial(timelines.read_timeline, store, name))
-            is_own = timeline.is_intact and await self._timeline_matches_raft_log(
-                timeline
-            )
-            if term != self._term:
-                return
-            if is_own:
-                _log.info("continuing backup timeline {name}", name=name)
-                tip, links = timeline.chain[-1], len(timeline.chain)
-                cursor = _UploadCursor(
-                    name, timeline.start_point, tip, links, has_base=True
-                )
-                self._set_upload_cursors([cursor])
-                # Schedule an immediate check that the base snapshot of the continued
-                # backup is still complete.
-                self._maintain_at = 0.0
-            # Consider only the newest backup that has a base snapshot. If this cluster
-            # was created with force-new-cluster, the original cluster may still be
-            # appending to an older backup.
-            if timeline.chain:
-                break
-        self._may_resume = term != self._term
-
-    async def _timeline_matches_raft_log(
-        self, timeline: timelines.BackupTimeline
-    ) -> bool:
-        """
-        Return whether a backup timeline's last entries are in this member's Raft log.
-
-        Entries are compared from the end, back to the last one that holds a request,
-        because a request has a random ID and a timestamp. Equal cluster IDs, indexes
-        and terms prove nothing, since a cluster that is bootstrapped again repeats
-        them.
-        """
-        read = partial(timelines.read_log_segment, self._store, timeline.name)
-        for parent, link in reversed(list(pairwise(timeline.chain))):
-            if parent.point.log_index == link.point.log_index:
-                continue
-            try:
-                entries = await self._base_worker.call(partial(read, link))
-            except KvdError:
-                return False
-            for entry in reversed(entries):
-                if not self._has_applied_entry(entry):
-                    return False
-                if entry.kind is EntryKind.NORMAL:
-                    return True
+        if self._abandoned or now >= self._prune_at:
+            await self._delete_garbage(tenure)
+        if cursor and not cursor.is_broken and now >= self._verify_at:
+            await self._verify(tenure, cursor)
+            return not self._needs_new_base(tenure, cursor)
+        if cursor is None or self._needs_new_base(tenure, cursor):
+            return await self._start_timeline(tenure)
         return False
 
-    def _has_applied_entry(self, entry: Entry) -> bool:
-        log, index = self._source.log, entry.index
-        is_in_log = log.offset < index <= self._node.applied_index
-        return is_in_log and log.slice(index, index) == (entry,)
-
-    async def _start_backup_timeline(self) -> None:
-        term, point = self._term, await self._source.current_restore_point()
-        if term != self._term:
-            return
-        now, nonce = self._clock.seconds(), self._randbelow(1 << 32)
-        base = BaseSnapshotWriter(
-            self._store, point, cluster_id=self._node.cluster_id, nonce=nonce
+    def _needs_new_base(self, tenure: Tenure, cursor: _UploadCursor) -> bool:
+        age_ms = tenure.elapsed_ms - TimelineName.parse(cursor.timeline).elapsed_ms
+        return (
+            cursor.is_broken
+            or cursor.links >= TIMELINE_LINKS_MAX
+            or cursor.bytes_left < 0
+            or age_ms / 1000 >= TIMELINE_SECONDS_MAX
+            or age_ms / 1000 >= self._retention_seconds / 2 > 0
         )
-        cursor = _UploadCursor(base.timeline, point, base.link)
-        self._set_upload_cursors([*self._cursors, cursor])
+
+    async def _verify(self, tenure: Tenure, cursor: _UploadCursor) -> None:
+        """Read back everything that a restore of the current timeline would read."""
+        store, tip, started_at = self._store, cursor.tip.position, self._clock.seconds()
+        # If even listing fails, the archive is unreachable, and a new base cannot help.
+        timeline = await tenure.call(
+            lambda: timelines.read_timeline(store, read_claims(store), cursor.timeline),
+            self._base_worker,
+        )
+        verify = partial(timelines.verify_objects, store, timeline)
+        defect = await tenure.call(verify, self._base_worker)
+        if not defect and timeline.chain[-1].position < tip:
+            defect = "a segment is missing"
+        if not defect and self._source.contradicts(timeline.last):
+            defect = "it has another writer"
+        cursor.is_verified, cursor.is_broken = not defect, bool(defect)
+        if defect:
+            raise ArchiveError(
+                f"timeline {cursor.timeline} cannot be restored: {defect}; starting a "
+                "new one"
+            )
+        self._schedule_verification(started_at)
+
+    def _schedule_verification(self, started_at: float) -> None:
+        now = self._clock.seconds()
+        pause = max((now - started_at) * VERIFY_PAUSE_FACTOR, VERIFY_SECONDS_MIN)
+        self._verify_at = now + min(pause, VERIFY_SECONDS_MAX)
+
+    async def _start_timeline(self, tenure: Tenure) -> bool:
+        await tenure.confirm()
+        if not tenure.claim:
+            return False
+        position, now = tenure.position(), self._clock.seconds()
+        base = BaseSnapshotWriter(
+            self._store,
+            position,
+            cluster_id=self._node.cluster_id,
+            nonce=self._randbelow(1 << 32),
+        )
+        cursor = _UploadCursor(base.timeline, base.link, current_ns=position.time_ns)
+        self._set_cursors(self._current, cursor)
+        self._abandoned = base
         try:
             await self._upload_base_snapshot(base, cursor)
-        finally:
-            self._abandoned = None if cursor.has_base else base
-            # Bring the old backup up to date before switching to the new base snapshot,
-            # so that no point in time falls into a gap between the two.
-            if cursor.has_base and len(self._cursors) > 1:
-                await self._flush_entries()
-            self._set_upload_cursors([it for it in self._cursors if it.has_base][-1:])
-        if cursor.has_base:
-            self._is_forced = False
-            _log.info("started backup timeline {name}", name=base.timeline)
-            self._record_upload_success(cursor.tip.point, max(now, self._synced_at))
+        except ArchiveError:
+            self._set_cursors(self._current)
+            self._managing.due_at = self._clock.seconds() + self._base_retry_seconds
+            # Back off if the attempt leaves a whole snapshot that cannot be deleted.
+            if base.may_be_complete:
+                doubled = 2 * self._base_retry_seconds
+                self._base_retry_seconds = min(doubled, VERIFY_SECONDS_MAX)
+            raise
+        # Bring the old timeline up to date before switching to the new one, so that no
+        # point in time falls into a gap between the two.
+        if self._current and self._next:
+            await self._run_sync()
+        if cursor is not self._next:
+            return False
+        _log.info("started backup timeline {name}", name=base.timeline)
+        cursor.is_verified = True
+        cursor.bytes_left += base.size
+        self._set_cursors(cursor)
+        self._abandoned, self._base_retry_seconds = None, RETRY_SECONDS
+        self._synced_at = max(now, self._synced_at)
+        self._schedule_verification(now)
+        return True
 
     async def _upload_base_snapshot(
         self, base: BaseSnapshotWriter, cursor: _UploadCursor
@@ -395,14 +518,12 @@ class Uploader:
                 await self._upload_snapshot_part(partial(base.write, part))
                 part, size = [], 0
             await deferLater(self._clock, 0)
-            if cursor not in self._cursors:
+            if cursor is not self._next:
                 return
         for step in (partial(base.write, part), base.finish):
-            if cursor not in self._cursors:
+            if cursor is not self._next:
                 return
             await self._upload_snapshot_part(step)
-        cursor.has_base = True
-        cursor.bytes_left += base.size
 
     async def _upload_snapshot_part(self, job: Callable[[], None]) -> None:
         try:
@@ -410,47 +531,28 @@ class Uploader:
         except defer.TimeoutError:
             raise ArchiveError("uploading a base snapshot timed out") from None
 
-    async def _delete_abandoned_snapshot(self, base: BaseSnapshotWriter) -> None:
+    async def _delete_garbage(self, tenure: Tenure) -> None:
         """
-        Delete the parts of an unfinished base snapshot, since the archive may be full.
+        Delete an unfinished base snapshot and expired timelines.
 
-        The deletion runs on the upload thread. It therefore also waits for a hung
+        This runs on the thread that uploads bases. It therefore also waits for a hung
         upload to end, before another snapshot is captured in memory.
         """
-        self._abandoned = None
-        # Ignore a failure to delete old backup objects, so that it never prevents the
-        # next base snapshot.
-        with suppress(ArchiveError):
-            await self._base_worker.call(base.discard)
-            if self._clock.seconds() >= self._maintain_at:
-                self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
-                await self._delete_expired_backups()
-
-    async def _verify_and_prune_archive(self, cursor: _UploadCursor) -> None:
-        """
-        Check that no object of the current backup is missing, and delete expired
-        backups.
-        """
-        self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
-        store, tip, call = self._store, cursor.tip, self._base_worker.call
-        timeline = await call(partial(timelines.read_timeline, store, cursor.timeline))
-        has_base = await call(
-            partial(timelines.has_all_snapshot_parts, store, timeline)
-        )
-        if cursor not in self._cursors:
+        base, self._abandoned = self._abandoned, None
+        call, now = self._base_worker.call, self._clock.seconds()
+        if base:
+            with suppress(ArchiveError):
+                await call(base.discard if self._retention_seconds else lambda: None)
+        if now < self._prune_at or not self._retention_seconds:
             return
-        if not has_base or tip not in timeline.chain:
-            _log.error(
-                "backup timeline {name} has lost objects, or has another writer",
-                name=timeline.name,
-            )
-            self._set_upload_cursors([])
-            return
-        await self._delete_expired_backups()
-
-    async def _delete_expired_backups(self) -> None:
-        cutoff_ns = self._source.wall_time_ns() - int(self._retention_seconds * 1e9)
-        delete = partial(
-            timelines.delete_expired_timelines, self._store, self._node.cluster_id
-        )
-        await self._base_worker.call(partial(delete, cutoff_ns))
+        self._prune_at = now + PRUNE_SECONDS
+        cutoff_ms = tenure.elapsed_ms - int(self._retention_seconds * 1000)
+        deletions = delete_expired(self._store, tenure.claim, cutoff_ms)
+        try:
+            while name := await call(lambda: next(deletions, "")):
+                _log.info("deleted expired backup timeline {name}", name=name)
+        # This leaves the archive restorable, and must not prevent the next base.
+        except ArchiveError as error:
+            self.failures += 1
+            _log.warn("cannot delete expired backups: {error}", error=error)
+            self._prune_at = now + 10 * PRUNE_SECONDS

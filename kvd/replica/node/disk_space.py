@@ -70,6 +70,7 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("cluster", "publish"): _NOTHING,
     ("cluster", "version"): _NOTHING,
     ("cluster", "level"): _NOTHING,
+    ("cluster", "archive"): _NOTHING,
     # Allow membership changes on a nearly full disk, since operators may need to add a
     # member with a larger one.
     (MEMBERSHIP, ""): _QUARTER,

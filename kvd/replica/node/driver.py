@@ -196,8 +196,8 @@ class Driver:
         self.wal_write_count = 0  # The number of completed WAL writes.
         self.last_wal_write_seconds = 0.0
         self.applied_term = 0
-        # The last Raft index that the continuous backup has uploaded, or None if this
-        # member is not uploading. Later entries are kept in memory for it.
+        # The last Raft index that the continuous backup has uploaded, or None if it has
+        # no timeline. Later entries are kept in memory for it.
         self.archived_index: int | None = None
         self.stopped = False
 

@@ -263,7 +263,8 @@ KVD_OPTIONS: Final = (
     kvd_option(
         "backup-retention",
         Milliseconds(minimum_minutes=10),
-        "how far into the past the backup at backup-url can be restored",
+        "how far into the past the backup at backup-url can be restored; 0 never "
+        "deletes anything, as an immutable bucket requires",
     ),
     kvd_option(
         "bump-revision",

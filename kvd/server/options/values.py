@@ -252,8 +252,8 @@ class Milliseconds(ValueType):
 
     def parse(self, text: str) -> int:
         seconds = _parse_duration(text)
-        if 0 <= seconds < 60 * self.minimum_minutes:
-            raise ValueError(f"expected at least {self.minimum_minutes}m")
+        if 0 < seconds < 60 * self.minimum_minutes:
+            raise ValueError(f"expected at least {self.minimum_minutes}m, or 0")
         if seconds < 0:
             raise ValueError("expected a non-negative duration")
         # Never round a positive duration down to 0 ms, because 0 disables some options.

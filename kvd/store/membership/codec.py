@@ -12,13 +12,14 @@ promoted automatically, and ``"readReplica": true`` a read replica. A member tha
 autopilot has ``clusterSize``, and ``"stopping": true`` once it has announced a
 shutdown.
 
-A request is ``{"publish": record}`` (peer URLs are ignored), ``{"version": "3.4.0"}``
-or ``{"level": 2}``.
+A request is ``{"publish": record}`` (peer URLs are ignored), ``{"version": "3.4.0"}``,
+``{"level": 2}`` or ``{"archive": [claim IDs], "expected": [claim IDs]}``.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from typing import Any
 
 from kvd.errors import ErrorCode, RequestError
@@ -210,3 +211,19 @@ def encode_version_request(version: str) -> bytes:
 def encode_feature_level_request(feature_level: int) -> bytes:
     """Encode a request to raise the feature level, provided all members support it."""
     return dump_json({"level": feature_level})
+
+
+def encode_archive_claims_request(expected: Sequence[str], ids: Sequence[str]) -> bytes:
+    """Encode a compare-and-swap of the cluster's claims on its backup archive."""
+    return dump_json({"archive": list(ids), "expected": list(expected)})
+
+
+def claim_ids_from_json(ids: object) -> tuple[str, ...]:
+    """
+    Parse a list of claim IDs.
+
+    :raises RequestError: if it is not a list of strings.
+    """
+    if isinstance(ids, list) and all(isinstance(item, str) for item in ids):
+        return tuple(ids)
+    raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode archive claims")

@@ -10,7 +10,8 @@ level  features added
 4      v3 users and roles
 5      key imports with revisions; lease owners; revision bumps after restore;
        hashed login tokens;
-       ``max-learners``; autopilot's member attributes and demotions; read replicas
+       ``max-learners``; autopilot's member attributes and demotions; read replicas;
+       claims on a backup archive
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -41,6 +42,8 @@ LEARNER_LIMIT: Final = 5
 AUTOPILOT: Final = 5
 
 READ_REPLICAS: Final = 5
+
+ARCHIVE_CLAIMS: Final = 5
 
 NEWEST: Final = IMPORTS
 """The highest feature level that this release supports."""

@@ -10,7 +10,13 @@ import attrs
 from kvd.errors import RequestError, StorageError, UpgradeRequired
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership import codec
-from kvd.store.membership.feature_level import AUTOPILOT, FIRST, NEWEST, READ_REPLICAS
+from kvd.store.membership.feature_level import (
+    ARCHIVE_CLAIMS,
+    AUTOPILOT,
+    FIRST,
+    NEWEST,
+    READ_REPLICAS,
+)
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.state_machine import (
     EmulatedV2Write,
@@ -40,6 +46,8 @@ class ClusterMachine(V2WriteSourceBase):
     :ivar version: the cluster version, or empty if it has not been decided.
     :ivar feature_level: determines the permitted log entry and snapshot formats. It
         never decreases.
+    :ivar archive_claims: the IDs of the claims with which the cluster proves that it
+        owns its backup archive (``docs/design/backup.rst``).
     :param feature_level_max: the highest feature level that this member supports. Its
         only effect is that a higher level raises :class:`UpgradeRequired`.
     """
@@ -56,6 +64,7 @@ class ClusterMachine(V2WriteSourceBase):
         self.former: dict[int, MemberRecord] = {}
         self.version = ""
         self.feature_level = FIRST
+        self.archive_claims: tuple[str, ...] = ()
 
     # -- Queries -----------------------------------------------------------------------
 
@@ -215,11 +224,12 @@ class ClusterMachine(V2WriteSourceBase):
         """
         Apply a request that changes cluster metadata, but not the set of members.
 
-        It publishes a member's name and URLs, or raises the cluster version or feature
-        level.
+        It publishes a member's name and URLs, raises the cluster version or feature
+        level, or replaces the archive claims.
 
         :returns: a MemberRecord or RejectedChange for a publish request, the resulting
-            version or feature level, or a RequestError for a malformed request.
+            version or feature level, whether the claims were replaced, or a
+            RequestError for a malformed request.
         :raises UpgradeRequired: if this member does not support the new feature level.
             The state is then unchanged.
         """
@@ -234,9 +244,17 @@ class ClusterMachine(V2WriteSourceBase):
                     return self._increase_cluster_version(version)
                 case {"level": int(level)}:
                     return self._increase_feature_level(level)
+                case {"archive": ids, "expected": expected}:
+                    return self._swap_archive_claims(expected, ids)
         except RequestError as error:
             return error
         return RequestError(300, "undecodable cluster request")
+
+    def _swap_archive_claims(self, expected: object, ids: object) -> bool:
+        if self.feature_level < ARCHIVE_CLAIMS or expected != list(self.archive_claims):
+            return False
+        self.archive_claims = codec.claim_ids_from_json(ids)
+        return True
 
     def _apply_member_attributes(
         self, published: MemberRecord
@@ -307,6 +325,8 @@ class ClusterMachine(V2WriteSourceBase):
             "removed": [f"{id_:x}" for id_ in sorted(self.removed)],
             "version": self.version,
         }
+        if self.archive_claims:
+            document["archive"] = list(self.archive_claims)
         data = codec.dump_json(
             document | codec.feature_level_as_json(self.feature_level)
         )
@@ -338,6 +358,7 @@ class ClusterMachine(V2WriteSourceBase):
                     self._check_feature_level(feature_level)
                     records = [codec.record_from_json(document) for document in members]
                     removed_ids = frozenset(int(id_, 16) for id_ in removed)
+                    claim_ids = codec.claim_ids_from_json(others.get("archive", []))
                 case _:
                     raise StorageError("the snapshot's cluster section is corrupt")
         except (RequestError, ValueError, TypeError):
@@ -348,6 +369,7 @@ class ClusterMachine(V2WriteSourceBase):
             self.removed = removed_ids
             self.version = decided
             self.feature_level = feature_level
+            self.archive_claims = claim_ids
             self._writes.clear()
 
         return install_state

@@ -8,10 +8,12 @@ from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import Observation
 
 
-def observed(state, lag):
+def observed(state, lag, *, restorable=60, failing=0):
     metrics = {("etcd_server_is_learner", ()): state == "learner"}
     if lag is not None:
         metrics["kvd_backup_lag_seconds", ()] = lag
+        metrics["kvd_backup_last_success_timestamp_seconds", ()] = restorable
+        metrics["kvd_backup_failing", ()] = failing
     return Observation(member=Member("1"), at_seconds=0, state=state, metrics=metrics)
 
 
@@ -36,3 +38,19 @@ def test_backup_check_reports_a_lagging_backup_or_missing_backup_configuration(
 def test_learner_needs_no_backup_url():
     members = [observed("leader", 1), observed("learner", None)]
     assert [finding.level for finding in check_backup(members)] == [Level.OK]
+
+
+@pytest.mark.parametrize(
+    ("state", "restorable", "failing", "level"),
+    [
+        ("leader", 0, 0, Level.WARNING),
+        ("leader", 0, 1, Level.PROBLEM),
+        ("leader", 60, 1, Level.WARNING),
+        ("follower", 60, 1, Level.WARNING),
+    ],
+)
+def test_backup_without_lag_is_not_ok_if_it_is_unverified_or_failing(
+    state, restorable, failing, level
+):
+    member = observed(state, 0, restorable=restorable, failing=failing)
+    assert [finding.level for finding in check_backup([member])] == [level]

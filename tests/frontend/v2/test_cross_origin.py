@@ -24,6 +24,7 @@ WRITES = [
     ("PUT", "/v2/auth/users/ann"),
     ("DELETE", "/v2/auth/enable"),
     ("PUT", "/config/local/log"),
+    ("POST", "/backup/take-over"),
     ("GET", "/new"),
 ]
 

@@ -7,9 +7,8 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import deferLater
 
 from kvd.config import Config
-from kvd.replica.archive.replay import LATEST, choose_backup_timeline, replay
+from kvd.replica.archive.replay import LATEST, restore
 from kvd.replica.archive.stores import ArchiveError
-from kvd.replica.archive.timelines import read_timelines
 from kvd.server import components
 from kvd.store.state_machine import run_to_completion
 from kvd.testing import InMemoryCluster
@@ -20,7 +19,8 @@ class MemoryStore:
     """
     An ``ObjectStore`` that fails on request, and checks that objects are immutable.
 
-    :ivar fault: ``down``, or ``timeout`` to store objects but report a failure.
+    :ivar fault: ``down``, ``unreadable``, or ``timeout`` to store objects but report a
+        failure.
     """
 
     def __init__(self):
@@ -40,6 +40,7 @@ class MemoryStore:
         return [name for parent, name in self.objects if parent == directory]
 
     def get(self, directory, name):
+        self._check("down", "unreadable")
         if (directory, name) not in self.objects:
             raise ArchiveError(f"{name} not found")
         return self.objects[directory, name]
@@ -53,10 +54,8 @@ class MemoryStore:
         for name in names:
             del self.objects[directory, name]
 
-    def recover(self, target=LATEST):
-        return replay(
-            self, choose_backup_timeline(read_timelines(self), target), target
-        )
+    def recover(self, target=LATEST, timeline=""):
+        return restore(self, target, timeline).state
 
 
 def checksum(holder):
@@ -79,6 +78,14 @@ class BackedUp:
 
     def now(self):
         return self.leader.environment.wall_time_ns()
+
+    def shift_clock(self, seconds):
+        for member in self.cluster.members:
+            member._host.clock._epoch_ns += seconds * 10**9
+
+    def take_over(self, member=0):
+        url = f"{self.cluster.endpoints[member]}/backup/take-over"
+        return self.run(self.cluster.http.post(url)).code
 
     def write(self, count=1, value="v"):
         for number in range(count):

@@ -74,6 +74,16 @@ def test_backup_list_and_verify_commands_report_a_missing_log_segment(live, stor
     assert kvctl("verify", "--offline", URL)[0] == 1
 
 
+def test_backup_list_command_reports_a_missing_part_of_the_base_snapshot(live, store):
+    store.delete(read_timelines(store)[0].name, ["00000000.part"])
+    assert "a part of its base snapshot is missing" in kvctl("list", URL)[1]
+
+
+def test_backup_is_not_saved_into_a_continuous_backup(live):
+    status, output = kvctl("save", URL)
+    assert (status, "only its owner writes" in output) == (1, True)
+
+
 def test_backup_saved_to_an_archive_can_be_restored(live, store):
     store.objects.clear()
     assert kvctl("save", URL)[0] == 0

@@ -6,15 +6,16 @@ from datetime import datetime
 import pytest
 
 from kvd.client.v3 import prefix
-from kvd.replica.archive.replay import LATEST, RecoveryTarget, choose_backup_timeline
+from kvd.replica.archive.claims import DIRECTORY, NO_CLAIM, Claim
+from kvd.replica.archive.replay import RecoveryTarget, restore
+from kvd.replica.archive.retention import delete_expired
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.timelines import (
-    BackupTimeline,
     BaseSnapshotWriter,
-    HashChainLink,
+    Position,
     RestorePoint,
-    delete_expired_timelines,
     read_timelines,
+    save_snapshot,
     timeline_names,
     upload_log_entries,
 )
@@ -85,7 +86,7 @@ def test_corrupt_archive_object_is_reported_with_the_last_restorable_time(
         live.write(1, str(number))
         live.advance(1)
         states.append(checksum(live.leader))
-    intact = dict(store.objects)
+    intact = {key: data for key, data in store.objects.items() if key[0] != DIRECTORY}
     segments = sorted(key for key in intact if key[1].endswith(".log"))
     assert len(segments) == 4
     for key, data in intact.items():
@@ -111,86 +112,124 @@ def test_restore_fails_if_replay_does_not_reach_the_revision_recorded_in_the_bac
 ):
     start()
     (timeline,) = read_timelines(store)
-    wrong = timeline.end._replace(revision=9)
+    wrong = timeline.last._replace(revision=9)
     upload_log_entries(store, timeline.name, timeline.chain[-1], (), wrong)
     with pytest.raises(ArchiveError, match="does not lead to"):
         store.recover()
 
 
-def timeline(cluster, times, revisions, *, has_base=True):
-    points = [
-        RestorePoint(r, r, t * SECOND) for r, t in zip(revisions, times, strict=True)
-    ]
-    chain = tuple(HashChainLink(point, "", "") for point in points if has_base)
-    return BackupTimeline(f"{times[0]}-{cluster}-0", chain, points[-1])
-
-
-PRODUCTION = timeline("a", (0, 100), (1, 50))
-RESTORED = timeline("b", (200, 300), (9000, 9050))
-
-
-@pytest.mark.parametrize(
-    ("other", "target", "is_chosen"),
-    [
-        (RESTORED, LATEST, True),
-        (RESTORED, RecoveryTarget("time_ns", 50 * SECOND), False),
-        (RESTORED, RecoveryTarget("revision", 20), False),
-        (timeline("a", (90, 100), (45, 50), has_base=False), LATEST, False),
-        (timeline("a", (90, 110), (45, 60), has_base=False), LATEST, True),
-        (timeline("a", (90, 110), (45, 60)), LATEST, True),
-    ],
-)
-def test_restore_picks_the_backup_that_covers_the_requested_restore_point(
-    other, target, is_chosen
+def test_restore_to_a_revision_includes_later_writes_that_did_not_change_it(
+    start, store
 ):
-    chosen = choose_backup_timeline([PRODUCTION, other], target)
-    assert chosen is (other if is_chosen else PRODUCTION)
+    live = start()
+    revision = live.run(live.v3.put("key", "value"))
+    live.advance(1.2)
+    live.run(live.v2.set("/config", "1"))
+    live.run(live.v3.call("auth/user/add", {"name": "ann", "password": "p"}))
+    expected = checksum(live.leader)
+    live.run(live.v3.delete(prefix("key")))
+    live.advance(1.2)
+    assert checksum(store.recover(RecoveryTarget("revision", revision))) == expected
 
 
-@pytest.mark.parametrize(
-    ("other", "target"),
-    [
-        (timeline("a", (200, 300), (1, 2)), LATEST),  # bootstrapped again
-        (timeline("a", (200, 300), (1, 80)), RecoveryTarget("revision", 20)),
-        (timeline("b", (200, 300), (1, 2)), LATEST),
-        (timeline("b", (40, 60), (9000, 9001)), LATEST),  # a test restore
-        (timeline("b", (40, 60), (9000, 9001)), RecoveryTarget("time_ns", 50 * SECOND)),
-    ],
-)
-def test_restore_does_not_silently_choose_between_backups_of_unrelated_clusters(
-    other, target
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("seconds", [-2 * 86_400, 30 * 86_400])
+def test_wrong_clock_makes_only_its_own_period_unrestorable_by_time(
+    start, store, seconds, restarts
 ):
+    live, moments = start(), []
+    for shift in (0, seconds, -seconds):
+        if restarts:
+            member = live.cluster.leader
+            member.stop()
+            member.restart()
+        live.shift_clock(shift)
+        live.advance(2)
+        moments.append((live.now(), checksum(live.leader)))
+        live.write()
+        live.advance(2)
+    for time_ns, expected in moments[::2]:
+        assert checksum(store.recover(RecoveryTarget("time_ns", time_ns))) == expected
+    with pytest.raises(ArchiveError, match="does not cover"):
+        store.recover(RecoveryTarget("time_ns", moments[1][0] - seconds * SECOND))
+
+
+def test_time_that_the_clock_showed_twice_is_rejected(start, store):
+    live = start()
+    target = RecoveryTarget("time_ns", live.now() + 3 * SECOND)
+    for _ in range(2):
+        live.advance(5)
+        live.write()
+        live.advance(1.2)
+        live.shift_clock(-6)
+    with pytest.raises(ArchiveError, match="use --to-revision"):
+        store.recover(target)
+
+
+def test_write_through_a_member_with_a_slow_clock_is_not_restored_too_early(
+    start, store
+):
+    live = start(3)
+    follower = next(it for it in live.cluster.members if not it.is_leader)
+    follower._host.clock._epoch_ns -= 5 * SECOND
+    live.advance(10)
+    target, expected = RecoveryTarget("time_ns", live.now()), checksum(live.leader)
+    live.run(live.cluster.v3_client(follower).put("a", "mistake"))
+    live.advance(1.2)
+    assert checksum(store.recover(target)) == expected
+
+
+def test_restore_reports_the_highest_revision_or_v2_index_beyond_its_target(
+    start, store
+):
+    live = start()
+    live.write(3)
+    live.advance(1.2)
+    restored = restore(store, RecoveryTarget("revision", 2))
+    assert restored.point.revision == 2
+    assert restored.highest.revision == live.leader.v2.revision > 4
+
+
+@pytest.mark.parametrize(("cluster_id", "index"), [(1, 4), (2, 6)])
+def test_restore_does_not_choose_between_saved_backups_of_different_histories(
+    store, cluster_id, index
+):
+    save_snapshot(store, RestorePoint(5, 5, SECOND), 1, [b""])
+    save_snapshot(store, RestorePoint(5, index, SECOND), cluster_id, [b""])
     with pytest.raises(ArchiveError, match="different histories"):
-        choose_backup_timeline([PRODUCTION, other], target)
+        store.recover()
 
 
-@pytest.mark.parametrize("cluster", ["a", "b"])
-def test_restore_does_not_prefer_a_new_empty_clusters_backup_to_the_lost_clusters(
-    cluster,
-):
-    first = timeline(cluster, (200, 300), (1, 80))
-    second = timeline(cluster, (310, 400), (85, 90))
-    for found in ([PRODUCTION, first], [PRODUCTION, first, second]):
-        with pytest.raises(ArchiveError, match="different histories"):
-            choose_backup_timeline(found, LATEST)
-    restored = timeline("c", (500, 600), (9000, 9050))
-    assert (
-        choose_backup_timeline([PRODUCTION, first, second, restored], LATEST)
-        is restored
-    )
+CLAIM = Claim("0001.00000001.a", NO_CLAIM, 1, 0)
 
 
-def stored(store, start, end, *, cluster=1, has_base=True):
-    base = BaseSnapshotWriter(
-        store, RestorePoint(1, 1, start * SECOND), cluster_id=cluster, nonce=0
-    )
+def stored(store, start, end, *, has_base=True, claim=CLAIM.id):
+    store.put(DIRECTORY, CLAIM.name, b"")
+    first, last = (Position(it, it, time_ns=1, claim=claim) for it in (start, end))
+    base = BaseSnapshotWriter(store, first, cluster_id=1, nonce=0)
     base.write([b"snapshot"])
     if has_base:
         base.finish()
-    upload_log_entries(
-        store, base.timeline, base.link, (), RestorePoint(1, 1, end * SECOND)
-    )
+    upload_log_entries(store, base.timeline, base.link, (), last)
     return base.timeline
+
+
+@pytest.mark.parametrize("is_newer", [False, True])
+def test_timeline_without_a_base_fails_the_restore_only_if_it_has_newer_writes(
+    start, store, is_newer
+):
+    live = start()
+    last = read_timelines(store)[0].last
+    end = last._replace(log_index=last.log_index + is_newer, elapsed_ms=9000)
+    base = BaseSnapshotWriter(
+        store, end, cluster_id=live.leader.node.cluster_id, nonce=0
+    )
+    upload_log_entries(store, base.timeline, base.link, (), end)
+    if is_newer:
+        with pytest.raises(ArchiveError, match="base snapshot is missing"):
+            store.recover()
+    else:
+        assert checksum(store.recover()) == checksum(live.leader)
 
 
 @pytest.mark.parametrize(
@@ -200,27 +239,35 @@ def stored(store, start, end, *, cluster=1, has_base=True):
         (150, {"start": 30, "end": 40}, False),
         (20, {"start": 110, "end": 200}, False),
         (20, {"start": 30, "end": 200, "has_base": False}, False),
-        (20, {"start": 30, "end": 200, "cluster": 2}, False),
     ],
 )
 def test_expired_backup_is_deleted_only_if_a_newer_intact_backup_exists(
     store, old_end, successor, is_deleted
 ):
-    foreign = stored(store, 1, 2, cluster=3)
-    old, new = stored(store, 10, old_end), stored(store, **successor)
-    delete_expired_timelines(store, 1, cutoff_ns=100 * SECOND)
-    assert timeline_names(store) == [foreign, *[old] * (not is_deleted), new]
+    saved = stored(store, 1, 2, claim=NO_CLAIM)
+    old = stored(store, 10, old_end)
+    new = stored(store, **successor), stored(store, 200, 300)
+    assert list(delete_expired(store, CLAIM.id, 100)) == [old] * is_deleted
+    assert timeline_names(store) == [saved, *[old] * (not is_deleted), *new]
 
 
+@pytest.mark.parametrize("victim", [1, 2])
 @pytest.mark.parametrize("suffix", [".part", ".base"])
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_expired_backup_is_kept_if_the_next_backup_has_a_corrupt_base_snapshot(
-    store, suffix, damage
+def test_expired_backup_is_kept_unless_two_later_ones_pass_verification(
+    store, suffix, damage, victim
 ):
-    old, new = stored(store, 10, 20), stored(store, 30, 200)
-    (key,) = (it for it in store.objects if it[0] == new and it[1].endswith(suffix))
+    names = [stored(store, *span) for span in ((10, 20), (30, 200), (200, 300))]
+    (key,) = (
+        it for it in store.objects if it[0] == names[victim] and it[1].endswith(suffix)
+    )
     store.objects[key] = DAMAGE[damage](store.objects[key])
     if damage == "missing":
         del store.objects[key]
-    delete_expired_timelines(store, 1, cutoff_ns=100 * SECOND)
-    assert timeline_names(store) == [old, new]
+    assert list(delete_expired(store, CLAIM.id, 100)) == []
+
+
+def test_only_the_holder_of_the_newest_claim_deletes_backups(store):
+    names = [stored(store, start, start + 10) for start in (10, 20, 30)]
+    assert list(delete_expired(store, "0001.00000001.9", 100)) == []
+    assert list(delete_expired(store, CLAIM.id, 100)) == names[:1]

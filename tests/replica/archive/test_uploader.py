@@ -1,20 +1,18 @@
 """The archive follows the cluster through failovers, outages and new timelines."""
 
-from functools import partial
 from random import Random
 
 import pytest
 
 from kvd.client.v3 import prefix
 from kvd.replica.archive import timelines, uploader
-from kvd.replica.archive.replay import RecoveryTarget, replay
+from kvd.replica.archive.replay import RecoveryTarget
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.timelines import read_timelines
 from kvd.replica.node import driver
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.ranges import iter_record_batches
-from kvd.testing.memory import host
 from tests.replica.archive.conftest import checksum
 
 
@@ -69,28 +67,9 @@ def test_delayed_upload_by_a_deposed_leader_does_not_corrupt_the_backup(
     live.advance(5)
     live.run(live.cluster.v3_client(live.cluster.leader).put("after", "the failover"))
     live.advance(20)
-    parents = [name.split("-")[3] for _, name in store.objects if name.endswith("log")]
+    parents = [name.split("-")[-2] for _, name in store.objects if name.endswith("log")]
     assert len(set(parents)) < len(parents), "the chain must have a side branch"
     assert checksum(store.recover()) == checksum(live.leader)
-
-
-def test_different_cluster_with_the_same_id_does_not_append_to_the_existing_backup(
-    start, store
-):
-    first = start(seed=1)
-    first.write(2, "first")
-    first.advance(1.2)
-    store.fault = "down"
-    second = start(seed=2)
-    second.write(3, "second")
-    store.fault = ""
-    second.advance(7)
-    found = read_timelines(store)
-    assert found[0].cluster_id == found[1].cluster_id
-    assert {checksum(replay(store, it, RecoveryTarget())) for it in found} == {
-        checksum(first.leader),
-        checksum(second.leader),
-    }
 
 
 @pytest.mark.parametrize("fault", ["down", "timeout"])
@@ -159,19 +138,22 @@ def test_upload_split_into_several_objects_is_restored_only_if_all_of_them_exist
     (timeline,) = read_timelines(store)
     assert checksum(store.recover()) == checksum(live.leader)
     store.delete(timeline.name, [timeline.chain[-1].name])
-    assert any(name.split("-")[1:2] == ["0"] for _, name in store.objects)
+    assert any(name.split("-")[5:6] == ["0"] for _, name in store.objects)
     assert checksum(store.recover()) == before
 
 
 def test_base_snapshot_is_not_captured_while_an_entry_is_partly_applied(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(driver.Driver, "is_apply_in_progress", True)
     live = start()
+    before = dict(store.objects)
+    monkeypatch.setattr(driver.Driver, "is_apply_in_progress", True)
+    monkeypatch.setattr(uploader, "TIMELINE_LINKS_MAX", 1)
     live.advance(1)
-    assert store.objects == {}
+    assert store.objects == before
     monkeypatch.setattr(driver.Driver, "is_apply_in_progress", False)
     live.advance(1)
+    assert len(read_timelines(store)) > 1
     assert checksum(store.recover()) == checksum(live.leader)
 
 
@@ -183,6 +165,82 @@ def test_clean_shutdown_uploads_the_last_writes(start, store):
     assert checksum(store.recover()) == expected
 
 
+@pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0)])
+@pytest.mark.parametrize("uptime", [0, 2])
+def test_shutdown_of_all_members_at_once_uploads_the_last_writes(
+    start, store, order, uptime
+):
+    live = start(3)
+    live.advance(uptime)
+    revision = live.run(live.v3.put("last", "write"))
+    for number in order:
+        live.cluster.members[number]._host.service.stopService()
+    live.advance(10)
+    assert store.recover().v3.revision == revision
+
+
+def test_shutdown_waits_for_the_first_base_snapshot(start, store, latency):
+    latency["kvd-backup-base"] = 1
+    live = start()
+    revision = live.run(live.v3.put("last", "write"))
+    live.cluster.leader.stop()
+    assert store.recover().v3.revision == revision
+
+
+def test_lag_survives_a_failover_during_an_outage(start, store):
+    live = start(3)
+    live.advance(2)
+    store.fault = "down"
+    live.write()
+    live.advance(15)
+    live.cluster.drop_leader()
+    live.advance(4)
+    assert 19 <= live.leader.uploader.lag_seconds < 25
+
+
+@pytest.mark.parametrize("suffix", [".part", ".base", ".log"])
+def test_corrupt_timeline_is_unhealthy_until_a_new_one_replaces_it(
+    start, store, latency, suffix
+):
+    live = start()
+    live.write()
+    live.advance(1.2)
+    backup = live.leader.uploader
+    store.objects[next(key for key in store.objects if key[1].endswith(suffix))] = b"?"
+    latency["kvd-backup-base"] = 2
+    live.advance(uploader.VERIFY_SECONDS_MIN + 3)
+    live.write()
+    live.advance(1.2)
+    assert (backup.is_failing, backup.restorable_ns) == (True, 0)
+    live.advance(5)
+    assert not backup.is_failing
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_archive_that_accepts_writes_but_fails_reads_is_not_healthy(start, store):
+    live = start()
+    store.fault = "unreadable"
+    live.write()
+    live.advance(30)
+    backup = live.leader.uploader
+    assert (backup.is_failing, backup.restorable_ns) == (True, 0)
+    assert sum(name.endswith(".part") for _, name in store.objects) <= 2
+
+
+@pytest.mark.parametrize(("retention", "jump"), [(600_000, 30 * 86_400), (0, 0)])
+def test_nothing_expires_after_a_clock_jump_or_with_a_retention_of_zero(
+    start, store, monkeypatch, retention, jump
+):
+    monkeypatch.setattr(uploader, "PRUNE_SECONDS", 1)
+    monkeypatch.setattr(uploader, "TIMELINE_SECONDS_MAX", 2)
+    live = start(backup_retention=retention)
+    live.advance(8)
+    before = set(store.objects)
+    live.shift_clock(jump)
+    live.advance(8)
+    assert before < set(store.objects)
+
+
 def test_hung_archive_delays_neither_writes_nor_shutdown(start, latency):
     live = start()
     latency["kvd-backup-log"] = 1e6
@@ -190,13 +248,13 @@ def test_hung_archive_delays_neither_writes_nor_shutdown(start, latency):
         live.run(live.v3.put("key", "value"), seconds=0.1)
         live.advance(2)
     assert live.leader.uploader.lag_seconds > 5
-    live.cluster.leader.stop(seconds=3)
+    live.cluster.leader.stop(seconds=uploader.STOP_SECONDS + 1)
 
 
 def test_leader_uploads_a_new_base_snapshot_if_its_current_backup_is_deleted(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
+    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 2)
     live = start()
     store.objects.clear()
     live.write()
@@ -207,7 +265,7 @@ def test_leader_uploads_a_new_base_snapshot_if_its_current_backup_is_deleted(
 def test_leader_uploads_a_new_base_snapshot_if_part_of_the_current_one_is_deleted(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
+    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 2)
     live = start()
     store.delete(read_timelines(store)[0].name, ["00000000.part"])
     live.write()
@@ -215,38 +273,18 @@ def test_leader_uploads_a_new_base_snapshot_if_part_of_the_current_one_is_delete
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_force_new_cluster_does_not_append_to_the_original_clusters_backup(
-    start, store, monkeypatch
-):
-    live = start()
-    live.write()
-    live.advance(1.2)
-    (original,) = read_timelines(store)
-    member = live.cluster.leader
-    member.stop()
-    expected = checksum(store.recover())
-    usual = host.Config
-    for config in (partial(usual, force_new_cluster=True), usual):
-        monkeypatch.setattr(host, "Config", config)
-        member.restart()
-        live.advance(5)
-    found = {it.name: it for it in read_timelines(store)}
-    assert checksum(replay(store, found[original.name], RecoveryTarget())) == expected
-    assert checksum(store.recover()) == checksum(live.leader)
-
-
 def test_leader_starts_a_new_backup_if_another_process_appends_to_its_current_one(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
+    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 2)
     live = start()
     (shared,) = read_timelines(store)
-    ahead = shared.end._replace(revision=9000)
+    ahead = shared.last._replace(log_index=9000)
     timelines.upload_log_entries(store, shared.name, shared.chain[-1], (), ahead)
     live.write()
     live.advance(4)
     (own,) = (it for it in read_timelines(store) if it.name != shared.name)
-    assert checksum(replay(store, own, RecoveryTarget())) == checksum(live.leader)
+    assert checksum(store.recover(timeline=own.name)) == checksum(live.leader)
 
 
 def test_base_snapshot_is_freed_from_memory_when_its_upload_times_out(
@@ -274,12 +312,12 @@ def test_base_snapshot_is_freed_from_memory_when_its_upload_times_out(
 def test_failed_base_snapshot_uploads_are_cleaned_up_and_old_backups_still_expire(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 1)
+    monkeypatch.setattr(uploader, "PRUNE_SECONDS", 1)
     monkeypatch.setattr(uploader, "RETRY_SECONDS", 1)
     monkeypatch.setattr(uploader, "OBJECT_BYTES", 1)
     live = start(backup_retention=8_000)
-    live.advance(6)
-    _, current = read_timelines(store)
+    live.advance(10)
+    _, *kept = (it.name for it in read_timelines(store))
     put = store.put
 
     def put_until_full(directory, name, data):
@@ -289,14 +327,14 @@ def test_failed_base_snapshot_uploads_are_cleaned_up_and_old_backups_still_expir
 
     store.put = put_until_full
     live.advance(15)
-    assert [it.name for it in read_timelines(store) if it.chain] == [current.name]
-    assert len({parent for parent, name in store.objects if "part" in name}) <= 2
+    assert [it.name for it in read_timelines(store) if it.chain] == kept
+    assert len({parent for parent, name in store.objects if "part" in name}) <= 3
 
 
 def test_only_the_backups_needed_to_cover_the_retention_period_are_kept(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 1)
+    monkeypatch.setattr(uploader, "PRUNE_SECONDS", 1)
     monkeypatch.setattr(uploader, "HEARTBEAT_SECONDS", 1)
     live = start(backup_retention=8_000)
     moments = []

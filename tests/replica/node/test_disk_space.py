@@ -64,6 +64,7 @@ SAMPLES = [
     ("cluster", "publish", codec.encode_publish_request(1, "m1", (), 1, 1)),
     ("cluster", "version", codec.encode_version_request("3.4.0")),
     ("cluster", "level", codec.encode_feature_level_request(2)),
+    ("cluster", "archive", codec.encode_archive_claims_request([], ["a"])),
     (MEMBERSHIP, "", b""),
     (checksums.NAME, "", checksums.CHECK_REQUEST),
     *(
@@ -112,6 +113,7 @@ def test_every_proposal_type_has_a_defined_free_disk_space_requirement():
         "encode_publish_request": "publish",
         "encode_version_request": "version",
         "encode_feature_level_request": "level",
+        "encode_archive_claims_request": "archive",
     }
     assert {kind for name, kind in REQUIRED_SPACE_BY_PROPOSAL if name == "cluster"} == {
         wire_names.get(name, name.removeprefix("encode_"))

@@ -1,0 +1,68 @@
+"""Deletes the expired timelines of a backup archive, without reading a wall clock."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from kvd.replica.archive import claims
+from kvd.replica.archive.stores import ObjectStore
+from kvd.replica.archive.timelines import (
+    BackupTimeline,
+    TimelineName,
+    read_timeline,
+    timeline_names,
+    verify_objects,
+)
+
+VERIFIED_TIMELINES_MIN: Final = 2
+"""How many later timelines must pass verification before one is deleted."""
+
+
+def delete_expired(store: ObjectStore, claim_id: str, cutoff_ms: int) -> Iterator[str]:
+    """
+    Delete the timelines that no restore to the cutoff or later needs; yield each name.
+
+    A timeline is deleted only if it ended before the cutoff, and a later, verified one
+    had started by then. The last timeline before an outage therefore survives. Saved
+    backups are never deleted.
+
+    :param claim_id: the caller's claim. Nothing is deleted unless it is still valid.
+    :param cutoff_ms: the start of the retention period, in the archive's running time.
+    """
+    names = [it for it in timeline_names(store) if TimelineName.parse(it).generation]
+    old = [it for it in names if TimelineName.parse(it).elapsed_ms <= cutoff_ms]
+    if len(old) <= 1:
+        return
+    read = partial(read_timeline, store, claims.read_claims(store))
+    expired = [it for it in map(read, old[:-1]) if it.last.elapsed_ms < cutoff_ms]
+    if not expired:
+        return
+    # Verifying means downloading, so stop as soon as there are enough timelines.
+    is_restorable = partial(_is_restorable, store)
+    successor = next(filter(is_restorable, map(read, reversed(old[1:]))), None)
+    if successor is None:
+        return
+    later = filter(is_restorable, map(read, names[len(old) :]))
+    kept = [successor, *islice(later, VERIFIED_TIMELINES_MIN - 1)]
+    all_claims = claims.read_claims(store)
+    if not all_claims or all_claims[0].id != claim_id:
+        return
+    for timeline in reversed([it for it in expired if it.name < successor.name]):
+        if len(kept) < VERIFIED_TIMELINES_MIN:
+            kept += filter(is_restorable, [timeline])
+            continue
+        # Delete the object that marks the base snapshot as complete first, so that an
+        # interrupted deletion leaves no timeline that looks restorable.
+        store.delete(timeline.name, [link.name for link in timeline.chain[:1]])
+        store.delete(timeline.name, store.list_objects(timeline.name))
+        yield timeline.name
+    start_ms = TimelineName.parse(names[0]).elapsed_ms
+    if unused := [it.name for it in all_claims if it.elapsed_ms < start_ms][1:]:
+        store.delete(claims.DIRECTORY, [it for it in unused if it < claim_id])
+
+
+def _is_restorable(store: ObjectStore, timeline: BackupTimeline) -> bool:
+    return timeline.is_intact and not verify_objects(store, timeline)
