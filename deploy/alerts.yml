@@ -12,6 +12,23 @@ groups:
           description: >-
             Check the server log of this member and the health of the others. A
             three-member cluster tolerates one failure, but not two.
+      - alert: KvdTooFewVoters
+        expr: count without (peer_urls) (kvd_voter) < kvd_cluster_size
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} has only {{ $value }} voters"
+          description: >-
+            The cluster tolerates fewer failures than cluster-size implies. Start the
+            missing members, and look for "autopilot: waiting" in their logs.
+      - alert: KvdClusterIdChanged
+        expr: count without (cluster_id) (last_over_time(kvd_cluster_id[1d])) > 1
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} belongs to a different cluster than before"
+          description: >-
+            The cluster was restored or bootstrapped again within the last day. Unless
+            that was intended, check its data and whether authentication is enabled.
       - alert: KvdLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total[15m]) > 3
         labels: {severity: ticket}

@@ -90,6 +90,33 @@ def test_alerting_rules_are_accepted_by_prometheus(tmp_path):
     promtool_accepts(ALERTS, tmp_path)
 
 
+def test_membership_alerts_fire_only_for_the_affected_member(tmp_path):
+    require(not missing_tools("promtool"), "promtool (Debian: prometheus)")
+    series = {
+        'kvd_cluster_size{instance="healthy"}': "1x60",
+        'kvd_voter{instance="healthy",peer_urls="a"}': "1x60",
+        'kvd_cluster_id{instance="healthy",cluster_id="1"}': "1x10 _x30 1x20",
+        'kvd_cluster_size{instance="shrunk"}': "2x60",
+        'kvd_voter{instance="shrunk",peer_urls="a"}': "1x60",
+        'kvd_voter{instance="shrunk",peer_urls="b"}': "1x10",
+        'kvd_cluster_id{instance="new",cluster_id="2"}': "1x10",
+        'kvd_cluster_id{instance="new",cluster_id="3"}': "_x40 1x20",
+    }
+    check = {
+        "expr": 'count by (alertname, instance) (ALERTS{alertstate="firing"})',
+        "eval_time": "1h",
+        "exp_samples": [
+            {"labels": '{alertname="KvdTooFewVoters",instance="shrunk"}', "value": 1},
+            {"labels": '{alertname="KvdClusterIdChanged",instance="new"}', "value": 1},
+        ],
+    }
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
+    document = {"rule_files": [str(DEPLOY / "alerts.yml")], "tests": [test]}
+    (tmp_path / "test.yml").write_text(yaml.safe_dump(document), encoding="utf-8")
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True)
+
+
 def test_every_alert_is_documented_on_the_monitoring_page():
     shown = re.sub(r"\s+", " ", MONITORING)
     for expression in EXPRESSIONS:

@@ -684,6 +684,9 @@ def test_metrics_reflect_the_served_requests(harness):
     for line in (
         "etcd_server_is_leader 1.0",
         'etcd_server_id{server_id="8e9e05c52164694d"} 1.0',
+        'kvd_cluster_id{cluster_id="cdf818194e3a8c32"} 1.0',
+        'kvd_voter{peer_urls="http://localhost:2380"} 1.0',
+        "kvd_cluster_size 0.0",
         f'etcd_cluster_version{{cluster_version="{minor}"}} 1.0',
         'etcd_http_received_total{method="PUT"} 5.0',
         'etcd_http_failed_total{code="404",method="GET"} 1.0',

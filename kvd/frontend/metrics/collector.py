@@ -147,7 +147,12 @@ class MemberCollector(Collector):
             kvd_feature_level=cluster.feature_level,
             kvd_feature_level_max=cluster.feature_level_max,
             kvd_raft_term=raft.term,
+            kvd_cluster_size=config.intended_voters,
         )
+        yield Sample("kvd_cluster_id", 1, (f"{node.cluster_id:x}",))
+        for record in cluster.members():
+            if not record.learner:
+                yield Sample("kvd_voter", 1, (",".join(record.peer_urls),))
         yield Sample("etcd_server_id", 1, (f"{me:x}",))
         yield Sample("etcd_server_version", 1, (config.reported_etcd_version,))
         if version := cluster_version(cluster, config):

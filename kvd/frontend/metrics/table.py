@@ -108,6 +108,9 @@ gauge     kvd_feature_level                                   Feature level of t
 gauge     kvd_authentication{api}                             1 if authentication is enabled for the API
 gauge     kvd_feature_level_max                               Highest feature level that this member's release supports
 gauge     kvd_raft_term                                       Current Raft term
+gauge     kvd_cluster_id{cluster_id}                          Always 1; the label is the ID of this member's cluster
+gauge     kvd_cluster_size                                    Intended number of voters (cluster-size), or 0 without autopilot
+gauge     kvd_voter{peer_urls}                                Always 1; one series for each voting member that this member knows of
 gauge     kvd_follower_lag_entries{To}                        Replication lag of a follower in Raft entries; reported only by the leader
 histogram kvd_event_loop_lag_seconds                          Delay with which the event loop runs a timer, sampled 10 times per second
 counter   kvd_event_loop_stalls_total                         Number of times the event loop was blocked for at least a quarter of election-timeout
