@@ -15,44 +15,17 @@ import pytest
 
 from kvd.client.v3 import Client, Relisted, prefix
 from kvd.replica.archive.stores import ArchiveError, open_store
-from kvd.testing.servers import HOST, free_ports
 from tests.integration.reactor_thread import react
 from tests.polling import until
 from tests.replica.archive.test_stores import check_store_contract
+from tests.s3.seaweedfs import BUCKET, KEY_ID, SECRET, run_seaweedfs
 from tests.servers import Implementation, cluster, kill_all, start_all
-
-KEY_ID, SECRET = "AKIAKVDTEST", "kvd-test-secret"
-_BUCKET = "backups"
-_SERVICES = ("master", "volume", "filer", "s3")
 
 
 @pytest.fixture(scope="module")
 def seaweedfs(tmp_path_factory):
-    """The endpoint of a SeaweedFS server that has one user and one bucket."""
-    assert shutil.which("weed"), "install SeaweedFS, and put weed in PATH"
-    directory = tmp_path_factory.mktemp("seaweedfs")
-    user = {
-        "name": "kvd",
-        "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}],
-        "actions": ["Admin", "Read", "List", "Write"],
-    }
-    (directory / "s3.json").write_text(json.dumps({"identities": [user]}))
-    names = [f"{part}.port{kind}" for part in _SERVICES for kind in ("", ".grpc")]
-    ports = dict(zip(names, free_ports(len(names)), strict=True))
-    command = ["weed", "server", "-s3", "-s3.config=s3.json", "-dir=.", f"-ip={HOST}"]
-    command += ["-master.volumeSizeLimitMB=64", "-volume.max=100"]
-    command += [f"-{name}={port}" for name, port in ports.items()]
-    endpoint = f"http://{HOST}:{ports['s3.port']}"
-    create = ["curl", "-sf", "-XPUT", "--aws-sigv4", "aws:amz:us-east-1:s3"]
-    create += ["-u", f"{KEY_ID}:{SECRET}", f"{endpoint}/{_BUCKET}"]
-    with open(directory / "log", "wb") as log:
-        server = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
-    try:
-        until(lambda: time.sleep(0.5) or not subprocess.call(create), "SeaweedFS")
+    with run_seaweedfs(tmp_path_factory.mktemp("seaweedfs")) as endpoint:
         yield endpoint
-    finally:
-        server.kill()
-        server.wait()
 
 
 @pytest.fixture
@@ -61,7 +34,7 @@ def url(seaweedfs, monkeypatch, tmp_path):
     monkeypatch.setenv("AWS_ENDPOINT_URL", seaweedfs)
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", KEY_ID)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
-    return f"s3://{_BUCKET}/clusters/{tmp_path.name}"
+    return f"s3://{BUCKET}/clusters/{tmp_path.name}"
 
 
 def test_s3_archive_store_behaves_like_the_local_directory_store(url):
