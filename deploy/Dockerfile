@@ -13,10 +13,13 @@ COPY Makefile constraints.txt setup.py pyproject.toml README.rst LICENSE /source
 COPY tools/environment.py /source/tools/
 COPY kvd /source/kvd
 COPY twisted /source/twisted
-# Compile the hot paths to native code, as for the Debian packages.
-RUN make native
-RUN python3 -m venv /opt/kvd && /opt/kvd/bin/pip install --no-cache-dir \
-    --constraint constraints.txt "$(echo build/compiled/wheel/*.whl)[s3]"
+# Compile the hot paths to native code, as for the Debian packages. With
+# --build-arg NATIVE=no, the build saves several minutes and kvd runs as plain Python.
+ARG NATIVE=yes
+RUN package=. && if [ "${NATIVE:-}" != no ]; then \
+        make native && package=$(echo build/compiled/wheel/*.whl); \
+    fi && python3 -m venv /opt/kvd && /opt/kvd/bin/pip install --no-cache-dir \
+        --constraint constraints.txt "${package}[s3]"
 
 FROM debian:trixie-slim
 # Continuous backup needs the CA certificates to verify an S3 endpoint.
