@@ -13,6 +13,8 @@ image:
   repository: ""
   # Defaults to the chart's appVersion.
   tag: ""
+  # For example sha256:4f5c... A digest takes precedence over the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -24,6 +26,24 @@ electionTimeout: 1000
 # that the chart sets.
 config:
   enable-v2: false
+  # Without compaction, old revisions eventually fill the store. "0" keeps them all.
+  auto-compaction-retention: 1h
+
+# Additions to the members' pods, in the syntax of a Pod's spec.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+preflight:
+  # A Job rejects an upgrade or a rollback that could cost the quorum. To skip it for one
+  # upgrade, set this to the Helm revision that the upgrade will create.
+  skipRevision: 0
+
+# The client Services of the voters and the read replicas. Other fields of a Service's
+# spec, such as loadBalancerSourceRanges or trafficDistribution, are passed on.
+service:
+  type: ClusterIP
+  annotations: {}
 
 clusterDomain: cluster.local
 
@@ -34,7 +54,7 @@ persistence:
   storageClass: ""
 
 # A member uses one core, and keeps the whole store in memory. Avoid a CPU limit,
-# because throttling delays heartbeats.
+# because throttling delays heartbeats. A memory limit also lowers the default quota.
 resources:
   requests:
     cpu: 250m
@@ -65,6 +85,8 @@ backup:
   # s3://BUCKET/PREFIX enables continuous backup.
   url: ""
   retention: 168h
+  # The archive that a cluster without any data restores. It may be the same as url.
+  restoreFrom: ""
   # A Secret with AWS_ACCESS_KEY_ID and the other AWS variables as its keys.
   credentialsSecret: ""
 
@@ -96,6 +118,8 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+# For the pods of the members and of the chart's Jobs.
+podLabels: {}
 
 # The user of the image. Set these to null on OpenShift, which assigns its own IDs.
 podSecurityContext:

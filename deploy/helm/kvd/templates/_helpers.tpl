@@ -25,6 +25,12 @@ kvd-role: voter
 kvd-role: read-replica
 {{- end }}
 
+{{/* The labels of a Job's pod. The argument lists the context and the Job's role. */}}
+{{- define "kvd.jobLabels" -}}
+{{- $own := set (include "kvd.releaseLabels" (first .) | fromYaml) "app.kubernetes.io/component" (last .) -}}
+{{ merge $own (first .).Values.podLabels | toYaml }}
+{{- end }}
+
 {{/* The name of the read replicas' StatefulSet and Service. */}}
 {{- define "kvd.replicaName" -}}
 {{- $name := printf "%s-replica" (include "kvd.name" .) -}}
@@ -69,7 +75,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 
 {{/* The kvd options that the chart sets. They are the same for all pods. */}}
-{{- define "kvd.options" -}}
+{{- define "kvd.chartOptions" -}}
 {{- $name := include "kvd.name" . }}
 {{- $scheme := include "kvd.scheme" . }}
 {{- $domain := include "kvd.memberDomain" . }}
@@ -109,11 +115,43 @@ peer-cert-allowed-hostname: {{ $name }}-0.{{ $domain }}
 backup-url: {{ quote . }}
 backup-retention: {{ quote $.Values.backup.retention }}
 {{- end }}
+{{- with .Values.backup.restoreFrom }}
+restore-from: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* The chart's options, overridden by those under config. */}}
+{{- define "kvd.options" -}}
+{{- $options := include "kvd.chartOptions" . | fromYaml }}
+{{- $given := keys .Values.config }}
+{{- range .Values.extraEnv }}
+{{- if hasPrefix "KVD_" .name }}
+{{- $given = append $given (trimPrefix "KVD_" .name | lower | replace "_" "-") }}
+{{- end }}
+{{- end }}
+{{- if has "force-new-cluster" $given }}
+{{- fail "remove force-new-cluster, which would make each pod form its own cluster (docs/helm.rst, Recover from a lost quorum)" }}
+{{- end }}
+{{- range list "name" "data-dir" "cluster-size" "read-replica" "listen-peer-urls" "initial-advertise-peer-urls" }}
+{{- if has . $given }}
+{{- fail (printf "remove %s from config and extraEnv, because the chart must control it to keep the quorum" .) }}
+{{- end }}
+{{- end }}
+{{- range $option, $value := .Values.config }}
+{{- $_ := set $options $option $value }}
+{{- end }}
+{{- toJson $options }}
+{{- end }}
+
+{{/* The settings that the client Services share, apart from their annotations. */}}
+{{- define "kvd.serviceSettings" -}}
+{{ omit .Values.service "annotations" | toYaml }}
+ports:
+  - {name: client, port: 2379, targetPort: client}
 {{- end }}
 
 {{/* Pod settings for the restricted Pod Security Standard, and for scheduling. */}}
 {{- define "kvd.podSettings" -}}
-serviceAccountName: {{ include "kvd.name" . }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
@@ -128,7 +166,7 @@ securityContext:
 
 {{- define "kvd.containerSettings" -}}
 {{- $repository := required "set image.repository to an image built from deploy/Dockerfile" .Values.image.repository -}}
-image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ with .Values.image.digest }}@{{ . }}{{ end }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:

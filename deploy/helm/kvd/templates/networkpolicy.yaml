@@ -12,7 +12,7 @@ spec:
       {{- include "kvd.memberLabels" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # The members, and the Job that creates the root user.
+    # The members, and the chart's Jobs.
     - from:
         - podSelector:
             matchLabels:

@@ -15,8 +15,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "kvd.releaseLabels" . | nindent 8 }}
-        app.kubernetes.io/component: root-user
+        {{- include "kvd.jobLabels" (list . "root-user") | nindent 8 }}
     spec:
       {{- include "kvd.podSettings" . | nindent 6 }}
       restartPolicy: OnFailure

@@ -25,11 +25,11 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
 spec:
   selector:
     {{- include "kvd.voterLabels" . | nindent 4 }}
-  ports:
-    - {name: client, port: 2379, targetPort: client}
+  {{- include "kvd.serviceSettings" . | nindent 2 }}
 {{- if .Values.readReplicaCount }}
 ---
 # Sends clients to the read replicas that are ready.
@@ -40,9 +40,9 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
 spec:
   selector:
     {{- include "kvd.replicaLabels" . | nindent 4 }}
-  ports:
-    - {name: client, port: 2379, targetPort: client}
+  {{- include "kvd.serviceSettings" . | nindent 2 }}
 {{- end }}

@@ -1,16 +1,6 @@
 {{- $name := include "kvd.name" . }}
 {{- $tlsSecret := include "kvd.tlsSecret" . }}
 {{- $requestSeconds := include "kvd.requestSeconds" . | int }}
-{{- if hasKey .Values.config "force-new-cluster" }}
-{{- fail "remove config.force-new-cluster, which would make each pod form its own cluster" }}
-{{- end }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $current := int .spec.replicas }}
-{{- $lowest := min $current (max 3 (sub $current 2)) }}
-{{- if lt (int $.Values.replicaCount) $lowest }}
-{{- fail (printf "going from %d to %v members could cost the quorum; set replicaCount to at least %d" $current $.Values.replicaCount $lowest) }}
-{{- end }}
-{{- end }}
 {{- /* The voters and the read replicas share one pod template. */}}
 {{- range $isReplica := ternary (list false true) (list false) (gt (int .Values.readReplicaCount) 0) }}
 {{- with $ }}
@@ -36,9 +26,10 @@ spec:
   template:
     metadata:
       labels:
-        {{- toYaml $labels | nindent 8 }}
+        {{- merge (dict) $labels .Values.podLabels | toYaml | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
+      serviceAccountName: {{ $name }}
       {{- include "kvd.podSettings" . | nindent 6 }}
       # A member hands over its vote and its leadership, and then drains its clients.
       terminationGracePeriodSeconds: {{ add 15 (mul 3 $requestSeconds) }}
@@ -59,15 +50,21 @@ spec:
       containers:
         - name: kvd
           {{- include "kvd.containerSettings" . | nindent 10 }}
-          command: [kvd]
+          command:
+            - sh
+            - -c
+            - |
+              # A recent marker file applies force-new-cluster to one start of one pod.
+              marker=/var/lib/kvd/force-new-cluster
+              if [ -e $marker ] && find $marker -mmin -10 -delete -print | grep -q .; then
+                exec kvd --force-new-cluster
+              fi
+              exec kvd
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
             {{- $options := include "kvd.options" . | fromYaml }}
-            {{- range $option, $value := .Values.config }}
-            {{- $_ := set $options $option $value }}
-            {{- end }}
             {{- $_ := set $options "read-replica" $isReplica }}
             {{- range $option, $value := $options }}
             - name: KVD_{{ $option | upper | replace "-" "_" }}
@@ -77,10 +74,17 @@ spec:
             - name: KVCTL_ENDPOINTS
               value: {{ include "kvd.scheme" . }}://$(POD_NAME).{{ include "kvd.memberDomain" . }}:2379
             {{- include "kvd.kvctlEnvironment" . | nindent 12 }}
-          {{- with .Values.backup.credentialsSecret }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           envFrom:
+            {{- /* With an archive, kvd itself knows whether a cluster has existed. */}}
+            {{- if not (or (get $options "backup-url") (get $options "restore-from")) }}
+            - configMapRef: {name: {{ $name }}-bootstrapped, optional: true}
+            {{- end }}
+            {{- with .Values.backup.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
-          {{- end }}
+            {{- end }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -110,6 +114,9 @@ spec:
             {{- if $tlsSecret }}
             - {name: tls, mountPath: /run/kvd/tls, readOnly: true}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: autopilot
           secret:
@@ -118,6 +125,9 @@ spec:
         - name: tls
           secret:
             secretName: {{ quote $tlsSecret }}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
