@@ -179,11 +179,11 @@ upgrade: $(TESTS) ## upgrade a cluster of the previous release under load, membe
 s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH
 	@$(PYTEST) tests/s3
 
-# Run as root, with conda-forge's kubernetes-helm and kubernetes-server in PATH. On a busy
-# machine, raise ELECTION_TIMEOUT (in milliseconds). Select tests with ONLY=EXPRESSION.
-kubernetes: $(TESTS) tools ## test the Helm chart on a control plane that stores its data in kvd
-	@unshare --net --mount --pid --fork --kill-child --mount-proc \
-		$(PYTEST) -x -s -k '$(ONLY)' tests/kubernetes
+# Run as root, with the tools that CONTRIBUTING.rst lists. On a busy machine, raise
+# ELECTION_TIMEOUT (in milliseconds). Select tests with ONLY=EXPRESSION.
+kubernetes: $(TESTS) tools ## test the image and the Helm chart on a single-node Kubernetes
+	@bash tests/kubernetes/build_images.sh
+	@bash tests/kubernetes/isolate.sh $(PYTEST) -s -k '$(ONLY)' tests/kubernetes
 
 docs: $(TESTS) ## build the manual in docs/_build/html
 	@$(PYTEST) -q tests/test_documents.py

@@ -1,15 +1,21 @@
+import os
 import shutil
 
 import pytest
 
-from tests.kubernetes.control_plane import ControlPlane, isolate
+from tests.kubernetes.control_plane import ControlPlane
+
+_PROGRAMS = (
+    *("helm", "kubeadm", "kubectl", "kube-apiserver", "kubelet", "kube-proxy"),
+    *("containerd", "runc", "/usr/lib/cni/ptp", "iptables", "dnsmasq", "weed"),
+)
 
 
 @pytest.fixture(scope="session")
 def control_plane(tmp_path_factory):
-    for program in ("helm", "kubeadm", "kubectl", "kube-apiserver"):
-        assert shutil.which(program), f"put {program} in PATH (see CONTRIBUTING.rst)"
-    isolate()
+    assert "KVD_TEST_ISOLATED" in os.environ, "run these tests with make kubernetes"
+    for program in _PROGRAMS:
+        assert shutil.which(program), f"install {program} (see CONTRIBUTING.rst)"
     plane = ControlPlane(tmp_path_factory.mktemp("logs"))
     print(f"\nthe logs of all processes are in {plane.directory}")
     try:

@@ -43,22 +43,7 @@ def run(*command, stdin=None, check=True):
 
 def wait_for(condition, what):
     """Like ``until``, but poll slowly, because each attempt is a request."""
-    return until(lambda: condition() or time.sleep(0.3), what)
-
-
-def isolate():
-    """Make /etc, /run and /var/lib private, and create the bridge for the pods."""
-    assert os.getpid() == 1, "these tests need their own namespaces: make kubernetes"
-    script = f"""
-        mount -t tmpfs none /run; mount -t tmpfs -o mode=755 none /var/lib
-        mkdir /run/up /run/work /run/home
-        mount -t overlay none /etc -o lowerdir=/etc,upperdir=/run/up,workdir=/run/work
-        rm -rf /etc/kubernetes /etc/resolv.conf
-        echo nameserver 127.0.0.1 > /etc/resolv.conf
-        ip link set lo up; ip link add br0 type bridge
-        ip addr add {ADDRESS}/16 dev br0; ip link set br0 up
-        ip route add default dev br0"""
-    run("sh", "-ec", script)
+    return until(lambda: condition() or time.sleep(0.5), what)
 
 
 def kubeadm_config(path, etcd):
@@ -87,7 +72,7 @@ def static_container(name):
 
 
 class ControlPlane:
-    """The API server, the controllers that the chart needs, and kvd as their store."""
+    """The API server, the controller manager and the scheduler, with kvd as store."""
 
     def __init__(self, directory):
         self.directory = directory
@@ -110,10 +95,14 @@ class ControlPlane:
         self._tls.load_cert_chain(pem)
         self.spawn("store", static_container("etcd")["command"], IMAGE_ENVIRONMENT)
         self.start_api_server()
-        controllers = "statefulset,job,disruption,pvc-protection"
-        command = ["kube-controller-manager", f"--kubeconfig={KUBECONFIG}"]
-        command += [f"--controllers={controllers}", "--leader-elect=false"]
-        self.spawn("controllers", [*command, "--secure-port=0"])
+        flags = [
+            f"--kubeconfig={KUBECONFIG}",
+            "--leader-elect=false",
+            "--secure-port=0",
+        ]
+        self.spawn("scheduler", ["kube-scheduler", *flags])
+        flags.append("--flex-volume-plugin-dir=/run/volume-plugins")
+        self.spawn("controllers", ["kube-controller-manager", *flags])
 
     def start_api_server(self, etcd_url=None):
         """Start the API server, on another store if its plain ``etcd_url`` is given."""

@@ -1,6 +1,8 @@
 """kvd as the store of the Kubernetes API server, as docs/kubernetes.rst sets it up."""
 
 import json
+from contextlib import closing
+from http.client import HTTPConnection
 
 from tests.kubernetes.control_plane import (
     ADDRESS,
@@ -10,7 +12,6 @@ from tests.kubernetes.control_plane import (
     static_container,
     wait_for,
 )
-from tests.kubernetes.kubelet import probe_passes
 
 CONFIG_MAPS = "/api/v1/namespaces/kube-system/configmaps"
 
@@ -18,8 +19,13 @@ CONFIG_MAPS = "/api/v1/namespaces/kube-system/configmaps"
 def test_kvd_passes_the_probes_of_kubeadms_static_pod(control_plane):
     container = static_container("etcd")
     assert container["command"][0] == "kvd"
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     for kind in ("startupProbe", "livenessProbe", "readinessProbe"):
-        assert probe_passes(container, kind, "127.0.0.1"), kind
+        probe = container[kind]["httpGet"]
+        port = ports.get(probe["port"], probe["port"])
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", probe["path"])
+            assert connection.getresponse().status == 200, kind
 
 
 def test_kubeadm_preflight_accepts_kvd_as_an_external_etcd(control_plane, tmp_path):
@@ -35,7 +41,7 @@ def test_kubeadm_preflight_accepts_kvd_as_an_external_etcd(control_plane, tmp_pa
             "kubeadm", "init", "phase", "preflight", "--config", config, check=False
         )
 
-    # Other checks fail, because there is no container runtime.
+    # Other checks fail, because the control plane is already running.
     assert "ExternalEtcdVersion" not in preflight(2379)
     assert "ExternalEtcdVersion" in preflight(1)
 
@@ -54,7 +60,7 @@ def test_objects_keep_their_resource_versions_in_a_migration_from_etcd(
         control_plane.spawn(
             program, [*command, f"--initial-cluster=default={peer_url}"]
         )
-    control_plane.kill("controllers", "apiserver")
+    control_plane.kill("controllers", "scheduler", "apiserver")
     control_plane.start_api_server(urls["etcd"])
     document = {"metadata": {"name": "moved"}, "data": {"color": "red"}}
     before = json.loads(

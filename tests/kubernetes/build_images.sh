@@ -1,0 +1,43 @@
+#!/bin/bash
+# Builds deploy/Dockerfile and a pause image into build/kubernetes, without a registry.
+# The Debian base and all unchanged layers are reused. IMAGE_NATIVE=yes compiles kvd.
+set -euo pipefail
+
+for program in buildah mmdebstrap; do
+    command -v $program > /dev/null ||
+        { echo "install $program (see CONTRIBUTING.rst)" >&2; exit 1; }
+done
+# Keep buildah's mounts away from the host.
+[ "${1:-}" = inside ] || exec unshare --mount bash "$0" inside
+
+out=$PWD/build/kubernetes
+base=docker.io/library/debian:trixie-slim
+mkdir -p "$out"
+buildah() { command buildah --root "$out/storage" --runroot "$out/run" "$@"; }
+save() { buildah push -q --disable-compression "$1" "oci-archive:$out/$1.tar:localhost/$1:test"; }
+
+if [ ! -e "$out/pause.tar" ]; then
+    echo "building the Debian base image ..."
+    mmdebstrap --quiet --variant=minbase trixie "$out/base.tar"
+    container=$(buildah from scratch)
+    buildah add -q "$container" "$out/base.tar" /
+    buildah config --env PATH=/usr/sbin:/usr/bin "$container"
+    buildah commit -q "$container" $base > /dev/null
+    buildah config --entrypoint '["sleep", "infinity"]' "$container"
+    buildah commit -q --rm "$container" pause > /dev/null
+    rm "$out/base.tar"
+    save pause
+fi
+
+# pip uses the same index and CA certificates as on the host.
+cat > "$out/pip.conf" <<END
+[global]
+cert = /run/ca.crt
+${PIP_INDEX_URL:+index-url = $PIP_INDEX_URL}
+END
+echo "building the kvd image; see $out/build.log"
+buildah build --layers --pull-never --isolation chroot --format docker \
+    --volume "${PIP_CERT:-/etc/ssl/certs/ca-certificates.crt}:/run/ca.crt:ro" \
+    --volume "$out/pip.conf:/etc/pip.conf:ro" --build-arg "NATIVE=${IMAGE_NATIVE:-no}" \
+    --tag kvd --file deploy/Dockerfile . > "$out/build.log" 2>&1
+save kvd
