@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from kvd.frontend.grpc.deadlines import Deadlines
 from kvd.frontend.grpc.messages import ENCODINGS
 from kvd.frontend.grpc.metadata import CONTENT_TYPE, read_metadata, trailers_only_error
 from kvd.frontend.grpc.streaming import StreamingMethod
@@ -47,7 +46,7 @@ class Services:
         self.bytes_max = port.settings.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self._origins = port.origins
         self.seconds = port.clock.seconds
-        self.deadlines = Deadlines(port.clock)
+        self.deadlines = port.admission.deadlines
         slow_requests = port.admission.slow_requests
         self.counts = [CallCounts(rpc.method, slow_requests) for rpc in rpcs.values()]
         self._names = {path.split("/")[1] for path in rpcs}

@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.net.admission.apply_budget import ApplyTimeBudget
+from kvd.net.admission.deadlines import Deadlines
 from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.principals import FairShareNode, Flow, Principal, client_network
 from kvd.net.admission.scheduler import Scheduler
@@ -81,6 +82,7 @@ class AdmissionControl:
         self.slow_requests: Final = SlowRequestLog(
             self.scheduler, config.warning_unary_request_duration
         )
+        self.deadlines: Final = Deadlines(clock)
         self.events: Final[Counter[str]] = Counter()
         self._unauthenticated: Final = FairShareNode(
             self.scheduler.root, _UNAUTHENTICATED_CPU_COST_FACTOR

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
-from kvd.frontend.grpc.deadlines import EXPIRE_BATCH_MAX, TICK_SECONDS, Deadlines
+from kvd.net.admission.deadlines import EXPIRE_BATCH_MAX, TICK_SECONDS, Deadlines
 
 
 class Call:
