@@ -18,7 +18,6 @@ from typing import Final, cast
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
 from kvd.frontend.heartbeats import Heartbeats, wants_heartbeats
@@ -257,7 +256,7 @@ class Gateway:
             return self._reject_call(counts, timing, Failure(error))
         request.is_open_ended = counts.may_wait_indefinitely
         if seconds is not None:
-            result.addTimeout(seconds, clock, _on_timeout)
+            self._port.admission.deadlines.add_timeout(result, seconds)
         written: Deferred[AnyResponse] = result.addCallback(
             self._respond, counts, timing
         )
@@ -388,9 +387,7 @@ class Gateway:
         )
         stream.more = more
         if seconds is not None:
-            stream.deadline = self._port.clock.callLater(
-                seconds, stream.on_deadline_exceeded
-            )
+            self._port.admission.deadlines.add(stream, seconds)
         stream.open(cast(StreamHandler, rpc.open), caller, first, body, size)
         return stream.http_response
 
@@ -510,10 +507,3 @@ def _parse_json_incrementally(
     # Only long string values are decoded incrementally. The rest of the body is parsed
     # at once.
     return (yield from body.next_message_incrementally(kind)) or kind()
-
-
-def _on_timeout(result: object, _seconds: float) -> object:
-    """
-    Report a call canceled by its deadline as a timeout, whatever error it failed with.
-    """
-    return Failure(DeferredTimeoutError()) if isinstance(result, Failure) else result

@@ -10,7 +10,6 @@ from collections.abc import Callable, Generator, Iterator
 from typing import Final, TypeAlias
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from kvd.frontend.heartbeats import RESPONSE_HEADER, Heartbeats
@@ -77,7 +76,7 @@ class GatewayStream:
         heartbeats: Heartbeats | None,
     ) -> None:
         self.http_response: Deferred[AnyResponse] = Deferred(self._on_cancelled)
-        self.deadline: IDelayedCall | None = None
+        self._deadlines = admission.deadlines
         self.more: MoreInput | None = None
         self._method: Final = counts.method
         self._counts: Final = counts
@@ -145,7 +144,6 @@ class GatewayStream:
 
     def on_deadline_exceeded(self) -> None:
         """End the call because the client's deadline has passed."""
-        self.deadline = None
         self._stop_rpc_handler()
         self.end(DEADLINE_EXCEEDED)
 
@@ -416,9 +414,7 @@ class GatewayStream:
         rendering, self._rendering = self._rendering, None
         if rendering is not None:
             rendering.cancel()
-        deadline, self.deadline = self.deadline, None
-        if deadline is not None:
-            deadline.cancel()
+        self._deadlines.remove(self)
 
     def _on_cancelled(self, response: Deferred[AnyResponse]) -> None:
         """

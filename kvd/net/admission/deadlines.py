@@ -1,12 +1,17 @@
-"""Enforces the ``grpc-timeout`` deadlines of gRPC calls."""
+"""Enforces the ``grpc-timeout`` deadlines of gRPC and gateway calls."""
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
+from twisted.internet import defer
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.python.failure import Failure
+
+T = TypeVar("T")
 
 TICK_SECONDS: Final = 0.1
 EXPIRE_BATCH_MAX: Final = 16
@@ -26,6 +31,25 @@ class ExpiringCall(Protocol):
 
     def on_deadline_exceeded(self) -> None:
         """End the call because its deadline has passed."""
+
+
+class _Timeout:
+    """Cancels a Deferred at its deadline."""
+
+    def __init__(self, deadlines: Deadlines, cancel: Callable[[], None]) -> None:
+        self._deadlines = deadlines
+        self._cancel = cancel
+        self._has_expired = False
+
+    def on_deadline_exceeded(self) -> None:
+        self._has_expired = True
+        self._cancel()
+
+    def on_result(self, result: object) -> object:
+        self._deadlines.remove(self)
+        if self._has_expired and isinstance(result, Failure):
+            raise defer.TimeoutError
+        return result
 
 
 class Deadlines:
@@ -54,6 +78,22 @@ class Deadlines:
         """Expire a call after ``seconds``, unless it is removed first."""
         now = self._clock.seconds()
         self._add_deadline(call, now, now + seconds)
+
+    def add_timeout(self, result: defer.Deferred[T], seconds: float) -> None:
+        """
+        Cancel a Deferred after ``seconds``, like ``Deferred.addTimeout``.
+
+        Whatever it then fails with is replaced by Twisted's ``TimeoutError``.
+        """
+        timeout = _Timeout(self, result.cancel)
+        self.add(timeout, seconds)
+        result.addBoth(timeout.on_result)
+
+    def stop(self) -> None:
+        """Cancel the timer, once all calls have ended."""
+        if self._tick_call is not None:
+            self._tick_call.cancel()
+            self._tick_call = None
 
     def _add_deadline(self, call: ExpiringCall, now: float, deadline: float) -> None:
         at = int(now / TICK_SECONDS)

@@ -90,6 +90,11 @@ class Principal(FairShareNode):
         return self if parent is None or parent.parent is None else parent
 
     @property
+    def is_anonymous(self) -> bool:
+        """Whether this client has not authenticated, although that is enabled."""
+        return self.parent is not None and self.parent.parent is not None
+
+    @property
     def cpu_seconds(self) -> float:
         """Total CPU time used for this client, including applying its Raft entries."""
         return self._cpu_seconds + sum([flow.cpu_seconds for flow in self.flows])
@@ -123,6 +128,7 @@ class Flow(FairShareNode):
 
     :ivar address: the client's IP address; empty if it has none.
     :ivar user: the user who last authenticated on it; empty if there is none.
+    :ivar on_move: called after the flow has moved to another principal.
     :ivar tasks: work that waits for CPU time, oldest first.
     :ivar ready_at: while it has tasks, the time since which it has waited for its turn.
     :ivar held: requests that wait for the backlog to shrink, oldest first.
@@ -137,6 +143,7 @@ class Flow(FairShareNode):
         self.principal = principal
         self.address: Final = address
         self.user = ""
+        self.on_move: Task | None = None
         self.ready_at = 0.0
         self.tasks: Final[deque[Task]] = deque()
         self.held: Final[dict[Task, None]] = {}
@@ -157,6 +164,8 @@ class Flow(FairShareNode):
         principal.add_reserved_bytes(self.reserved_bytes)
         if is_open:
             principal.flows[self] = None
+        if self.on_move is not None:
+            self.on_move()
 
     def close(self) -> None:
         """

@@ -130,7 +130,7 @@ class Connection:
         shrink_transport_buffers(self._transport)
         if self._port.admit_connection(self):
             self._transport.registerProducer(self, True)
-        else:
+        elif not self._closing:
             self._closing = True
             self._transport.write(
                 encode_rejection(_SERVICE_UNAVAILABLE, "too many connections")
@@ -249,9 +249,9 @@ class Connection:
         self._transport.abortConnection()
 
     @property
-    def address(self) -> str:
-        """The client's IP address, or "" if it has none."""
-        return self._client.address
+    def flow(self) -> Flow:
+        """The connection's identity and resource use, for admission control."""
+        return self._flow
 
     @property
     def has_request_in_progress(self) -> bool:

@@ -2,63 +2,72 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 from typing import Final
 
+from kvd.net.admission.fair_set import FairSet, Owner
+from kvd.net.admission.principals import client_network
 from kvd.net.http.port_connection import PortConnection
 
 CANDIDATES_MAX: Final = 100
 """Maximum number of connections to examine when choosing one to evict."""
 
+# Unauthenticated clients can always have one in this many connections. Otherwise, a
+# user who holds all of them would keep the other users from logging in.
+_LOGIN_SHARE: Final = 100
 
-class ConnectionsByAddress:
-    """The open connections of a port, grouped by client address."""
+
+class ConnectionsByPrincipal:
+    """The open connections of a port, grouped by principal and then by address."""
 
     def __init__(self) -> None:
-        # For each client address, maps each connection to the number of responses it
-        # had sent when last considered for eviction. An unchanged number shows that it
-        # has been idle since. The connection that was considered longest ago comes
-        # first.
-        self._by_address: dict[str, dict[PortConnection, int]] = {}
+        self._identified: Final[FairSet[PortConnection]] = FairSet()
+        self._anonymous: Final[FairSet[PortConnection]] = FairSet()
+        self._owners: Final[dict[PortConnection, Owner]] = {}
+        # The number of responses that each connection had sent when it was last
+        # considered for eviction. An unchanged number shows that it has been idle.
+        self._responses: Final[dict[PortConnection, int]] = {}
 
-    def add(self, connection: PortConnection, address: str) -> None:
-        """Add a new connection."""
-        self._by_address.setdefault(address, {})[connection] = connection.responses_sent
+    def add(self, connection: PortConnection) -> None:
+        """Add a connection, and regroup it whenever a user authenticates on it."""
+        self.remove(connection)
+        flow = connection.flow
+        flow.on_move = partial(self.add, connection)
+        owner = self._owners[connection] = _owner_of(connection)
+        pool = self._anonymous if flow.principal.is_anonymous else self._identified
+        pool.add(connection, owner)
 
-    def remove(self, connection: PortConnection, address: str) -> None:
+    def remove(self, connection: PortConnection) -> None:
         """Remove a connection, if it is present."""
-        group = self._by_address.get(address)
-        if group is not None and group.pop(connection, None) is not None and not group:
-            del self._by_address[address]
+        owner = self._owners.pop(connection, None)
+        if owner is not None:
+            connection.flow.on_move = None
+            self._responses.pop(connection, None)
+            is_anonymous = connection in self._anonymous.items
+            pool = self._anonymous if is_anonymous else self._identified
+            pool.remove(connection, owner)
 
-    def can_evict_for(self, address: str) -> bool:
+    def find_connection_to_evict(self, new: PortConnection) -> PortConnection | None:
         """
-        Return whether a connection could be evicted to admit one from ``address``.
-        """
-        return bool(self._eviction_candidates(address))
+        Return a connection to close so that a new one can be accepted, or None.
 
-    def _eviction_candidates(self, address: str) -> dict[PortConnection, int]:
+        Unauthenticated connections go first, and then those of the largest principal.
         """
-        Return the connections of the client address that has the most connections.
+        anonymous, reserved = self._anonymous, len(self._owners) // _LOGIN_SHARE + 1
+        pool = anonymous if len(anonymous.items) > reserved else self._identified
+        if pool is anonymous and anonymous.largest_group_size <= reserved:
+            # No address stands out, and the largest may be a client that has just
+            # opened its pool. The oldest connection has had the most time to log in.
+            return next(iter(anonymous.items))
+        group = pool.find_group_to_shrink(_owner_of(new))
+        return None if group is None else self._least_active(group)
 
-        The result is empty unless that address has at least two more connections than
-        ``address``.
-        """
-        largest = max(self._by_address.values(), key=len, default={})
-        is_larger = len(largest) > len(self._by_address.get(address, ())) + 1
-        return largest if is_larger else {}
-
-    def find_connection_to_evict(self, address: str) -> PortConnection | None:
-        """
-        Return a connection to close so that one from ``address`` can be accepted, or
-        None.
-
-        The victim belongs to the address with the most connections. The best one has
-        been idle since the last search, and the worst one is serving a request.
-        """
-        group = self._eviction_candidates(address)
+    def _least_active(self, group: FairSet[PortConnection]) -> PortConnection | None:
+        """Prefer a connection that has been idle, and avoid one that is serving."""
         victim = None
-        for connection, served in list(islice(group.items(), CANDIDATES_MAX)):
+        for connection in list(islice(group.items, CANDIDATES_MAX)):
+            served = self._responses.get(connection, 0)
             if connection.is_idle and connection.responses_sent == served:
                 return connection
             if victim is None or (
@@ -66,6 +75,10 @@ class ConnectionsByAddress:
                 and not connection.has_request_in_progress
             ):
                 victim = connection
-            del group[connection]
-            group[connection] = connection.responses_sent
+            group.items.move_to_end(connection)
+            self._responses[connection] = connection.responses_sent
         return victim
+
+
+def _owner_of(connection: PortConnection) -> Owner:
+    return connection.flow.principal, client_network(connection.flow.address)

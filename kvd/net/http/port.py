@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Protocol, cast
 
 from twisted.internet.defer import Deferred
@@ -17,7 +18,7 @@ from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.http import common_responses
 from kvd.net.http.calls import STOPPING, Call
 from kvd.net.http.channel import Connection
-from kvd.net.http.connection_limit import ConnectionsByAddress
+from kvd.net.http.connection_limit import ConnectionsByPrincipal
 from kvd.net.http.exchange import Client, Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock, HeaderBlockCache
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, OriginPolicy
@@ -98,7 +99,7 @@ class HttpPort(Factory):
         # have not closed yet.
         self._rejected: set[PortConnection] = set()
         self._rejections_max = REJECTIONS_MAX
-        self._by_address = ConnectionsByAddress()
+        self._by_principal = ConnectionsByPrincipal()
         # The time at which each connection times out while waiting for a request, for a
         # close, or while idle.
         self.deadlines: dict[PortConnection, float] = {}
@@ -140,20 +141,10 @@ class HttpPort(Factory):
     def buildProtocol(  # type: ignore[override]
         self, addr: IAddress | None
     ) -> Connection | None:
-        """
-        Create a connection, or return None to close the socket immediately.
-
-        That happens during shutdown, and when too many connections are already being
-        rejected with status 503.
-        """
-        address = getattr(addr, "host", "")
-        if self.is_draining or (
-            len(self.connections) >= self.connections_max
-            and len(self._rejected) >= self._rejections_max
-            and not self._by_address.can_evict_for(address)
-        ):
+        """Create a connection, or return None to close the socket during shutdown."""
+        if self.is_draining:
             return None
-        return Connection(self, Client(address))
+        return Connection(self, Client(getattr(addr, "host", "")))
 
     def limit_connections(self, connections: int) -> None:
         """Lower the connection limit, because file descriptors are scarce."""
@@ -210,6 +201,7 @@ class HttpPort(Factory):
             self._sweep_call.cancel()
             self._sweep_call = None
         self.admission.ledger.stop()
+        self.admission.deadlines.stop()
         drained, self._drained = self._drained, None
         drained.callback(None)
 
@@ -266,26 +258,27 @@ class HttpPort(Factory):
         """
         Register a new connection. Return False if it must be rejected.
 
-        At the connection limit, a connection from the address that has the most is
-        closed gracefully, preferably an idle one. One address therefore cannot lock out
-        the others. If too many connections are already closing or being rejected, the
-        evicted one is aborted instead. Otherwise they could use up the file descriptors
-        that the WAL needs.
+        At the connection limit, another client's connection may be closed gracefully
+        instead, so that one client cannot lock out the others. If too many connections
+        are already closing, the evicted or rejected one is aborted. Otherwise they
+        could use up the file descriptors that the WAL needs.
         """
         if len(self.connections) >= self.connections_max:
             is_crowded = len(self._rejected) >= self._rejections_max
-            victim = self._by_address.find_connection_to_evict(connection.address)
-            self._rejected.add(victim or connection)
-            if victim is None:
-                return False
+            victim = (
+                self._by_principal.find_connection_to_evict(connection) or connection
+            )
+            self._rejected.add(victim)
             self.connections.discard(victim)
-            self._by_address.remove(victim, victim.address)
+            self._by_principal.remove(victim)
             if is_crowded:
                 victim.abort()
-            else:
+            elif victim is not connection:
                 victim.drain()
+            if victim is connection:
+                return False
         self.connections.add(connection)
-        self._by_address.add(connection, connection.address)
+        self._by_principal.add(connection)
         self.start_idle_timeout(connection)
         return True
 
@@ -302,9 +295,9 @@ class HttpPort(Factory):
             return None
         self.clear_timeout(connection)
         self.connections.discard(connection)
-        self._by_address.remove(connection, connection.address)
+        self._by_principal.remove(connection)
         self.connections.add(successor)
-        self._by_address.add(successor, successor.address)
+        self._by_principal.add(successor)
         return cast(IProtocol, successor)
 
     def create_http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- used by subclasses
@@ -319,7 +312,7 @@ class HttpPort(Factory):
         """
         self.connections.discard(connection)
         self._rejected.discard(connection)
-        self._by_address.remove(connection, connection.address)
+        self._by_principal.remove(connection)
         self.clear_timeout(connection)
         self._blocked.discard(connection)
         self._finish_drain_if_idle()
@@ -379,18 +372,24 @@ class HttpPort(Factory):
     def _check_timeouts(self) -> None:
         self._sweep_call = None
         now = self.clock.seconds()
-        late = [connection for connection, due in self.deadlines.items() if due <= now]
-        idle = self._idle.intersection(late)
-        for connection in late:
-            self.clear_timeout(connection)
-        for connection in late:
-            if connection in idle:
-                connection.drain()
-            else:
-                connection.time_out()
+        for connection, due in self.deadlines.items():
+            if due <= now:
+                # Thousands can be due, and each one takes several system calls.
+                time_out = partial(self._time_out, connection, due)
+                self.scheduler.queue_cleanup(time_out, connection.flow)
         self._blocked = {it for it in self._blocked if it.track_unsent_bytes(now)}
         if self.deadlines or self._blocked:
             self._schedule_timeout_check()
+
+    def _time_out(self, connection: PortConnection, due: float) -> None:
+        if self.deadlines.get(connection) != due:
+            return  # The connection has made progress, or closed, since it was queued.
+        is_idle = connection in self._idle
+        self.clear_timeout(connection)
+        if is_idle:
+            connection.drain()
+        else:
+            connection.time_out()
 
     # -- Checks that apply to every route ----------------------------------------------
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from kvd.net.admission.principals import Flow
+
 
 class PortConnection(Protocol):
     """
@@ -12,8 +14,8 @@ class PortConnection(Protocol):
     """
 
     @property
-    def address(self) -> str:
-        """The client's IP address, or "" if it has none."""
+    def flow(self) -> Flow:
+        """The connection's identity and resource use, for admission control."""
 
     @property
     def responses_sent(self) -> int:

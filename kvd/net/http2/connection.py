@@ -16,6 +16,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from zope.interface import classImplements
 
+from kvd.net.admission.principals import Flow
 from kvd.net.http.exchange import Client
 from kvd.net.http.write_buffer import (
     Transport,
@@ -268,9 +269,9 @@ class Http2Connection:
         self._transport.abortConnection()
 
     @property
-    def address(self) -> str:
-        """The client's IP address, or "" if it has none."""
-        return self._client.address
+    def flow(self) -> Flow:
+        """The connection's identity and resource use, for admission control."""
+        return self._flow
 
     @property
     def responses_sent(self) -> int:

@@ -12,6 +12,7 @@ from kvd.frontend.v3 import gateway, gateway_stream
 from kvd.frontend.v3.calls import ChunkedMessage, Rpc
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.frontend.v3.gateway import PREFIXES
+from kvd.net.admission.deadlines import EXPIRE_BATCH_MAX, TICK_SECONDS
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http.calls import Call, CallRequest
 from kvd.net.http.exchange import Client
@@ -637,11 +638,26 @@ def test_stream_error_after_a_response_is_sent_as_the_last_line(port, streams):
     assert chunks(client.output)[1:] == [ERROR, b""]
 
 
+def test_coinciding_deadlines_expire_over_several_iterations(port, service, streams):
+    clients = []
+    for call in [("/v3/watch", CREATE), ("/v3/kv/range", "{}")] * EXPIRE_BATCH_MAX:
+        service.wait()
+        clients.append(port.connect().send(post(*call, "Grpc-Timeout: 1S\r\n")))
+    port.clock.rightNow += 2
+    for _ in range(2):
+        for _ in [
+            call for call in port.clock.calls if call.time <= port.clock.rightNow
+        ]:
+            port.run_next_call()
+        expired = [b"deadline exceeded" in client.output for client in clients]
+        assert sum(expired) == EXPIRE_BATCH_MAX
+
+
 def test_streaming_call_fails_when_its_deadline_expires(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE, "Grpc-Timeout: 1S\r\n"))
     (stream,) = streams.opened
     stream.outlet.send(keep_alive_response(7))
-    port.clock.advance(1)
+    port.clock.advance(1 + TICK_SECONDS)
     assert stream.events_seen[-1] == "stop"
     assert b'"grpc_code":4,"http_code":504' in chunks(client.output)[1]
 

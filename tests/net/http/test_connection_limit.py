@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http.connection_limit import CANDIDATES_MAX
+from kvd.net.http.exchange import Client
 from kvd.net.http.port import REJECTIONS_MAX
+from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 GET = "GET /version HTTP/1.1\r\nHost: k\r\n\r\n"
 WATCH = "GET /v2/keys/a?wait=true&stream=true HTTP/1.1\r\nHost: k\r\n\r\n"
@@ -32,7 +35,7 @@ def test_address_using_every_connection_slot_is_evicted_to_admit_other_addresses
     for client in (*greedy, *others):
         client.lose()
     assert not port.site.connections
-    assert not port.site._by_address._by_address
+    assert not port.site._by_principal._owners
 
 
 def test_address_with_a_single_connection_is_never_evicted(make_port):
@@ -123,3 +126,69 @@ def test_idle_connection_is_chosen_for_eviction_even_among_many_busy_ones(make_p
     for _ in range(2):
         assert port.connect("b").end == "open"
     assert "closed" in ends(clients[CANDIDATES_MAX:])
+
+
+def log_in(port, client, user: str = "ann"):
+    client.send(
+        f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic_auth_header(user)}\r\n\r\n"
+    )
+    port.settle()
+    assert client.output.startswith(b"HTTP/1.1 404 ")
+    return client
+
+
+@pytest.mark.parametrize("address", ["10.0.0.{}", "2001:db8::{}", "own"])
+def test_unauthenticated_connections_do_not_evict_those_of_a_user(make_port, address):
+    port = make_port(connections_max=20)
+    enable_auth(port)
+    own = [log_in(port, port.connect("own")) for _ in range(10)]
+    for number in range(50):
+        port.connect(address.format(number))
+    assert ends(own) == ["open"] * 10
+
+
+def test_user_can_open_a_pool_during_a_flood_from_many_addresses(make_port):
+    port = make_port(connections_max=300)
+    enable_auth(port)
+    for number in range(300):
+        port.connect(f"early{number}").send(GET[:20])
+    pool = [port.connect("own") for _ in range(4)]
+    for number in range(100):
+        port.connect(f"late{number}")
+    assert ends([log_in(port, client) for client in pool]) == ["open"] * 4
+
+
+def test_user_with_every_connection_cannot_keep_another_from_logging_in(make_port):
+    port = make_port(connections_max=4)
+    enable_auth(port)
+    greedy = [log_in(port, port.connect(address)) for address in "abcd"]
+    log_in(port, port.connect("e"), "root")
+    assert ends(greedy).count("closed") == 1
+
+
+def test_host_that_leaks_connections_yields_to_others_with_its_certificate(make_port):
+    port = make_port(connections_max=4)
+    port.site.add_certificate_names = lambda client, _: Client(client.address, ("app",))
+    clients = [port.connect(address) for address in "abbbc"]
+    assert ends(clients) == ["open", "closed", "open", "open", "open"]
+
+
+def test_addresses_in_one_ipv6_network_share_their_connections(make_port):
+    port = make_port(connections_max=6)
+    own = [port.connect("a") for _ in range(2)]
+    for number in range(10):
+        port.connect(f"2001:db8::{number}")
+    assert ends(own) == ["open"] * 2
+
+
+def test_header_timeouts_that_coincide_expire_over_several_iterations(make_port):
+    port = make_port(header_timeout=1000)
+    clients = [port.connect().send(GET[:20]) for _ in range(10)]
+    port.cost_seconds = lambda: -ends(clients).count("open") * QUANTUM_SECONDS
+    port.clock.rightNow += 1
+    while ends(clients).count("open") == 10:
+        port.run_next_call()
+    assert ends(clients).count("open") == 9
+    clients[-1].send(GET[20:])  # completes while its timeout is queued
+    port.settle()
+    assert [client.output[9:12] for client in clients] == [b"408"] * 9 + [b"200"]

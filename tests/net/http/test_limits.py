@@ -335,6 +335,12 @@ def test_connection_limit_is_the_lower_of_the_configured_and_file_descriptor_lim
     assert b"too many connections" in port.connect().output
 
 
+def is_dropped(client) -> bool:
+    outcome = client.end, client.output
+    client.lose()
+    return outcome == ("aborted", b"")
+
+
 def test_excess_connections_are_dropped_once_too_many_503_responses_are_pending(
     make_port,
 ):
@@ -343,10 +349,10 @@ def test_excess_connections_are_dropped_once_too_many_503_responses_are_pending(
     held = port.connect()
     notified = [port.connect() for _ in range(REJECTIONS_MAX)]
     assert all(b"too many connections" in rejected.output for rejected in notified)
-    assert port.site.buildProtocol(None) is None
+    assert is_dropped(port.connect())
     notified[0].lose()
     assert b"too many connections" in port.connect().output
-    assert port.site.buildProtocol(None) is None
+    assert is_dropped(port.connect())
     assert held.end == "open"
 
 
@@ -357,4 +363,4 @@ def test_low_file_descriptor_limit_allows_fewer_pending_503_responses(
     port.site.limit_connections(16)
     notified = [port.connect() for _ in range(16 + 4)][16:]
     assert all(b"too many connections" in rejected.output for rejected in notified)
-    assert port.site.buildProtocol(None) is None
+    assert is_dropped(port.connect())
