@@ -8,7 +8,6 @@ import attrs
 
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.admin.password_checks import PasswordChecks
-from kvd.frontend.admin.passwords import PasswordCache
 from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.auth import Auth
 from kvd.frontend.v3.authorization import Authorization, Tokens
@@ -134,7 +133,7 @@ class V3Api:
             context=self.context,
             tokens=self.tokens,
             checks=self.checks,
-            password_cache=PasswordCache(self.secret, config.auth_cache_max),
+            secret=self.secret,
             authorize=self.authorization.check,
             v2=self.users if config.enable_v2 else None,
         )

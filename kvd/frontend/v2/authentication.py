@@ -6,13 +6,14 @@ import re
 from base64 import b64decode
 from collections.abc import Callable
 from functools import partial
+from hashlib import sha256
 
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.config import Config
-from kvd.frontend.admin.password_checks import PasswordChecks, QueueKey, queue_key_for
+from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.passwords import (
     PasswordCache,
     dummy_hash,
@@ -67,7 +68,7 @@ class _PendingPasswordCheck:
 
 class Authentication:
     """
-    Authenticates ``Authorization`` headers, and caches the results.
+    Verifies passwords, caches the results, and lets equal requests share one check.
 
     A cached result is valid until the user's password hash changes; see
     ``docs/design/auth.rst``.
@@ -115,8 +116,24 @@ class Authentication:
         credentials = read_credentials(value)
         if credentials is None or not credentials.user:
             return None
+        count_get(bool(self._find_hash(credentials.user)))
+        return self._look_up_or_verify(value, credentials, address)
+
+    async def is_correct(self, credentials: Credentials, address: str) -> bool:
+        """
+        Return whether a user has this password.
+
+        :raises Unavailable: too many password checks are queued.
+        """
+        # UTF-8 never contains the byte 0xff, so the separator is unambiguous.
+        key = sha256(credentials.user.encode() + b"\xff" + credentials.password)
+        found = self._look_up_or_verify(key.digest(), credentials, address)
+        return (await found if isinstance(found, Deferred) else found) is not None
+
+    def _look_up_or_verify(
+        self, value: bytes, credentials: Credentials, address: str
+    ) -> Principal | Deferred[Principal | None] | None:
         password_hash = self._password_hash_of(credentials.user)
-        count_get(password_hash != self._unknown_user_hash)
         if self._accepted.has(value, password_hash):
             return Principal(credentials.user, self._auth_index())
         if self._rejected.has(value, password_hash):
@@ -130,7 +147,7 @@ class Authentication:
         :raises Unavailable: too many password checks are queued.
         """
         call = partial(_hash_password, password, self._cost)
-        return self._checks.run(call, QueueKey(address, ""))
+        return self._checks.run(call, address, self._scheduler.current_flow)
 
     def _password_hash_of(self, user: str) -> bytes:
         return self._find_hash(user).encode() or self._unknown_user_hash
@@ -164,13 +181,13 @@ class Authentication:
         Verify a password, repeating the check if the user's hash changed meanwhile.
         """
         user, password_hash, is_equal = credentials.user, b"", False
-        queue_key = queue_key_for(address, user)
+        flow = self._scheduler.current_flow
         while self._password_hash_of(user) != password_hash:
             password_hash = self._password_hash_of(user)
             compare = partial(password_matches, credentials.password, password_hash)
-            is_equal = await self._checks.run(compare, queue_key)
+            is_equal = await self._checks.run(compare, address, flow)
         is_correct = is_equal and password_hash != self._unknown_user_hash
-        self._checks.record_login_result(queue_key, is_correct=is_correct)
+        self._checks.record_login_result(address, is_correct=is_correct)
         (self._accepted if is_correct else self._rejected).add(field, password_hash)
         return Principal(user, self._auth_index()) if is_correct else None
 

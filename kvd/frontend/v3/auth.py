@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
 from typing import Any, Final
 
 import attrs
 from twisted.logger import Logger
 
-from kvd.frontend.admin.password_checks import PasswordChecks, QueueKey, queue_key_for
-from kvd.frontend.admin.passwords import (
-    PasswordCache,
-    dummy_hash,
-    hash_password,
-    password_matches,
-)
+from kvd.frontend.admin.password_checks import PasswordChecks
+from kvd.frontend.admin.passwords import hash_password
+from kvd.frontend.v2.authentication import Authentication, Credentials
+from kvd.frontend.v2.root_users import password_hash_in_v3
 from kvd.frontend.v3.authorization import Authorize, Tokens
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.context import ServiceContext
@@ -46,15 +43,24 @@ class Auth:
 
     :param authorize: checks permissions for reads. Writes are checked when they are
         applied.
+    :param secret: a per-process random key for hashing cached passwords.
     :param v2: the users of the v2 API, or None if that API is disabled.
     """
 
     _context: ServiceContext
     _tokens: Tokens
     _checks: PasswordChecks
-    _password_cache: PasswordCache
+    _secret: bytes
     _authorize: Authorize
     _v2: AuthOfV2 | None = None
+
+    @cached_property
+    def _passwords(self) -> Authentication:
+        context = self._context
+        hash_of = partial(password_hash_in_v3, context.store)
+        return Authentication(
+            context.config, self._checks, context.scheduler, self._secret, hash_of
+        )
 
     # -- tokens ------------------------------------------------------------------------
 
@@ -92,22 +98,12 @@ class Auth:
             raise RequestRejected(rpc_errors.AUTH_NOT_ENABLED)
         name, revision = request.name, accounts.revision
         user = accounts.users.get(name)
-        if user is None:
-            password_hash = dummy_hash(self._context.config.bcrypt_cost)
-        elif user.password_hash:
-            password_hash = user.password_hash.encode()
-        else:
+        if user is not None and not user.password_hash:
             raise RequestRejected(rpc_errors.NO_PASSWORD_USER)
-        queue_key = queue_key_for(caller.client.address, name)
-        password = request.password.encode()
-        if not self._password_cache.has(password, password_hash):
-            is_correct = await self._checks.run(
-                partial(password_matches, password, password_hash), queue_key
-            )
-            self._checks.record_login_result(queue_key, is_correct=is_correct)
-            if not is_correct:
-                raise RequestRejected(rpc_errors.AUTH_FAILED)
-            self._password_cache.add(password, password_hash)
+        credentials = Credentials(name, request.password.encode())
+        if not await self._passwords.is_correct(credentials, caller.client.address):
+            raise RequestRejected(rpc_errors.AUTH_FAILED)
+        self._context.admission.attribute_to_user(caller.client.flow, name)
         return Principal(name, revision)
 
     # -- changes -----------------------------------------------------------------------
@@ -168,7 +164,8 @@ class Auth:
         if not no_password:
             request.hashedPassword = await self._checks.run(
                 partial(hash_password, password, self._context.config.bcrypt_cost),
-                QueueKey(caller.client.address, ""),
+                caller.client.address,
+                caller.client.flow,
             )
 
     # -- reads -------------------------------------------------------------------------

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
-
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.errors import Unavailable
-from kvd.frontend.admin.password_checks import PasswordChecks, QueueKey
+from kvd.frontend.admin.password_checks import PasswordChecks
+from tests.reactor_timing import count_executed_lines
 
 
 class CheckHarness:
@@ -27,12 +26,12 @@ class CheckHarness:
         self.running.append((call, done))
         return done
 
-    def submit(self, name: str, address: str, user: str) -> Deferred:
+    def submit(self, name: str, address: str, connection: str) -> Deferred:
         def call() -> str:
             self.order.append(name)
             return name
 
-        response = self.checks.run(call, QueueKey(address, user))
+        response = self.checks.run(call, address, connection)
         return response.addErrback(self._on_rejected, name)
 
     def _on_rejected(self, failure, name: str) -> None:
@@ -64,26 +63,25 @@ def test_password_checks_of_different_clients_are_served_round_robin():
     for number in range(3):
         harness.submit(f"flood{number}", "a", "ann")
     harness.submit("other address", "b", "ann")
-    harness.submit("other user", "a", "bob")
+    harness.submit("other connection", "a", "bob")
     harness.finish()
     assert harness.order == [
         "first",
         "flood0",
         "other address",
-        "other user",
+        "other connection",
         "flood1",
         "flood2",
     ]
 
 
-@pytest.mark.parametrize("lane", [QueueKey("a", "bob"), QueueKey("b", "ann")])
-def test_clients_with_a_failed_login_are_served_last(lane):
-    """A failure affects the address and the user independently."""
+@pytest.mark.parametrize(("failed", "later"), [("a", "a"), ("2001::1", "2001::2")])
+def test_clients_with_a_failed_login_are_served_last(failed, later):
     harness = CheckHarness()
-    harness.checks.record_login_result(QueueKey("a", "ann"), is_correct=False)
+    harness.checks.record_login_result(failed, is_correct=False)
     harness.submit("running", "z", "z")
     for number in range(3):
-        harness.submit(f"suspect{number}", *lane)
+        harness.submit(f"suspect{number}", later, "bob")
     harness.submit("one", "c", "carl")
     harness.submit("two", "d", "dora")
     harness.finish()
@@ -93,8 +91,8 @@ def test_clients_with_a_failed_login_are_served_last(lane):
 
 def test_successful_login_restores_the_normal_queue_priority_of_a_client():
     harness = CheckHarness()
-    harness.checks.record_login_result(QueueKey("a", "ann"), is_correct=False)
-    harness.checks.record_login_result(QueueKey("a", "ann"), is_correct=True)
+    harness.checks.record_login_result("a", is_correct=False)
+    harness.checks.record_login_result("a", is_correct=True)
     harness.submit("running", "z", "z")
     harness.submit("ann", "a", "ann")
     harness.submit("other", "b", "bob")
@@ -105,17 +103,15 @@ def test_successful_login_restores_the_normal_queue_priority_of_a_client():
 def test_number_of_tracked_failed_logins_is_limited():
     harness = CheckHarness()
     for number in range(5000):
-        harness.checks.record_login_result(
-            QueueKey(f"a{number}", f"u{number}"), is_correct=False
-        )
+        harness.checks.record_login_result(f"a{number}", is_correct=False)
     assert len(harness.checks._failed_logins) == 4096
-    assert not harness.checks._had_recent_failed_login(QueueKey("a0", "u0"))
-    assert harness.checks._had_recent_failed_login(QueueKey("a4999", "u4999"))
+    assert "a0" not in harness.checks._failed_logins
+    assert "a4999" in harness.checks._failed_logins
 
 
 def test_full_queue_drops_a_password_check_of_a_client_with_a_failed_login():
     harness = CheckHarness(waiting_max=3)
-    harness.checks.record_login_result(QueueKey("bad", "x"), is_correct=False)
+    harness.checks.record_login_result("bad", is_correct=False)
     harness.submit("running", "z", "z")
     for number in range(4):
         harness.submit(f"guess{number}", "bad", f"u{number}")
@@ -127,7 +123,7 @@ def test_full_queue_drops_a_password_check_of_a_client_with_a_failed_login():
 
 
 def test_full_queue_drops_a_password_check_from_the_address_that_queued_most():
-    """A client that invents user names has many queues but only one address."""
+    """A client that opens many connections has many queues but only one address."""
     harness = CheckHarness(waiting_max=3)
     harness.submit("running", "z", "z")
     for number in range(3):
@@ -162,7 +158,7 @@ def test_exception_in_a_password_check_fails_only_its_own_request():
     harness = CheckHarness()
     failed = []
     checks = harness.checks
-    checks.run(lambda: 1 / 0, QueueKey("a", "u")).addErrback(failed.append)
+    checks.run(lambda: 1 / 0, "a", "u").addErrback(failed.append)
     other = harness.submit("other", "b", "v")
     (_, done), harness.running = harness.running[0], []
     done.errback(ZeroDivisionError())
@@ -171,28 +167,19 @@ def test_exception_in_a_password_check_fails_only_its_own_request():
     assert other.result == "other"
 
 
-class LookupCountingDict(OrderedDict):
-    """An ``OrderedDict`` that counts membership tests."""
+def test_cost_of_a_password_check_does_not_depend_on_the_queue_length():
+    def lines_with(waiting: int) -> int:
+        harness = CheckHarness(waiting_max=waiting)
+        for number in range(waiting + 1):
+            harness.submit("guess", f"a{number // 4}", "u")
 
-    lookups = 0
+        def displace_and_run_one() -> None:
+            harness.submit("good", "b", "u")
+            harness.running[0][1].callback(None)
 
-    def __contains__(self, key) -> bool:
-        self.lookups += 1
-        return super().__contains__(key)
+        return count_executed_lines(displace_and_run_one)
 
-
-def test_failed_login_flood_is_rejected_without_scanning_the_queue():
-    harness = CheckHarness(waiting_max=100)
-    harness.checks.record_login_result(QueueKey("bad", "x"), is_correct=False)
-    harness.submit("running", "z", "z")
-    for number in range(100):
-        harness.submit(f"guess{number}", "bad", f"u{number}")
-    failed_logins = harness.checks._failed_logins = LookupCountingDict(
-        harness.checks._failed_logins
-    )
-    harness.submit("one more", "bad", "y")
-    assert harness.rejected == ["one more"]
-    assert failed_logins.lookups <= 2
+    assert lines_with(1000) == lines_with(20)
 
 
 def test_retry_of_a_dropped_password_check_cannot_exceed_the_queue_limit():
@@ -206,7 +193,7 @@ def test_retry_of_a_dropped_password_check_cannot_exceed_the_queue_limit():
 
     harness.submit("running", "z", "z")
     for number in range(3):
-        response = harness.checks.run(str, QueueKey("a", f"u{number}"))
+        response = harness.checks.run(str, "a", f"u{number}")
         response.addErrback(lambda _, name=f"flood{number}": again(name))
     harness.submit("good", "b", "bob")
     assert waiting == [3, 3]
@@ -218,5 +205,5 @@ def test_finished_password_checks_leave_no_per_client_state():
     for number in range(5):
         harness.submit(str(number), f"a{number}", "u")
     harness.finish()
-    assert not harness.checks._queues
-    assert not harness.checks._shares
+    assert not harness.checks._queue.groups
+    assert not harness.checks._preferred

@@ -8,7 +8,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.password_checks import PasswordChecks
-from kvd.frontend.admin.passwords import PasswordCache, hash_password
+from kvd.frontend.admin.passwords import hash_password
 from kvd.frontend.v3 import simple_tokens
 from kvd.frontend.v3.auth import _TOKEN_ATTEMPTS_MAX, Auth
 from kvd.frontend.v3.calls import Caller, Rpc, build_rpc_table
@@ -47,7 +47,7 @@ class Cluster(ServiceHarness):
     """The v3 services of one member, with permission checks."""
 
     def __init__(self):
-        super().__init__(bcrypt_cost=4)
+        super().__init__(bcrypt_cost=4, auth_cache_max=2)
         self.threads = Threads()
         self.catches_up = False
         self.quota = Quota(self.context)
@@ -58,7 +58,7 @@ class Cluster(ServiceHarness):
             context=self.context,
             tokens=self.tokens,
             checks=PasswordChecks(threads=self.threads, running_max=1, waiting_max=9),
-            password_cache=PasswordCache(b"secret", 2),
+            secret=b"secret",
             authorize=self.authorization.check,
         )
         stored = {
@@ -146,6 +146,48 @@ def test_passwords_never_reach_the_raft_log(no_auth):
         assert no_auth.v3.accounts.users["ann"].password_hash.startswith("$2a$04$")
 
 
+class SlowThreads(list):
+    """Runs calls only when the test says so."""
+
+    def run(self, call):
+        self.append(Deferred().addCallback(lambda _: call()))
+        return self[-1]
+
+
+def start_login(cluster, address, user, password):
+    cluster.caller = Caller(Client(address))
+    request = pb.AuthenticateRequest(name=user, password=password)
+    outcome = cluster.start("Authenticate", request)
+    cluster.member.iterate()
+    return outcome
+
+
+def test_simultaneous_logins_with_one_password_share_a_check(cluster):
+    cluster.threads.run = (checks := SlowThreads()).run
+    logins = [start_login(cluster, f"a{n}", "ann", "ann's") for n in range(30)]
+    impostors = [
+        start_login(cluster, "b", *credentials)
+        for credentials in (("root", "ann's"), ("an", "nann's"), ("ann", "ann"))
+    ]
+    for check in checks:
+        check.callback(None)
+    cluster.member.iterate()
+    assert len(checks) == 1 + len(impostors)
+    assert len({login[0].token for login in logins}) == 30
+    assert impostors == [[rpc_errors.AUTH_FAILED]] * 3
+
+
+def test_guessing_a_password_does_not_delay_its_user_at_another_address(cluster):
+    cluster.threads.run = (checks := SlowThreads()).run
+    for number in range(30):
+        start_login(cluster, "attacker", "root", f"guess {number}")
+    login = start_login(cluster, "admin", "root", "root's")
+    for number in range(2):
+        checks[number].callback(None)
+    cluster.member.iterate()
+    assert login[0].token
+
+
 def test_only_the_correct_password_gets_a_token(cluster):
     token = cluster.sign_in("ann").token
     secret, _, index = token.partition(".")
@@ -184,6 +226,9 @@ def test_password_changed_during_its_bcrypt_check_is_verified_again(cluster):
     cluster.threads.before = change
     assert cluster.sign_in("ann").token
     assert not changes
+    issue = cluster.tokens.issue
+    cluster.threads.before = lambda: None
+    cluster.tokens.issue = lambda principal: change() or issue(principal)
     changes += ["root"] * _TOKEN_ATTEMPTS_MAX
     assert cluster.sign_in("root") == rpc_errors.AUTH_OLD_REVISION
 
@@ -311,8 +356,8 @@ def test_correct_password_is_cached_after_one_bcrypt_check(cluster):
     for _ in range(3):
         assert cluster.sign_in("ann").token
     assert len(checks) == 1
-    for _ in range(2):
-        assert cluster.sign_in("ann", "no") == rpc_errors.AUTH_FAILED
+    for wrong in ("no", "no", "never"):
+        assert cluster.sign_in("ann", wrong) == rpc_errors.AUTH_FAILED
     assert len(checks) == 3
     for user in ("root", "ann", "root"):
         assert cluster.sign_in(user).token
