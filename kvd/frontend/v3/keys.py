@@ -90,7 +90,11 @@ not counted, because they share their records with the store.
 
 # A lower bound for the time that a transaction needs to examine one key.
 _KEY_SECONDS: Final = 0.000_001
+_BYTE_SECONDS: Final = 1e-9  # the time to copy a byte of a value into new memory
 _CHEAP_TXN_KEYS_MAX: Final = 1000
+# Maximum numbers of slow transactions, and of ``ignore_value`` puts, in flight.
+_SLOW_TXNS_MAX: Final = 16
+_COPIES_MAX: Final = 128.0
 
 TXN_BYTES_MAX: Final = 512 << 20
 """
@@ -154,7 +158,7 @@ class Keys:
         audit_record = caller.audit_record
         if request.ignore_value:
             return self._propose_slow_request(
-                APPLY_BUDGET_SECONDS,
+                self._copy_seconds(1, put_cost(request, self._store)),
                 partial(put_cost, request, self._store),
                 partial(
                     self._propose,
@@ -339,11 +343,26 @@ class Keys:
         cost = partial(txn_cost, request, self._store)
         propose = partial(self._propose, _TXN, caller, request, self._txn_response)
         keys = self._store.txn_cost(request)
-        if any(put.ignore_value for put in iter_txn_puts(request)):
-            return self._propose_slow_request(APPLY_BUDGET_SECONDS, cost, propose, size)
+        copies = sum([put.ignore_value for put in iter_txn_puts(request)])
+        seconds = self._copy_seconds(copies, cost()) if copies else 0.0
         if keys > _CHEAP_TXN_KEYS_MAX or _has_range_comparison(request):
-            return self._propose_slow_request(keys * _KEY_SECONDS, cost, propose, size)
+            seconds += max(keys * _KEY_SECONDS, APPLY_BUDGET_SECONDS / _SLOW_TXNS_MAX)
+        if seconds:
+            return self._propose_slow_request(seconds, cost, propose, size)
         return propose(cost())
+
+    def _copy_seconds(self, copies: int, size: int) -> float:
+        """
+        Return the share of the apply budget for puts that copy their existing value.
+
+        An earlier write that is still in flight may enlarge the value after the quota
+        check. Only as many copies run together as would fit at the largest value size.
+
+        :param size: the bytes that they would copy now.
+        """
+        fitting = min(self._quota.free_bytes / self._request_bytes_max, _COPIES_MAX)
+        share = copies / max(fitting, 1.0)
+        return max(APPLY_BUDGET_SECONDS * share, size * _BYTE_SECONDS)
 
     def _propose_slow_request(
         self,
@@ -357,9 +376,7 @@ class Keys:
 
         ``ApplyTimeBudget`` limits the expected apply time of the proposals in flight.
 
-        :param least_seconds: a lower bound for the request's apply time. A request that
-            copies values claims the whole budget and so runs alone, which lets its
-            quota check see the space that the previous request has used.
+        :param least_seconds: a lower bound for the request's apply time.
         :param size: the memory that the request takes while it waits.
         """
         scheduler = self._scheduler

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from twisted.logger import Logger
@@ -51,6 +52,13 @@ class Quota:
         )
         self._reserved = 0  # bytes of proposed requests that are not applied yet
         self._is_raising = False
+
+    @property
+    def free_bytes(self) -> float:
+        """The space that is neither used nor reserved; infinite without a quota."""
+        if self.bytes_max < 0:
+            return inf
+        return float(self.bytes_max - self._store.size - self._reserved)
 
     def check(self, cost: int) -> None:
         """

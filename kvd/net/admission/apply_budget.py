@@ -15,7 +15,6 @@ from kvd.net.admission.scheduler import Scheduler
 APPLY_BUDGET_SECONDS: Final = 0.01
 """Limit on the total expected apply time of the slow Raft entries in flight."""
 
-_ENTRIES_MAX: Final = 16
 # Decay factor for the estimate of how long a client's Raft entries take to apply. It is
 # applied after each entry, so that old measurements fade.
 _DECAY: Final = 0.9
@@ -48,15 +47,13 @@ class ApplyTimeBudget:
         """
         Wait until the current connection may propose an expensive Raft entry.
 
-        :param least_seconds: a lower bound for the entry's apply time, if one is known.
+        :param least_seconds: a lower bound for the entry's apply time. It limits the
+            entries in flight before any of them has been measured.
         :returns: a Deferred that fires with a permit, which must be released when the
             entry has been applied or has failed. Canceling the Deferred leaves the
             queue.
         """
-        flow = self.scheduler.current_flow
-        permit = ProposalPermit(
-            self, flow, max(least_seconds, APPLY_BUDGET_SECONDS / _ENTRIES_MAX)
-        )
+        permit = ProposalPermit(self, self.scheduler.current_flow, least_seconds)
         if not self._waiting and self._try_grant_permit(permit):
             permit.notify_granted()
         else:

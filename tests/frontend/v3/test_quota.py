@@ -153,6 +153,33 @@ def test_concurrent_puts_with_the_ignore_value_flag_cannot_exceed_the_quota(meth
     assert all(responses)
 
 
+@pytest.mark.parametrize("method", ["Put", "Txn"])
+@pytest.mark.parametrize(("size", "in_flight"), [(10, 100), (1 << 20, 9)])
+def test_ignore_value_puts_share_an_fsync_unless_they_copy_much(
+    method, size, in_flight
+):
+    harness = make_harness(0)
+    harness.call("Put", pb.PutRequest(key=b"a", value=bytes(size)))
+    request = pb.PutRequest(key=b"a", ignore_value=True)
+    if method == "Txn":
+        request = pb.TxnRequest(success=[pb.RequestOp(request_put=request)])
+    for _ in range(100):
+        harness.start(method, request)
+    assert len(harness.member.proposals) == in_flight
+
+
+def test_batched_copies_of_a_value_that_is_still_in_flight_stay_within_the_quota():
+    harness = make_harness(10 << 20)
+    harness.start("Put", pb.PutRequest(key=b"a", value=bytes(1_500_000)))
+    for _ in range(20):
+        harness.start("Put", pb.PutRequest(key=b"a", ignore_value=True))
+    assert len(harness.member.proposals) > 2
+    for _ in range(20):
+        harness.member.iterate()
+        harness.clock.advance(0)
+    assert 8 << 20 < harness.v3.size < 10 << 20
+
+
 def test_queued_ignore_value_puts_time_out_together_when_there_is_no_quorum():
     """
     Without a quorum, the last put must not wait for the timeouts of all earlier ones.

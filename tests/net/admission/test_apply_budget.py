@@ -5,7 +5,7 @@ from twisted.internet.defer import CancelledError
 from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS
 
 
-def acquire(member, flow, permits, count=1, least_seconds=0.0):
+def acquire(member, flow, permits, count=1, least_seconds=APPLY_BUDGET_SECONDS / 16):
     previous = member.scheduler.switch_flow(flow)
     waiting = [member.control.apply_budget.acquire(least_seconds) for _ in range(count)]
     member.scheduler.switch_flow(previous)
