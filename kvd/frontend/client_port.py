@@ -185,7 +185,7 @@ class ClientPort(HttpPort):
         )
         root = await found if isinstance(found, Deferred) else found
         if root is not None:
-            request.user = root.user  # for the audit log
+            self.authorization.attribute_to_user(request, root)
         return root is not None
 
     def create_http2_connection(self, client: Client) -> PortConnection:
@@ -288,11 +288,8 @@ class ClientPort(HttpPort):
         Return whether to reject a request as a possible cross-site request forgery.
 
         A cross-origin write is allowed only if it has an ``Authorization`` header that
-        will be
-        verified. A client certificate is not enough, because a browser sends it on
-        behalf of
-        any page. Changing the log level requires no user, so it is never allowed
-        cross-origin.
+        will be verified. A client certificate is not enough, because a browser sends it
+        on behalf of any page.
         """
         path = line.path
         if line.method in {"GET", "HEAD"} and path != _TOKENS:
@@ -301,7 +298,7 @@ class ClientPort(HttpPort):
             self.gateway is None or not self.gateway.may_write(path)
         ):
             return False
-        is_checked = self.authorization.writes_require_auth and path != _LOG_LEVEL
+        is_checked = self.authorization.writes_require_auth
         return not (is_checked and fields.authorization) and self.is_cross_origin(
             line, fields
         )

@@ -35,6 +35,7 @@ from kvd.frontend.v2.members import MembersApi
 from kvd.frontend.v2.stats import StatsApi
 from kvd.net.http.common_responses import JSON, METRICS, method_not_allowed, plain_error
 from kvd.net.http.exchange import AnyResponse, PendingResponse, Response, RouteResult
+from kvd.net.http.origins import may_be_forged_get
 from kvd.net.http.resources import (
     endpoint,
     kvd_request_of,
@@ -130,7 +131,10 @@ class HttpApi:
     @endpoint
     def new_discovery_token(self, request: Request) -> RouteResult:
         """Create a discovery token for a new cluster."""
-        return self._tokens.handle(kvd_request_of(request))
+        parsed = kvd_request_of(request)
+        if parsed.method in _READ_METHODS and may_be_forged_get(parsed.headers):
+            return plain_error(403, "a browser must use PUT or POST to create a token")
+        return self._tokens.handle(parsed)
 
     # -- the v3 API --
 
@@ -201,19 +205,25 @@ class HttpApi:
         Only a user with the root role may see their names and addresses.
         """
         port = self._port
-        try:
-            if not await port.is_from_root(kvd_request_of(request)):
-                return plain_error(401, "only a user with the root role sees clients")
-        except Unavailable as error:
-            return plain_error(503, str(error))
+        if denial := await self._deny_unless_root(request, "sees clients"):
+            return denial
         report = await port.scheduler.queue_generator(port.top_clients.report())
         return Response(200, JSON, json.dumps(report).encode() + b"\n", cors=False)
 
     @app.route("/config/local/log", methods=["PUT"])
     @endpoint
-    def log_level(self, request: Request) -> Response:
-        """Change the log level."""
-        return put_log_level(self._member, kvd_request_of(request))
+    async def log_level(self, request: Request) -> Response:
+        """Change the log level. With authentication enabled, only root users may."""
+        denial = await self._deny_unless_root(request, "sets the log level")
+        return denial or put_log_level(self._member, kvd_request_of(request))
+
+    async def _deny_unless_root(self, request: Request, action: str) -> Response | None:
+        try:
+            if await self._port.is_from_root(kvd_request_of(request)):
+                return None
+        except Unavailable as error:
+            return plain_error(503, str(error))
+        return plain_error(401, f"only a user with the root role {action}")
 
     @app.route("/backup/<any(snapshot, checksum):what>", methods=["GET"])
     @endpoint

@@ -417,7 +417,6 @@ OPEN = [
                 "GET /health",
                 "HEAD /metrics",
                 "HEAD /debug/vars",
-                'PUT /config/local/log {"Level":"ERROR"}',
                 "GET /v2/machines",
                 "GET /v2/members",
                 "GET /v2/members/leader",

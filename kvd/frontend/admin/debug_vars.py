@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+from collections.abc import Iterable, Iterator
 
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.net.http.exchange import Response
@@ -11,12 +13,15 @@ from kvd.raft.messages import Role
 from kvd.raft.status import RaftStatus
 
 _JSON = b"Content-Type: application/json; charset=utf-8\r\n"
+# A discovery URL is a credential too, and ``discovery-user`` may include a password.
+_SECRET_FLAG = re.compile(r"discovery|pass|secret|token", re.IGNORECASE)
+_REDACTED = "REDACTED"
 
 
 def handle_debug_vars(member: MemberContext) -> Response:
     """Respond with a JSON object that has one debug variable per line."""
     diagnosis = member.diagnostics
-    words = ",".join(quoted(word) for word in diagnosis.command_line)
+    words = ",".join(map(quoted, _redact(diagnosis.command_line)))
     memory = json.dumps(dict(diagnosis.memory_stats()), separators=(",", ":"))
     lines = (
         f'"cmdline": [{words}]',
@@ -25,6 +30,21 @@ def handle_debug_vars(member: MemberContext) -> Response:
         f'"raft.status": {_raft_status_json(member.node.status().raft)}',
     )
     return Response(200, _JSON, encode("{\n" + ",\n".join(lines) + "\n}\n"))
+
+
+def _redact(command_line: Iterable[str]) -> Iterator[str]:
+    """Hide the values of flags that may be credentials, and URLs that contain any."""
+    follows_secret_flag = False
+    for word in command_line:
+        flag, equals, _ = word.partition("=") if word.startswith("-") else ("", "", "")
+        is_secret_flag = _SECRET_FLAG.search(flag) is not None
+        if follows_secret_flag:
+            yield _REDACTED
+        elif (is_secret_flag and equals) or "@" in word.partition("://")[2]:
+            yield f"{flag}={_REDACTED}" if equals else _REDACTED
+        else:
+            yield word
+        follows_secret_flag = is_secret_flag and not equals
 
 
 def _raft_status_json(status: RaftStatus) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from kvd.net.http.headers import HeaderBlock
+
 _DEFAULT_PORTS: Final = {b"http": b":80", b"https": b":443"}
 _SITE: Final = b"sec-fetch-site"
 
@@ -49,3 +51,18 @@ class OriginPolicy:
         scheme, _, site = origin.lower().partition(b"://")
         own = {site, site + _DEFAULT_PORTS.get(scheme, b"")}
         return not site or host.lower() not in own
+
+
+def may_be_forged_get(headers: HeaderBlock) -> bool:
+    """
+    Return whether another site may have caused a GET that has no ``Origin`` to check.
+
+    Browsers omit that header for links and images. They send ``Sec-Fetch-Site`` only
+    over HTTPS and to localhost, so elsewhere any request from a browser is suspect.
+    """
+    if headers.origin:
+        return False
+    fields = dict(headers.fields)
+    if _SITE in fields:
+        return fields[_SITE] not in {b"same-origin", b"none"}
+    return fields.get(b"user-agent", b"").startswith(b"Mozilla/")

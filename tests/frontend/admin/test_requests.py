@@ -15,6 +15,7 @@ from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.raft.messages import Configuration, Role
+from tests.frontend.v2.accounts import enable_auth, request_as
 
 LOG = "/config/local/log"
 
@@ -446,3 +447,31 @@ def test_readyz_accepts_the_deprecated_name_of_the_disk_space_check(port):
     assert single.body == b"[+]disk_space ok\ndisk_space check passed\n"
     excluded = port.request("GET", "/readyz?verbose&exclude=room")
     assert b"[+]disk_space excluded: ok" in excluded.body
+
+
+@pytest.mark.parametrize(
+    ("user", "status"), [("", 401), ("ann", 401), ("root:wrong", 401), ("root", 204)]
+)
+def test_only_root_sets_the_log_level_if_authentication_is_enabled(port, user, status):
+    enable_auth(port)
+    assert request_as(port, "PUT", LOG, user, {"Level": "DEBUG"}).status == status
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "--discovery-password=hidden",
+        "-discovery-password -hidden",
+        "--discovery-password hidden=hidden",
+        "--discovery-user ann:hidden",
+        "--discovery https://example.com/hidden",
+        "--discovery-insecure-transport --discovery-token hidden",
+        "--backup-url=s3://key:hidden@bucket",
+        "--backup-url s3://key:hidden=@bucket",
+    ],
+)
+def test_debug_vars_hides_credentials_on_the_command_line(port, flags):
+    port.site.member.diagnostics.command_line = ["kvd", *flags.split(), "--name", "a"]
+    body = port.request("GET", "/debug/vars").body
+    assert b"hidden" not in body
+    assert json.loads(body)["cmdline"][-2:] == ["--name", "a"]

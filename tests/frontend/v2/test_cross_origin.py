@@ -85,6 +85,22 @@ def test_origin_is_compared_with_the_host_of_an_absolute_request_url(port):
         assert port.read(output)[0].status == status
 
 
+@pytest.mark.parametrize(
+    ("header", "status"),
+    [
+        ("Sec-Fetch-Site: cross-site", 403),
+        ("Sec-Fetch-Site: same-site", 403),
+        ("User-Agent: Mozilla/5.0", 403),
+        ("User-Agent: Mozilla/5.0\r\nSec-Fetch-Site: none", 200),
+        ("User-Agent: curl/8", 200),
+    ],
+)
+def test_link_or_image_on_another_site_cannot_create_a_token(port, header, status):
+    assert port.request("GET", "/new", headers=f"{header}\r\n").status == status
+    port.request("HEAD", "/new", headers=f"{header}\r\n")
+    assert bool(port.v2.index) == (status == 200)
+
+
 class TestWithAuthentication:
     def test_correct_password_authorizes_a_cross_origin_write(self, port):
         enable_auth(port)
@@ -106,7 +122,7 @@ class TestWithAuthentication:
         headers = f"{EVIL}{basic_auth_header('any')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", headers).status == 403
         enable_auth(port)
-        assert port.request("PUT", "/config/local/log", "", headers).status == 403
+        assert port.request("PUT", "/config/local/log", "", headers).status == 401
 
 
 class TestV3:
