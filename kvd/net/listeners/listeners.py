@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import ipaddress
 import select
-from functools import partial
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 import attrs
-from twisted.internet import tcp
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.endpoints import (
     HostnameEndpoint,
@@ -19,13 +17,15 @@ from twisted.internet.endpoints import (
 )
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IAddress, IStreamClientEndpoint
+from twisted.internet.posixbase import PosixReactorBase
 from twisted.internet.protocol import Factory, Protocol
+from twisted.logger import Logger
 
 from kvd.base.after_reading import AfterReading
 from kvd.base.gocompat.urls import parse_address
 from kvd.base.reactor import Reactor
 from kvd.net.listeners.poll_set import PollSet
-from kvd.net.listeners.tcp import PolledServer
+from kvd.net.listeners.tcp import TcpListener
 from kvd.net.listeners.unix import (
     MODE,
     PREFIX,
@@ -35,7 +35,9 @@ from kvd.net.listeners.unix import (
 )
 from kvd.net.tls.port import TlsPort
 
-_BACKLOG: Final = 1024  # the listen() backlog, which the kernel may reduce
+_log: Final = Logger(__name__)
+_ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- only compared
+_BACKLOG: Final = 65_535  # the listen() backlog, which the kernel limits to somaxconn
 CONNECT_SECONDS: Final = 10.0
 
 # A listening port. IListeningPort does not declare startReading and stopReading, so
@@ -134,7 +136,31 @@ class ListenerGroup:
                 continue
             self._open.append(opened)
             opened.stopReading()
+        # This comes last, so that it takes no address from an explicit IPv6 URL.
+        for opened in list(self._open):
+            if isinstance(opened, TcpListener) and opened.interface == _ALL_INTERFACES:
+                self._add_ipv6(opened)
         return problems
+
+    def _add_ipv6(self, ipv4: Port) -> None:
+        """
+        Make ``0.0.0.0`` accept IPv6 too, as it does in etcd, if this machine can.
+
+        A single dual-stack socket would report IPv4 clients as ``::ffff:10.0.0.1``.
+        """
+        port = ipv4.getHost().port
+        try:
+            opened = self._listen_tcp("::", port, ipv4.factory, is_ipv6_only=True)
+        except CannotListenError as error:
+            _log.info(
+                "{option}: 0.0.0.0:{port} accepts only IPv4: {reason}",
+                option=self._option,
+                port=port,
+                reason=error.socketError,
+            )
+        else:
+            self._open.append(opened)
+            opened.stopReading()
 
     def _shared_addresses(self) -> frozenset[tuple[str, int]]:
         """Return the addresses that appear in both an http and an https URL."""
@@ -155,18 +181,20 @@ class ListenerGroup:
             self._paths.append(path)
             return opened
         host, port = _host_and_port(url)
-        opened = self._reactor.listenTCP(
-            port,
-            self._factory_for(url, is_shared=is_shared),
-            backlog=_BACKLOG,
-            interface=host,
-        )
-        # Use kvd's faster transport only for real TCP ports on systems with epoll.
-        # Otherwise, keep Twisted's own transport.
-        if hasattr(select, "epoll") and isinstance(opened, tcp.Port):
-            after_reading = self._after_reading or AfterReading(self._reactor)
-            poll_set = PollSet(self._reactor, select.epoll(), after_reading)
-            opened.transport = partial(PolledServer, poll_set)  # type: ignore[assignment]  # any callable works
+        return self._listen_tcp(host, port, self._factory_for(url, is_shared=is_shared))
+
+    def _listen_tcp(
+        self, host: str, port: int, factory: Factory, *, is_ipv6_only: bool = False
+    ) -> Port:
+        reactor = self._reactor
+        if not isinstance(reactor, PosixReactorBase):  # such as an in-memory one
+            return reactor.listenTCP(port, factory, backlog=_BACKLOG, interface=host)
+        opened = TcpListener(port, factory, _BACKLOG, host, reactor)
+        opened.is_ipv6_only = is_ipv6_only
+        opened.startListening()
+        if hasattr(select, "epoll"):
+            after_reading = self._after_reading or AfterReading(reactor)
+            opened.use_poll_set(PollSet(reactor, select.epoll(), after_reading))
         return opened
 
     def _factory_for(self, url: str, *, is_shared: bool) -> Any:  # noqa: ANN401 -- any Twisted factory

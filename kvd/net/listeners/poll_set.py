@@ -71,6 +71,11 @@ class PollSet:
         self._is_reading = False
         self.iteration = 0
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether the last reactor iteration had no time to read every ready socket."""
+        return bool(self._readable)
+
     # -- Called by connections ---------------------------------------------------------
 
     def add_reader(self, connection: PolledServer, descriptor: int) -> None:

@@ -1,11 +1,10 @@
-"""
-A TCP server transport that is polled by its port's own epoll object (``PollSet``)
-instead of by the reactor.
-"""
+"""A listening TCP port, and a transport that the port's own ``PollSet`` polls."""
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterable
+from functools import partial
 from typing import Any, Final
 
 from twisted.internet import tcp
@@ -21,6 +20,7 @@ from twisted.internet.main import CONNECTION_DONE, CONNECTION_LOST
 from twisted.python.failure import Failure
 from zope.interface import implementer_only
 
+from kvd.net.keepalive import enable_keepalive
 from kvd.net.listeners.poll_set import PollSet
 
 # Responses up to this size may be delayed briefly, to be sent in a batch with those of
@@ -28,6 +28,46 @@ from kvd.net.listeners.poll_set import PollSet
 _BATCHED_BYTES_MAX: Final = 16 << 10
 
 _Accepted = Any  # the arguments that Twisted passes to a server transport's constructor
+
+
+ACCEPTS_MAX: Final = 32
+"""Maximum number of connections that a port accepts in one reactor iteration."""
+
+ACCEPTS_WHILE_BEHIND: Final = 2
+"""
+The same limit while input is waiting to be read. It is less than the TLS handshakes
+that fit in an iteration, so that those in progress complete before more start.
+"""
+
+
+class TcpListener(tcp.Port):
+    """
+    A listening port that leaves a burst of connections in the kernel's backlog.
+
+    Twisted's own port accepts ever more connections per iteration while a burst lasts.
+
+    :ivar is_ipv6_only: set it before listening, if another socket serves IPv4.
+    """
+
+    is_ipv6_only = False
+    _poll_set: PollSet | None = None
+
+    def use_poll_set(self, poll_set: PollSet) -> None:
+        """Use :class:`PolledServer` instead of Twisted's slower transport."""
+        self._poll_set = poll_set
+        self.transport = partial(PolledServer, poll_set)  # type: ignore[assignment]  # any callable works
+
+    def createInternetSocket(self) -> socket.socket:
+        listening: socket.socket = super().createInternetSocket()  # type: ignore[no-untyped-call]
+        enable_keepalive(listening)  # Accepted sockets inherit the options.
+        if self.is_ipv6_only:
+            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        return listening
+
+    def doRead(self) -> None:
+        is_behind = self._poll_set is not None and self._poll_set.is_behind
+        self.numberAccepts = ACCEPTS_WHILE_BEHIND if is_behind else ACCEPTS_MAX
+        super().doRead()  # type: ignore[no-untyped-call]
 
 
 class IServerTransport(

@@ -27,6 +27,7 @@ from twisted.web.iweb import IAgentEndpointFactory, IResponse
 from zope.interface import implementer
 
 from kvd.base.reactor import Reactor
+from kvd.net import keepalive
 from kvd.net.http_client import (
     BytesProducer,
     RequestNotSentError,
@@ -182,14 +183,14 @@ def enable_keepalive(transport: object, *, write_milliseconds: int) -> None:
         transport = transport.transport
     if not ITCPTransport.providedBy(transport):
         return
-    transport.setTcpKeepAlive(True)
     handle = transport.getHandle()  # type: ignore[attr-defined]  # not in ITCPTransport
-    options = [
-        (socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS),
-        (socket.TCP_KEEPINTVL, _PROBE_INTERVAL_SECONDS),
-        (socket.TCP_KEEPCNT, PROBES_MAX),
-    ]
-    if write_milliseconds:
-        options.append((socket.TCP_USER_TIMEOUT, write_milliseconds))
-    for option, value in options:
-        handle.setsockopt(socket.IPPROTO_TCP, option, value)
+    keepalive.enable_keepalive(
+        handle,
+        idle_seconds=KEEPALIVE_SECONDS,
+        interval_seconds=_PROBE_INTERVAL_SECONDS,
+        probes=PROBES_MAX,
+    )
+    if write_milliseconds and hasattr(socket, "TCP_USER_TIMEOUT"):
+        handle.setsockopt(
+            socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, write_milliseconds
+        )

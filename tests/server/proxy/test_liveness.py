@@ -19,11 +19,7 @@ class Transport:
 
     def __init__(self, handle):
         self.handle = handle
-        self.keep_alive = False
         directlyProvides(self, ITCPTransport)
-
-    def setTcpKeepAlive(self, enabled):
-        self.keep_alive = enabled
 
     def getHandle(self):
         return self.handle
@@ -33,7 +29,7 @@ def keepalive_options(write_milliseconds, wrapped=lambda transport: transport):
     with socket.socket() as handle:
         transport = Transport(handle)
         enable_keepalive(wrapped(transport), write_milliseconds=write_milliseconds)
-        assert transport.keep_alive
+        assert handle.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         return [
             handle.getsockopt(socket.IPPROTO_TCP, option)
             for option in (socket.TCP_KEEPIDLE, socket.TCP_USER_TIMEOUT)
