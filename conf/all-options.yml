@@ -332,8 +332,9 @@ tls-max-version: ""
 # connection is accepted
 tls-handshake-timeout: 10000
 
-# maximum number of TLS handshakes in progress on one port
-tls-handshakes-max: 1000
+# maximum number of TLS handshakes in progress on one port; a peer port allows
+# at most 1000
+tls-handshakes-max: 4000
 
 # how often to check for changed certificates, keys and revocation lists, in
 # milliseconds
@@ -430,9 +431,9 @@ auth-cache-max: 10000
 # maximum number of concurrent password checks; each one uses a CPU core
 auth-checks-running-max: 2
 
-# maximum number of queued password checks; clients that recently sent a wrong
-# password are dropped first
-auth-checks-waiting-max: 256
+# maximum number of queued password checks; those of the client with the most
+# are dropped first
+auth-checks-waiting-max: 10000
 
 # mode of the web UI at /ui/ on the client port: off, view (read-only) or
 # edit; view is not access control, because the API is served on the same port

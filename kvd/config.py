@@ -218,7 +218,7 @@ class Config:
     # The timeout for a TLS handshake, in milliseconds.
     tls_handshake_timeout: int = 10_000
     # The maximum number of concurrent TLS handshakes on one port.
-    tls_handshakes_max: int = 1_000
+    tls_handshakes_max: int = 4_000
     # Milliseconds between checks for changed TLS certificate files.
     tls_reload_interval: int = 10_000
     # The IPv4 address and port of each DNS server.
@@ -266,7 +266,7 @@ class Config:
     auth_cache_max: int = 10_000
     # The maximum number of password checks that run concurrently.
     auth_checks_running_max: int = 2
-    auth_checks_waiting_max: int = 256
+    auth_checks_waiting_max: int = 10_000
     ui: str = "view"  # The web UI's mode: "off", "view" (read-only) or "edit".
     ui_title: str = ""  # The cluster name that the web UI shows.
     # The total size of the recent key changes that are kept for the web UI.

@@ -18,7 +18,7 @@ connections that close in the next reactor iteration. An idle member uses 13, pl
 for each other member. With both ports under attack it uses 200.
 """
 
-# The default ratio of the connections-max option to the tls-handshakes-max option.
+# The ratio of connections to TLS handshakes if file descriptors are scarce.
 _CLIENTS_TO_HANDSHAKES: Final = 10
 
 

@@ -26,6 +26,8 @@ from kvd.net.tls.settings import TlsSettings, tls_settings
 # The validity of a self-signed certificate in days, as in etcd.
 _SELF_SIGNED_DAYS: Final = 365.0
 _NAMES: Final = ("client", "peer")
+# Peers never arrive in crowds, so a higher limit would only let strangers hold memory.
+_PEER_HANDSHAKES_MAX: Final = 1_000
 
 
 def handshakes_max(config: Config) -> int:
@@ -70,6 +72,7 @@ class TlsManager:
             )
             for port_settings, what in zip(settings, _NAMES, strict=True)
         )
+        self.peer.pending_max = min(self.peer.pending_max, _PEER_HANDSHAKES_MAX)
         self._rotation = CertificateReloader(
             {
                 what: port

@@ -33,7 +33,8 @@ KVD_OPTIONS: Final = (
     kvd_option(
         "tls-handshakes-max",
         Integer(1, 1_000_000),
-        "maximum number of TLS handshakes in progress on one port",
+        "maximum number of TLS handshakes in progress on one port; a peer port allows "
+        "at most 1000",
         reached="The connection with the oldest handshake is closed",
     ),
     kvd_option(
@@ -222,8 +223,8 @@ KVD_OPTIONS: Final = (
     kvd_option(
         "auth-checks-waiting-max",
         Integer(1, 1_000_000),
-        "maximum number of queued password checks; clients that recently sent a wrong "
-        "password are dropped first",
+        "maximum number of queued password checks; those of the client with the most "
+        "are dropped first",
         reached="500, etcdserver: too many requests (with code 300 for v2 keys)",
     ),
     kvd_option(
