@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar, cast
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from kvd.errors import KvdError, RequestError, Unavailable
@@ -128,7 +129,7 @@ class Keys:
         self._store = context.store
         self._headers = context.headers
         self._responses = context.long_responses
-        self._clock = context.clock
+        self._context = context
         self._scheduler = context.scheduler
         self._ledger = context.admission.ledger
         self._apply_budget = context.admission.apply_budget
@@ -395,9 +396,7 @@ class Keys:
         acquiring = self._responses.reserve_memory_until(
             size, self._apply_budget.acquire(least_seconds)
         )
-        acquiring.addTimeout(
-            self._member.request_timeout_seconds, self._clock, _raise_timeout
-        )
+        _StallTimeout(self._context, acquiring).start()
         return acquiring.addCallback(propose_with_permit)
 
     def _txn_response(self, result: ApplyResult) -> _ResponseResult:
@@ -725,9 +724,38 @@ def _as_rpc_error(error: KvdError) -> KvdError:
     return error if rejection is None else RequestRejected(rejection)
 
 
-def _raise_timeout(_: object, _seconds: float) -> NoReturn:
-    """Fail a request that timed out before it was proposed."""
-    raise RequestRejected(rpc_errors.TIMEOUT)
+class _StallTimeout:
+    """
+    Fails a request that waits to be proposed, if no entry is applied for a whole
+    request timeout. A long queue that advances is not an error.
+    """
+
+    _timer: IDelayedCall
+
+    def __init__(self, context: ServiceContext, wait: Deferred[ProposalPermit]) -> None:
+        self._context: Final = context
+        self._wait: Final = wait
+
+    def start(self) -> None:
+        self._check_progress(-1)
+        self._wait.addBoth(self._on_wait_ended)
+
+    def _check_progress(self, previous_index: int) -> None:
+        member = self._context.member
+        if member.applied_index == previous_index:
+            self._wait.cancel()
+        else:
+            self._timer = self._context.clock.callLater(
+                member.request_timeout_seconds,
+                self._check_progress,
+                member.applied_index,
+            )
+
+    def _on_wait_ended(self, result: object) -> object:
+        if not self._timer.active():
+            raise RequestRejected(rpc_errors.TIMEOUT)
+        self._timer.cancel()
+        return result
 
 
 def _is_put_without_prev_kv(result: OperationResult) -> bool:

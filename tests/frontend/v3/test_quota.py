@@ -180,6 +180,17 @@ def test_batched_copies_of_a_value_that_is_still_in_flight_stay_within_the_quota
     assert 8 << 20 < harness.v3.size < 10 << 20
 
 
+def test_queued_puts_do_not_time_out_while_earlier_ones_are_applied():
+    harness = make_harness(100_000)
+    harness.call("Put", PUT)
+    request = pb.PutRequest(key=b"a", ignore_value=True)
+    responses = [harness.start("Put", request) for _ in range(6)]
+    for _ in responses:
+        harness.member.iterate()
+        harness.clock.advance(5)
+    assert [type(response) for (response,) in responses] == [pb.PutResponse] * 6
+
+
 def test_queued_ignore_value_puts_time_out_together_when_there_is_no_quorum():
     """
     Without a quorum, the last put must not wait for the timeouts of all earlier ones.
