@@ -21,20 +21,17 @@ import resource
 import sys
 import tempfile
 from collections import Counter
+from datetime import UTC, datetime
 from pathlib import Path
 
 import attrs
 from conditions import CpuTime, Machine, use_build
 from crowd_workloads import WORKLOADS, Crowd, Workload
 
+from kvd.net.tls.generate import generate
 from kvd.testing.servers import free_ports
 from tests.servers import HOST, Implementation, cluster, kill_all, start_all
 
-# etcd enables the gateway by default, except when it reads a configuration file.
-_OPTIONS = {
-    "enable-grpc-gateway": True,
-    "client-transport-security": {"auto-tls": True},
-}
 _HEADING = (
     f"{'workload':<48} {'server':<6} {'errors':>6} {'seconds':>7} {'CPU s':>6} "
     f"{'peak RSS MiB':>12}"
@@ -70,13 +67,21 @@ def measure(
     make: Implementation,
     directory: Path,
     *,
-    etcd: str = "etcd",
-    timeout_seconds: float = 120.0,
-    **options: object,
+    etcd: str,
+    timeout_seconds: float,
 ) -> Result:
-    """Run a workload on a new cluster, whose members get any further ``options``."""
+    """Run a workload on a new cluster in an empty directory."""
     size = 1 if workload.target == "single" else 3
-    servers = cluster(make, directory, size, **_OPTIONS, **options)
+    generate(str(directory / "tls"), now=datetime.now(UTC))
+    options = {
+        # etcd enables this by default, except when it reads a configuration file.
+        "enable-grpc-gateway": True,
+        "client-transport-security": {
+            "cert-file": str(directory / "tls" / "server.pem"),
+            "key-file": str(directory / "tls" / "server.key"),
+        },
+    }
+    servers = cluster(make, directory, size, **options)
     tls_ports = dict(zip(servers, free_ports(size), strict=True))
     for server, port in tls_ports.items():
         server.program = etcd
