@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Iterator
 
 from kvd.frontend.admin.member_context import MemberContext
@@ -14,7 +13,7 @@ from kvd.raft.status import RaftStatus
 
 _JSON = b"Content-Type: application/json; charset=utf-8\r\n"
 # A discovery URL is a credential too, and ``discovery-user`` may include a password.
-_SECRET_FLAG = re.compile(r"discovery|pass|secret|token", re.IGNORECASE)
+_SECRET_WORDS = ("discovery", "pass", "secret", "token")
 _REDACTED = "REDACTED"
 
 
@@ -37,7 +36,7 @@ def _redact(command_line: Iterable[str]) -> Iterator[str]:
     follows_secret_flag = False
     for word in command_line:
         flag, equals, _ = word.partition("=") if word.startswith("-") else ("", "", "")
-        is_secret_flag = _SECRET_FLAG.search(flag) is not None
+        is_secret_flag = any(secret in flag for secret in _SECRET_WORDS)
         if follows_secret_flag:
             yield _REDACTED
         elif (is_secret_flag and equals) or "@" in word.partition("://")[2]:
