@@ -106,7 +106,7 @@ def test_memory_of_a_grpc_connection_counts_against_its_user_after_authenticatio
     client.send(client.open(PUT), b"\0\0\1\0\0" + bytes(30_000))  # incomplete
     assert "unauthenticated 10.0.0.1" in names_with_flows(port)
     assert call(audited, RANGE, pb.RangeRequest(key=b"a"), "wrong.1", client)[0]
-    assert "user root" not in names_with_flows(port)
+    assert "unauthenticated 10.0.0.1" in names_with_flows(port)
     call(audited, RANGE, pb.RangeRequest(key=b"a"), token_of(audited), client)
     assert "unauthenticated 10.0.0.1" not in names_with_flows(port)
     (root,) = [item for item in port.admission.principals if item.name == "user root"]
