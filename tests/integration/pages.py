@@ -95,6 +95,8 @@ NOT_TYPED: dict[tuple[str, str], str] = {
         "docs/read-replicas.rst",
         "kvctl member add --read-replica replica-1 http://replica-1.example.com:2380",
     ): "uses an example address; test_learners.py runs it with a real one",
+    ("docs/benchmark.rst", "make bench-crowd"): _LONG,
+    ("docs/benchmark.rst", "make bench-crowd ONLY='watch grpc|failover'"): _LONG,
     ("docs/benchmark.rst", "make bench-check"): _LONG,
     ("docs/benchmark.rst", ".venv/bin/python bench/instructions.py --write"): _LONG,
     ("docs/benchmark.rst", ".venv/bin/python bench/run.py --quick"): _LONG,
