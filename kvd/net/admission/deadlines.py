@@ -1,4 +1,4 @@
-"""Enforces the ``grpc-timeout`` deadlines of gRPC and gateway calls."""
+"""Enforces the deadlines of gRPC calls, gateway calls and TLS handshakes."""
 
 from __future__ import annotations
 
@@ -90,7 +90,9 @@ class Deadlines:
         result.addBoth(timeout.on_result)
 
     def stop(self) -> None:
-        """Cancel the timer, once all calls have ended."""
+        """Cancel the timer, once all calls have ended. New ones can still be added."""
+        self._due.clear()
+        self._ticks.clear()
         if self._tick_call is not None:
             self._tick_call.cancel()
             self._tick_call = None

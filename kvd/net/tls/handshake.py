@@ -21,7 +21,6 @@ from OpenSSL import SSL
 from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.internet.interfaces import (
     IAddress,
-    IDelayedCall,
     IHandshakeListener,
     IProtocol,
     IReactorTime,
@@ -31,12 +30,19 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from kvd.net.admission.deadlines import Deadlines
 from kvd.net.tls.rejections import CertificateNotAllowed, VerifiedConnection, error_text
 
 BYTES_MAX: Final = 16 << 20
 """
 The approximate total memory that one port allows for unusually large TLS handshakes.
 Without a limit, OpenSSL would buffer 100 KiB or more for each.
+"""
+
+HANDSHAKES_PER_TIMEOUT: Final = 250
+"""
+A handshake's timeout is extended by its own length for each this many in progress.
+They share one core, so a client in a burst is slow through no fault of its own.
 """
 
 CLOSED_BY_PEER: Final = "the connection was closed during the handshake"
@@ -92,15 +98,23 @@ class PendingConnection(Protocol):
     ) -> None:
         self._factory = factory
         self._address = address
-        self._timeout_call: IDelayedCall | None = None
+        self._pending_at_start = len(factory.pending)
+        self._extra_seconds = 0.0
 
     def connectionMade(self) -> None:
-        rules = self._factory.rules
-        self._timeout_call = rules.clock.callLater(
-            rules.seconds,
-            self.abort_handshake,
-            f"timed out after {rules.seconds:g} seconds",
-        )
+        self._factory.deadlines.add(self, self._factory.rules.seconds)
+
+    def on_deadline_exceeded(self) -> None:
+        """Abort the connection, but first allow time for a burst that it is part of."""
+        factory, seconds = self._factory, self._factory.rules.seconds
+        burst = max(self._pending_at_start, len(factory.pending))
+        batches = burst // HANDSHAKES_PER_TIMEOUT
+        if batches and not self._extra_seconds:
+            self._extra_seconds = batches * seconds
+            factory.deadlines.add(self, self._extra_seconds)
+        else:
+            seconds += self._extra_seconds
+            self.abort_handshake(f"timed out after {seconds:g} seconds")
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._remove_from_pending()
@@ -115,8 +129,9 @@ class PendingConnection(Protocol):
 
     def _remove_from_pending(self) -> None:
         self._factory.pending.pop(self, None)
-        if self._timeout_call is not None and self._timeout_call.active():
-            self._timeout_call.cancel()
+        self._factory.deadlines.remove(self)
+        if not self._factory.pending:
+            self._factory.deadlines.stop()
 
 
 class PendingConnectionFactory(Factory):
@@ -134,6 +149,7 @@ class PendingConnectionFactory(Factory):
     def __init__(self, inner: InnerFactory, rules: HandshakePolicy) -> None:
         self.inner = inner
         self.rules = rules
+        self.deadlines = Deadlines(rules.clock)
         self.pending: dict[PendingConnection, None] = {}
 
     def buildProtocol(self, addr: IAddress | None) -> PendingConnection:

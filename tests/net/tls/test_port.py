@@ -19,6 +19,7 @@ from kvd.errors import ConfigError, PeerError
 from kvd.net.certificate_names import is_valid_for_host
 from kvd.net.tls.certificates import CLIENT, revoke
 from kvd.net.tls.contexts import outbound_context
+from kvd.net.tls.handshake import HANDSHAKES_PER_TIMEOUT
 from kvd.net.tls.material import read_material
 from kvd.net.tls.port import REJECTION_LOG_SECONDS, REJECTIONS_LOGGED_MAX
 from kvd.net.tls.settings import TlsSettings
@@ -267,6 +268,39 @@ def test_oldest_handshake_is_aborted_at_the_concurrent_handshake_limit(certifica
     for wire in wires:
         wire.end()
     assert not clock.getDelayedCalls()
+
+
+def test_handshakes_in_a_burst_share_a_timer_and_get_more_time_once(certificates):
+    clock = Clock()
+    port = server(certificates, clock, pending_max=1000)
+    factory = port.accept(Factory.forProtocol(lambda: Echo([])))
+    wires = [
+        Wire(factory.buildProtocol(ADDRESS), SilentProtocol(), clock)
+        for _ in range(2 * HANDSHAKES_PER_TIMEOUT)
+    ]
+    assert len(clock.getDelayedCalls()) == 1
+    clock.pump([0.25] * 60)
+    assert not any(wire.ends[0][1].disconnecting for wire in wires)
+    clock.advance(1)
+    assert all(wire.ends[0][1].disconnecting for wire in wires)
+    for wire in wires:
+        wire.end()
+    assert list(port._rejections_logged) == ["timed out after 15 seconds"]
+
+
+def test_last_handshake_of_a_burst_gets_more_time_too(certificates):
+    clock = Clock()
+    port = server(certificates, clock, pending_max=1000)
+    factory = port.accept(Factory.forProtocol(lambda: Echo([])))
+    *earlier, last = [
+        Wire(factory.buildProtocol(ADDRESS), SilentProtocol(), clock)
+        for _ in range(HANDSHAKES_PER_TIMEOUT + 1)
+    ]
+    for wire in earlier:
+        wire.end()
+    clock.advance(9)
+    assert not last.ends[0][1].disconnecting
+    last.end()
 
 
 def test_many_oversized_handshakes_are_aborted(certificates):
