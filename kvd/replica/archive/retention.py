@@ -36,7 +36,8 @@ def delete_expired(store: ObjectStore, claim_id: str, cutoff_ms: int) -> Iterato
     old = [it for it in names if TimelineName.parse(it).elapsed_ms <= cutoff_ms]
     if len(old) <= 1:
         return
-    read = partial(read_timeline, store, claims.read_claims(store))
+    all_claims = claims.read_claims(store)
+    read = partial(read_timeline, store, all_claims)
     expired = [it for it in map(read, old[:-1]) if it.last.elapsed_ms < cutoff_ms]
     if not expired:
         return
@@ -47,21 +48,21 @@ def delete_expired(store: ObjectStore, claim_id: str, cutoff_ms: int) -> Iterato
         return
     later = filter(is_restorable, map(read, names[len(old) :]))
     kept = [successor, *islice(later, VERIFIED_TIMELINES_MIN - 1)]
-    all_claims = claims.read_claims(store)
-    if not all_claims or all_claims[0].id != claim_id:
-        return
     for timeline in reversed([it for it in expired if it.name < successor.name]):
         if len(kept) < VERIFIED_TIMELINES_MIN:
             kept += filter(is_restorable, [timeline])
             continue
+        if [claim.id for claim in claims.read_claims(store)[:1]] != [claim_id]:
+            return
         # Delete the object that marks the base snapshot as complete first, so that an
         # interrupted deletion leaves no timeline that looks restorable.
         store.delete(timeline.name, [link.name for link in timeline.chain[:1]])
         store.delete(timeline.name, store.list_objects(timeline.name))
+        # Keep the claim under which the oldest timeline started, and all later ones.
+        start_ms = TimelineName.parse(names[0]).elapsed_ms
+        if unused := [it.name for it in all_claims if it.elapsed_ms < start_ms][1:]:
+            store.delete(claims.DIRECTORY, unused)
         yield timeline.name
-    start_ms = TimelineName.parse(names[0]).elapsed_ms
-    if unused := [it.name for it in all_claims if it.elapsed_ms < start_ms][1:]:
-        store.delete(claims.DIRECTORY, [it for it in unused if it < claim_id])
 
 
 def _is_restorable(store: ObjectStore, timeline: BackupTimeline) -> bool:

@@ -52,7 +52,7 @@ class MemoryStore:
 
     def delete(self, directory, names):
         for name in names:
-            del self.objects[directory, name]
+            self.objects.pop((directory, name), None)
 
     def recover(self, target=LATEST, timeline=""):
         return restore(self, target, timeline).state

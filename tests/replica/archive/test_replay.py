@@ -271,3 +271,20 @@ def test_only_the_holder_of_the_newest_claim_deletes_backups(store):
     names = [stored(store, start, start + 10) for start in (10, 20, 30)]
     assert list(delete_expired(store, "0001.00000001.9", 100)) == []
     assert list(delete_expired(store, CLAIM.id, 100)) == names[:1]
+
+
+def test_deletion_of_expired_backups_stops_at_a_handover(store):
+    for start in (10, 20, 30, 40):
+        stored(store, start, start + 10)
+    deletions = delete_expired(store, CLAIM.id, 100)
+    next(deletions)
+    store.put(DIRECTORY, Claim("0002.00000002.b", CLAIM.id, 2, 50).name, b"")
+    assert list(deletions) == []
+
+
+def test_claims_older_than_every_timeline_are_deleted_except_the_last(store):
+    for start in (10, 20, 30):
+        stored(store, start, start + 10)
+    store.put(DIRECTORY, CLAIM._replace(id="0001.00000000.a").name, b"")
+    list(delete_expired(store, CLAIM.id, 100))
+    assert store.list_objects(DIRECTORY) == [CLAIM.name]

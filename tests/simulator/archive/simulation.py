@@ -297,7 +297,9 @@ class Simulation:
             self.written_at.setdefault(directory, now)
         elif directory != claims.DIRECTORY and not name.endswith(".part"):
             self.counts["expired"] += name.endswith(".base")
-            if store is not self.owner.store:
+            # A handover takes effect when its claim reaches the archive.
+            generation = claims.generation_of(max(self.objects[claims.DIRECTORY]))
+            if store is not self.owners[generation].store:
                 self.violations.append("a rival deleted a backup")
             # The first object of a timeline may have been uploaded with a delay.
             if now - self.written_at[directory] < RETENTION_SECONDS - 5:
