@@ -153,7 +153,7 @@ class Tenure:
 
     @property
     def _own_ids(self) -> tuple[str, ...]:
-        """The replicated claim IDs. A cluster without any may claim an empty store."""
+        """The replicated claim IDs, with ``NO_CLAIM`` until the first is complete."""
         return self._source.cluster.archive_claims or (NO_CLAIM,)
 
     async def acquire(self) -> BackupTimeline | None:
@@ -167,12 +167,14 @@ class Tenure:
         if head is None:
             if found.generation is not None:
                 raise _not_owner("the archive holds backups, but has no owner")
-            if NO_CLAIM not in self._own_ids:
-                raise _not_owner(
-                    "the archive is empty, so it is not the one that this cluster has "
-                    f"used ({_SHARING_ADVICE})"
-                )
+            has_moved = NO_CLAIM not in self._own_ids
             await self._add_claim(1, NO_CLAIM)
+            if has_moved:
+                _log.warn(
+                    "started a new backup archive, because this cluster's earlier "
+                    "backups are not at backup-url; {advice}",
+                    advice=_SHARING_ADVICE,
+                )
             return None
         if head.id not in self._own_ids:
             raise self._foreign(head)

@@ -283,6 +283,9 @@ class Uploader:
         if status["cursor"]:
             timeline, tip, is_verified = status["cursor"]
             cursor = _UploadCursor(timeline, HashChainLink.from_name(tip), is_verified)
+            known = self._current
+            if known and known.tip.position.claim != cursor.tip.position.claim:
+                self._managing.due_at = 0.0
         # A leader without a timeline may have just started, and know less.
         self._synced_at = synced_at if cursor else min(synced_at, self._synced_at)
         self._set_cursors(cursor)

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from kvd.replica.archive import uploader
+from kvd.replica.archive import ownership, uploader
 from kvd.replica.archive.claims import DIRECTORY, read_claims
 from kvd.replica.archive.replay import RecoveryTarget
 from kvd.replica.archive.stores import ArchiveError
@@ -67,12 +67,46 @@ def test_handover_to_the_owner_changes_nothing_on_any_member(start, store):
 def test_members_report_an_archive_that_they_do_not_share(start, monkeypatch):
     monkeypatch.setattr(components, "open_store", lambda _: MemoryStore())
     live = start(3)
-    live.advance(3)
-    for member in live.cluster.members:
-        assert member._host.parts.uploader.is_failing != member.is_leader
-    live.cluster.drop_leader()
-    live.advance(4)
-    assert_does_not_write(live, live.leader.uploader._store)
+    for _ in range(2):
+        live.advance(4)
+        for member in live.cluster.members:
+            assert member._host.parts.uploader.is_failing != member.is_leader
+        node = live.leader.node
+        live.run(node.transfer_leadership(node.best_leadership_successor()))
+
+
+def test_restarted_cluster_starts_a_new_archive_at_an_empty_url(start, store):
+    live = start()
+    member = live.cluster.leader
+    member.stop()
+    store.objects.clear()
+    member.restart()
+    live.advance(2)
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_claims_that_cannot_be_uploaded_do_not_accumulate(start, store, monkeypatch):
+    def reject(*_):
+        raise ArchiveError("access denied")
+
+    monkeypatch.setattr(ownership, "PENDING_CLAIMS_MAX", 2)
+    live = start()
+    store.put = reject
+    live.cluster.leader.restart()
+    live.advance(30)
+    assert len(live.leader.cluster.archive_claims) == 4
+    del store.put
+    live.advance(7)
+    assert not live.leader.uploader.is_failing
+
+
+def test_backup_waits_for_its_feature_level(start, store, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(ownership, "ARCHIVE_CLAIMS", 1000)
+        live = start()
+        assert_does_not_write(live, store)
+    live.advance(7)
+    assert checksum(store.recover()) == checksum(live.leader)
 
 
 def test_first_claim_is_retried_after_an_upload_with_an_unknown_outcome(start, store):
