@@ -8,10 +8,13 @@ from contextlib import contextmanager
 from http.client import HTTPException
 
 import pytest
+import yaml
 
 from tests.kubernetes.control_plane import ADDRESS, run, wait_for
 from tests.kubernetes.node import IMAGE, Node, ctr
 from tests.kubernetes.release import (
+    BASE,
+    CHART,
     PASSWORD,
     Intruder,
     Release,
@@ -135,6 +138,15 @@ def test_default_release_keeps_its_secret_and_rejects_unsafe_upgrades(
             release.upgrade(f"preflight.skipRevision={last['revision'] + 1}")
             assert "not ready: kvd-0" in release.upgrade("podLabels.a=b", check=False)
         release.settle(3)
+
+
+def test_preflight_passes_before_the_first_installation_as_argo_cd_requires(release):
+    objects = yaml.safe_load_all(release.helm("template", "kvd", CHART, "--set", BASE))
+    (job,) = (it for it in objects if it["metadata"]["name"] == "kvd-preflight")
+    run("kubectl", "create", "--filename=-", stdin=json.dumps(job))
+    release.kubectl(
+        "wait", "--for=condition=Complete", "--timeout=2m", "job/kvd-preflight"
+    )
 
 
 def test_rollback_may_undo_a_broken_upgrade_but_not_return_to_one_member(release):

@@ -78,10 +78,7 @@ spec:
             - {{ toJson . }}
             {{- end }}
           envFrom:
-            {{- /* With an archive, kvd itself knows whether a cluster has existed. */}}
-            {{- if not (or (get $options "backup-url") (get $options "restore-from")) }}
             - configMapRef: {name: {{ $name }}-bootstrapped, optional: true}
-            {{- end }}
             {{- with .Values.backup.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
             {{- end }}
