@@ -28,8 +28,9 @@ def assert_nothing_is_charged(admission: AdmissionControl) -> None:
     """Check that clients that have all disconnected left nothing behind."""
     ledger = admission.ledger
     assert ledger.used_bytes == 0
-    assert not (ledger._by_flow or ledger._waiting or ledger._watched)
-    assert not (ledger._requesters or ledger._granted_counts)
+    assert not (ledger._by_flow or ledger._watched or ledger._shared)
+    for pool in (ledger._bodies, ledger._responses):
+        assert not (pool.waiting or pool.held or pool.lapsed or pool.owned_bytes)
     assert not (admission.apply_budget._admitted or admission.apply_budget._waiting)
     assert not admission.scheduler.root.queue
     assert admission.scheduler.current is None

@@ -95,7 +95,7 @@ class BackupApi:
         those could exceed ``quota-backend-bytes``.
         """
         port, source = self._port, self._source
-        writer = BodyWriter(port.scheduler, lines, _HELD_BYTES, outlet)
+        writer = BodyWriter(port.admission, lines, outlet, held_bytes=_HELD_BYTES)
         pinned = RevisionPinningReads(source.v3, source.clock, port.settings)
         pinned.track_export(writer.stopped).addErrback(lambda _: outlet.abort())
         return writer

@@ -147,6 +147,7 @@ class V3Api:
         stored = {**self.kv_and_watch_rpcs(), **leases}
         # The Lock and Election services access keys with their caller's permissions.
         internal_rpcs = self._with_audit(self.authorization.wrap_rpcs(stored))
+        self.context.admission.user_of_token = self.authorization.user_of_token
         client = ServiceClient(
             internal_rpcs,
             self.context.scheduler,
@@ -160,7 +161,9 @@ class V3Api:
             **coroutine_rpcs("etcdserverpb.Maintenance", maintenance),
             **coroutine_rpcs("etcdserverpb.Auth", self._auth_service()),
             **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
-            **coroutine_rpcs("v3electionpb.Election", Elections(client)),
+            **coroutine_rpcs(
+                "v3electionpb.Election", Elections(client, self.context.store)
+            ),
             **coroutine_rpcs("kvdpb.Migration", Migration(self.context, self.quota)),
             **build_rpc_table("grpc.health.v1.Health", Health()),
         }

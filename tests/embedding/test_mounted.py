@@ -453,6 +453,7 @@ def test_stalled_watch_counts_against_the_memory_budget_and_is_eventually_aborte
     outer.site.clock.pump([1, 1])
     assert ledger.used_bytes > 100_000
     transport.producer.resumeProducing()
+    outer.site.clock.advance(0)
     assert ledger.used_bytes == 0
     outer.site.clock.pump([1] * 6)
     assert not transport.disconnecting

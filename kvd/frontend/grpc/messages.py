@@ -64,6 +64,17 @@ class MessageReader:
             return PREFIX_BYTES - self.unread_bytes
         return max(self._next_message_size() + PREFIX_BYTES - self.unread_bytes, 0)
 
+    @property
+    def decoded_bytes(self) -> int:
+        """The size to which the next message may expand, or 0 if it is not gzipped."""
+        if self.unread_bytes < PREFIX_BYTES or self._data[self._at] != 1:
+            return 0
+        if self.missing_bytes:
+            return self._bytes_max
+        # The message ends with its original size, which zlib verifies (RFC 1952 2.3.1).
+        end = self._at + PREFIX_BYTES + self._next_message_size()
+        return min(int.from_bytes(self._data[end - 4 : end], "little"), self._bytes_max)
+
     def next_message(self) -> bytes | None:
         """
         Return the next message, or None if it is still incomplete.

@@ -35,9 +35,9 @@ from kvd.frontend.v3.calls import (
     parse_grpc_timeout,
 )
 from kvd.frontend.v3.failures import translate_failure
-from kvd.frontend.v3.long_responses import SHED_ERROR
+from kvd.frontend.v3.long_responses import SHED_ERROR, SHED_STREAM_ERROR
 from kvd.net.admission.memory_ledger import MemoryReservation
-from kvd.net.http2.frames import WINDOW_BYTES
+from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.net.http2.request_headers import STREAM_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
@@ -154,7 +154,8 @@ class StreamingCall(StreamReceiver):
 
     def cancel_to_free_memory(self, stream: Stream) -> None:  # noqa: ARG002
         """Abort the call to free its memory."""
-        self._abort(SHED_ERROR)
+        is_resumable = self._method.is_client_streaming
+        self._abort(SHED_STREAM_ERROR if is_resumable else SHED_ERROR)
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002
         """
@@ -227,8 +228,8 @@ class StreamingCall(StreamReceiver):
             stream.layer.bodies.release(stream)
         if not self._input_ended:
             window = stream.receive_window + stream.credit + reader.unread_bytes
-            if window < WINDOW_BYTES:
-                stream.layer.grow_receive_window(stream, WINDOW_BYTES - window)
+            if window < STREAM_WINDOW_BYTES:
+                stream.layer.grow_receive_window(stream, STREAM_WINDOW_BYTES - window)
         elif self._is_waiting:
             return
         elif reader.unread_bytes:
@@ -276,7 +277,7 @@ class StreamingCall(StreamReceiver):
         if self._method.is_client_streaming:
             self._release_request_memory()
         if not self._has_ended:
-            self._read_requests()
+            self.on_data(self._stream, b"", self._input_ended)
 
     def _on_failure(self, failure: Failure) -> None:
         if not self._has_ended:
@@ -320,7 +321,7 @@ class StreamingCall(StreamReceiver):
         else:
             size = response.size
             layer.send(stream, encode_length_prefix(size), more=True)
-            layer.send_chunks(stream, response.chunks, size)
+            layer.send_chunks(stream, iter(response.chunks), size, response.held_bytes)
         self._method.counts.sent_bytes += size
 
     def end(self, rejection: Rejection | None = None) -> None:

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -112,8 +113,6 @@ class UnaryMethod(StreamReceiver):
         timing = RequestTiming(layer.flow, scheduler.since - scheduler.waited_seconds)
         try:
             ready: Deferred[Any] | None = self._rpc.check_credentials(caller, len(body))
-            if ready is None and layer.flow.is_full:
-                ready = scheduler.wait_to_start_request()
             if ready is None:
                 response = self._invoke_handler(scheduler, timing, caller, body)
             else:
@@ -193,7 +192,9 @@ class UnaryMethod(StreamReceiver):
         self.counts.sent_bytes += response.size
         layer.send_headers(stream, RESPONSE_HEADERS, more=True)
         layer.send(stream, encode_length_prefix(response.size), more=True)
-        layer.send_chunks(stream, response.chunks, response.size, more=True)
+        layer.send_chunks(
+            stream, iter(response.chunks), response.size, response.held_bytes, more=True
+        )
         layer.end(stream, OK_TRAILERS.encode_for_stream(stream.id))
 
     def reject(self, stream: Stream, rejection: Rejection) -> None:
@@ -219,6 +220,8 @@ class _MultiFrameRequest(StreamReceiver):
         """Buffer request data, and start the call once the request is complete."""
         reader = self._reader
         reader.feed(data)
+        if not reader.missing_bytes and self._must_wait_to_decompress(stream):
+            return
         try:
             if self._body is None:
                 self._body = reader.next_message()
@@ -233,19 +236,30 @@ class _MultiFrameRequest(StreamReceiver):
                 stream,
                 size=len(data),
                 buffered=reader.unread_bytes + len(self._body or b""),
-                missing=reader.missing_bytes,
+                missing=reader.missing_bytes if self._body is None else 0,
+                decoded=reader.decoded_bytes,
             )
         elif self._body is None:
             self._method.reject(
                 stream, TRUNCATED_MESSAGE if reader.unread_bytes else MISSING_REQUEST
             )
         else:
-            bodies, size = stream.layer.bodies, len(self._body)
-            # A request that came in one compressed frame has no memory reserved yet.
-            if stream.request_memory is None:
-                stream.request_memory = bodies.reserve_extra_memory(stream, size)
-            bodies.on_body_complete(stream, size)
+            stream.layer.bodies.on_body_complete(stream, len(self._body))
             self._method.call(stream, self._body)
+
+    def _must_wait_to_decompress(self, stream: Stream) -> bool:
+        reader = self._reader
+        if not reader.decoded_bytes:
+            return False
+        memory = stream.request_memory
+        if memory is None:
+            memory = stream.layer.bodies.reserve_extra_memory(stream, 0)
+            stream.request_memory = memory
+        memory.resize(max(memory.size, reader.unread_bytes))
+        return not memory.request(reader.decoded_bytes, partial(self._resume, stream))
+
+    def _resume(self, stream: Stream) -> None:
+        self.on_data(stream, b"", stream.has_ended)
 
     def time_out(self, stream: Stream) -> None:
         """Reject the call, because its request did not arrive in time."""

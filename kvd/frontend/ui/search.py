@@ -20,8 +20,8 @@ from kvd.frontend.ui.endpoints import (
 from kvd.frontend.ui.readable_keys import ReadableKeys, encode_path, prefix_interval
 from kvd.frontend.ui.v3_tree import decode_key, read_key_batch
 from kvd.frontend.ui.viewer import ReadableTree, VisibleNames, is_visible
-from kvd.frontend.v2.key_responses import FROZEN_BYTES
-from kvd.net.admission.scheduler import Scheduler
+from kvd.frontend.v2.key_responses import pinned_tree
+from kvd.net.admission.control import AdmissionControl
 from kvd.net.http.long_responses import BodyWriter
 from kvd.store.v2.machine import V2
 from kvd.store.v2.tree import Directory, expand_directory_chain
@@ -61,14 +61,14 @@ class SearchEndpoint:
     """
 
     v2: V2
-    scheduler: Scheduler
+    admission: AdmissionControl
 
     def handle(self, query: Query) -> EventStream:
         """Handle a ``search`` request by streaming results as server-sent events."""
         wanted = query.string_param("for").lower().rstrip("/")
         if not wanted:
             raise bad_request("The search text is empty.")
-        total, buffered_bytes = None, 0
+        total, pinned = None, None
         if query.root == "v3":
             keys = require_readable_v3_keys(query.viewer)
             prefix = encode_path(query.string_param("below"))
@@ -77,9 +77,9 @@ class SearchEndpoint:
         else:
             path = query.path_param("below")
             found = search_v2(self.v2, wanted, path, query.viewer.readable_tree)
-            buffered_bytes = FROZEN_BYTES
+            pinned = pinned_tree(self.v2.index)
         events = encode_search_events(found, total)
-        return EventStream(partial(BodyWriter, self.scheduler, events, buffered_bytes))
+        return EventStream(partial(BodyWriter, self.admission, events, pinned=pinned))
 
 
 def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[bytes]:

@@ -101,7 +101,8 @@ class UiApi:
         )
         self._leases = LeasesEndpoint(member.v3, port.admission, self._keys.lease_ttl)
         self._events = EventsEndpoint(changes, scheduler, member.wall_time_ns)
-        self._search = SearchEndpoint(member.v2, scheduler)
+        self._admission = member.admission
+        self._search = SearchEndpoint(member.v2, member.admission)
         self._streams = LiveUpdateStreams(member, scheduler, changes, cluster)
         # Give the web UI its own v2 store counters, so that its permission checks do
         # not show up in /v2/stats/store.
@@ -274,19 +275,26 @@ class UiApi:
     def _json_response(self, status: int, headers: bytes, value: object) -> AnyResponse:
         body = encode_json(value)
         if len(body) > STEP_BYTES:
-            return self._streamed_response(status, headers, body)
+            return self._streamed_response(status, headers, body, len(body))
         return Response(status, headers, body, cors=False)
 
     def _streamed_response(
-        self, status: int, headers: bytes, body: Value
+        self, status: int, headers: bytes, body: Value, held_bytes: int = 0
     ) -> AnyResponse:
         """
-        Stream a large response body. It counts against the client's memory budget until
-        the client has read it.
+        Stream a large response body.
+
+        :param held_bytes: the size of the body, or 0 if it is shared with the store.
         """
         size = len(body)
         headers = b"%bContent-Length: %d\r\n" % (headers, size)
-        begin = partial(BodyWriter, self._scheduler, _iter_chunks(body), size)
+        begin = partial(
+            BodyWriter,
+            self._admission,
+            _iter_chunks(body),
+            held_bytes=held_bytes,
+            pinned=None if held_bytes else (id(body), size),
+        )
         return StreamedResponse(status, headers, begin, length=size, cors=False)
 
 

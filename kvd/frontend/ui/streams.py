@@ -80,7 +80,6 @@ class BrowserTabStream:
     """
 
     is_idle = True
-    buffered_bytes = 0
 
     _streams: LiveUpdateStreams
     address: str

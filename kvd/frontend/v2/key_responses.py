@@ -17,6 +17,7 @@ from kvd.frontend.v2.key_json import (
 from kvd.net.admission.scheduler import SHORT_BYTES, Scheduler
 from kvd.net.http.exchange import AnyResponse, Response
 from kvd.net.http.long_responses import (
+    Pinned,
     incremental_response,
     whole_or_incremental_response,
 )
@@ -24,7 +25,7 @@ from kvd.store.v2.events import Event
 
 FROZEN_BYTES: Final = 1 << 20
 """
-Bytes counted against a client's memory budget while it receives a long listing.
+Bytes counted against a client's memory budget if it stalls in a long listing.
 
 A directory listing reads from a copy-on-write snapshot of the v2 tree, which keeps
 overwritten nodes in memory. This is an estimate of their size.
@@ -83,7 +84,7 @@ class KeyResponses:
                 status,
                 headers,
                 event_json_chunks(event, now_ns=now_ns),
-                buffered_bytes=FROZEN_BYTES,
+                pinned=pinned_tree(event.etcd_index),
                 bodiless=bodiless,
                 on_incremental=self._freeze,
             )
@@ -98,7 +99,7 @@ class KeyResponses:
             status,
             headers,
             event_json_chunks(event, now_ns=now_ns),
-            buffered_bytes=size,
+            pinned=pinned_values(event),
             bodiless=bodiless,
         )
 
@@ -117,8 +118,18 @@ class KeyResponses:
         headers = error_headers(index, self._cluster_id)
         chunks = error_json_chunks(code, message, cause, index)
         return incremental_response(
-            self._admission, status, headers, chunks, buffered_bytes=size
+            self._admission, status, headers, chunks, pinned=(object(), size)
         )
+
+
+def pinned_tree(index: int) -> Pinned:
+    """Describe the memory that a snapshot of the v2 tree at an etcd index retains."""
+    return ("v2 tree", index), FROZEN_BYTES
+
+
+def pinned_values(event: Event) -> Pinned:
+    """Describe the memory that an event retains."""
+    return (event.action, event.node.modified_index), estimate_event_size(event)
 
 
 def estimate_event_size(event: Event) -> int:

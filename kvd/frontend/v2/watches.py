@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from typing import Final, TypeAlias
 
 from twisted.logger import Logger
@@ -12,9 +12,15 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.heartbeats import RESPONSE_HEADER, Heartbeats
 from kvd.frontend.v2.key_json import event_json, event_json_chunks
-from kvd.frontend.v2.key_responses import error_response, estimate_event_size
+from kvd.frontend.v2.key_responses import (
+    error_response,
+    estimate_event_size,
+    pinned_values,
+)
+from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
 from kvd.net.http.exchange import BodySink, Response, StreamedResponse
+from kvd.net.http.long_responses import Pinned
 from kvd.store.v2.events import Event
 from kvd.store.v2.watchers import WatchResult
 
@@ -68,13 +74,14 @@ class ChunkedEvent:
     A chunk is retained until every watcher that has started on the event has consumed
     it.
 
+    :ivar key: identifies the event in the memory ledger.
     :ivar size: the approximate size of the event.
     """
 
-    def __init__(self, chunks: Iterator[bytes], size: int) -> None:
+    def __init__(self, chunks: Iterator[bytes], pinned: Pinned) -> None:
         self._chunks = chunks
         self._first = _ChunkLink()
-        self.size = size
+        self.key, self.size = pinned
 
     def iter_chunks(self) -> Iterator[bytes]:
         """Return a new iterator over the event's JSON chunks, for one more watcher."""
@@ -102,6 +109,7 @@ class Watches:
         self.backlog_max = member.config.stream_backlog_max
         self.watcher_count = 0
         self.scheduler = scheduler
+        self.ledger = member.admission.ledger
         # The most recently rendered event, whose bytes its other watchers reuse.
         self._event: Event | None = None
         self._rendered: Rendered = b""
@@ -157,7 +165,7 @@ class Watches:
                 self._rendered = event_json(event, now_ns=now_ns)
             else:
                 self._rendered = ChunkedEvent(
-                    event_json_chunks(event, now_ns=now_ns), size
+                    event_json_chunks(event, now_ns=now_ns), pinned_values(event)
                 )
                 # Clear the cache soon, or it would keep all chunks of the large event
                 # in memory.
@@ -172,6 +180,10 @@ class Watches:
 
     def _clear_cache(self) -> None:
         self._is_clear_scheduled = False
+        self.forget_rendered_event()
+
+    def forget_rendered_event(self) -> None:
+        """Make the next watcher render its event itself."""
         self._event = None
         self._rendered = b""
 
@@ -200,8 +212,9 @@ class Watch:
         self._backlog_bytes = 0
         # The unsent chunks of a large event.
         self._chunks: Iterator[bytes] | None = None
-        # Total size of the event that is being sent in chunks.
-        self._chunked_event_bytes = 0
+        # The ledger's key for the event that is being sent in chunks.
+        self._chunked_key: Hashable = None
+        self._memory: MemoryReservation | None = None  # created on first use
         self._is_scheduled = False  # a write to the client is already scheduled
         # end the watch once the event that is being sent is complete
         self._is_ending = False
@@ -214,6 +227,10 @@ class Watch:
             # A watch that was served from the event history gets no further events. If
             # it is a streaming watch, its response stays open anyway.
             self._publish(hit)
+            # A fast and a slow reader retain all chunks between them. The ledger counts
+            # each event once, so clients must not be able to set that up repeatedly.
+            if not self.is_idle:
+                self._watches.forget_rendered_event()
         else:
             self.resume()
         return self
@@ -258,15 +275,17 @@ class Watch:
         ):
             backlog.append(rendered)
             self._backlog_bytes += size
+            self._share(rendered)
             self.resume()
             return
         # The client is too slow, so end the response. It can watch again from the index
         # after the last event that it received.
-        backlog.clear()
+        self._clear_backlog()
         if outlet is not None:
             self._end_after_current_event(outlet)
         else:
             backlog.append(None)
+            self._share(None)
 
     def resume(self) -> None:
         """Send the queued events, now that the client is reading again."""
@@ -298,13 +317,6 @@ class Watch:
         """Whether all events so far have been sent."""
         return not self._backlog and self._chunks is None
 
-    @property
-    def buffered_bytes(self) -> int:
-        """
-        The size of this watch's unsent events. Other watches may share that memory.
-        """
-        return self._backlog_bytes + self._chunked_event_bytes
-
     def stop(self) -> None:
         """Release the watcher, because the client has disconnected."""
         if self._outlet is not None:
@@ -332,7 +344,33 @@ class Watch:
     def _pop_queued_event(self, backlog: deque[Rendered | None]) -> Rendered | None:
         rendered = backlog.popleft()
         self._backlog_bytes -= _rendered_event_size(rendered)
+        self._unshare(_ledger_key(rendered))
         return rendered
+
+    def _clear_backlog(self) -> None:
+        while self._backlog:
+            self._pop_queued_event(self._backlog)
+
+    def _share(self, rendered: Rendered | None) -> None:
+        """Charge an unsent event, which other watches may hold too."""
+        if self._memory is None:
+            self._memory = self._watches.ledger.reserve(self.flow, self._abort)
+        self._memory.share(_ledger_key(rendered), _rendered_event_size(rendered))
+
+    def _unshare(self, key: Hashable) -> None:
+        if self._memory is not None:
+            self._memory.unshare(key)
+
+    def _drop_chunks(self) -> None:
+        if self._chunks is not None:
+            self._chunks = None
+            self._unshare(self._chunked_key)
+
+    def _abort(self, _is_shed: bool) -> None:
+        outlet = self._outlet
+        self.stop()
+        if outlet is not None:
+            outlet.abort()
 
     def _write(self) -> None:
         """
@@ -359,8 +397,7 @@ class Watch:
         """Write the next chunk of a large event, and return its size."""
         chunk = next(chunks, None)
         if chunk is None:
-            self._chunks = None
-            self._chunked_event_bytes = 0
+            self._drop_chunks()
             if self._is_ending or not self._stream:
                 self._end(outlet)
             return 0
@@ -373,7 +410,8 @@ class Watch:
             self._end(outlet)
         elif isinstance(rendered, ChunkedEvent):
             self._chunks = rendered.iter_chunks()
-            self._chunked_event_bytes = rendered.size
+            self._chunked_key = rendered.key
+            self._share(rendered)
         elif self._stream:
             outlet.send(rendered)
         else:
@@ -385,8 +423,7 @@ class Watch:
             self._end(outlet)
         else:
             self._is_ending = True
-            self._backlog = None
-            self._backlog_bytes = 0
+            self._clear_backlog()
             self.watched.cancel()
 
     def _end(self, outlet: BodySink, last: bytes = b"") -> None:
@@ -395,8 +432,10 @@ class Watch:
         outlet.end(last)
 
     def _release_watcher(self) -> None:
-        self._backlog = None
-        self._chunks = None
+        if self._memory is not None:
+            self._clear_backlog()
+            self._drop_chunks()
+            self._memory.close()
         self._watches.heartbeats.discard(self)
         self._watches.watcher_count -= 1
         self.flow.watchers -= 1
@@ -408,6 +447,10 @@ class Watch:
         self.stop()
         if outlet is not None:
             outlet.abort()
+
+
+def _ledger_key(rendered: Rendered | None) -> Hashable:
+    return rendered.key if isinstance(rendered, ChunkedEvent) else id(rendered)
 
 
 def _rendered_event_size(rendered: Rendered | None) -> int:

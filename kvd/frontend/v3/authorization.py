@@ -207,6 +207,11 @@ class Authorization:
             return rpc_errors.USER_EMPTY
         return Principal(name, _NEVER_STALE_REVISION)
 
+    def user_of_token(self, token: bytes) -> str:
+        """Return the user of a valid token, or else an empty string."""
+        principal = self.with_principal(Caller(metadata={"token": token})).principal
+        return "" if principal is None else principal.user
+
     def with_principal(self, caller: Caller) -> Caller:
         """Return a per-call copy of a caller, with its authenticated user filled in."""
         identified = Caller(caller.client, caller.metadata)

@@ -4,7 +4,7 @@ The transport-independent RPC interface between v3 services and gRPC or the gate
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, cast
@@ -42,8 +42,11 @@ def is_alarm_list_request(request: Message) -> bool:
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
 """Bytes by which a gRPC message may exceed ``max-request-bytes``."""
 
-CHUNK_BYTES: Final = 32 << 10
+CHUNK_BYTES: Final = 8 << 10
 """Target size of one chunk of a :class:`ChunkedMessage`."""
+
+SHARED_BYTES: Final = 2 << 10
+"""A record of this size is not copied into a chunk, but is a chunk by itself."""
 
 _UNCHECKED_BYTES_MAX: Final = 2 << 10
 _TIMEOUT_DIGITS_MAX: Final = 8
@@ -123,20 +126,19 @@ class ChunkedMessage(NamedTuple):
     An encoded message that is too large to build or send in one reactor iteration.
 
     :ivar size: total size of all chunks in bytes.
-    :ivar chunks: generated lazily, each in bounded time and of at most 64 KiB or one
-        record. Chunks are split at field boundaries, so each is a valid message by
-        itself.
-    :ivar is_nested: a single field spans chunks, so only their concatenation is a valid
-        message.
-    :ivar written_revision: the revision that the transaction created, or 0 if none.
-    :ivar record_bytes_max: the size of the largest record, or 0 if it is unknown.
+    :ivar chunks: generated lazily, each in bounded time. A chunk is either small or a
+        record of the store, which all responses share.
+    :ivar held_bytes: the memory that the message uses, apart from shared records.
     """
 
     size: int
-    chunks: Iterator[bytes]
-    is_nested: bool = False
-    written_revision: int = 0
-    record_bytes_max: int = 0
+    chunks: Iterable[bytes]
+    held_bytes: int = 2 * CHUNK_BYTES
+
+
+def chunking_bytes(records: int) -> int:
+    """Return the memory of a generator of chunks for a number of shared records."""
+    return min(records * SHARED_BYTES, 2 * CHUNK_BYTES)
 
 
 Encoded: TypeAlias = bytes | ChunkedMessage
@@ -157,6 +159,11 @@ def encoded_size(response: Encoded) -> int:
     return len(response) if isinstance(response, bytes) else response.size
 
 
+def held_bytes(response: Encoded) -> int:
+    """Return the memory that a response uses, apart from shared records."""
+    return len(response) if isinstance(response, bytes) else response.held_bytes
+
+
 def coalesce_chunks(parts: Iterator[bytes]) -> Iterator[bytes]:
     """
     Merge small parts of a message into chunks for a :class:`ChunkedMessage`.
@@ -167,18 +174,23 @@ def coalesce_chunks(parts: Iterator[bytes]) -> Iterator[bytes]:
     batch: list[bytes] = []
     size = 0
     for part in parts:
-        if batch and len(part) >= CHUNK_BYTES:
-            yield b"".join(batch)
-            batch = []
+        if batch and len(part) >= SHARED_BYTES:
+            yield take_joined(batch)
             size = 0
         batch.append(part)
         size += len(part)
-        if size >= CHUNK_BYTES:
-            yield b"".join(batch)
-            batch = []
+        if size >= CHUNK_BYTES or len(part) >= SHARED_BYTES:
+            yield take_joined(batch)
             size = 0
     if batch:
-        yield b"".join(batch)
+        yield take_joined(batch)
+
+
+def take_joined(parts: list[bytes]) -> bytes:
+    """Join the parts, and empty the list so that a paused response frees them."""
+    chunk = b"".join(parts)
+    parts.clear()
+    return chunk
 
 
 class ResponseOutlet(Protocol):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import closing
-from functools import lru_cache
 from typing import Final
 
 import attrs
@@ -12,13 +11,15 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import (
     Caller,
-    ChunkedMessage,
     Encoded,
     RequestStream,
     ResponseOutlet,
 )
 from kvd.frontend.v3.failures import translate_failure
-from kvd.frontend.v3.key_responses import concatenate_fields, encode_nested_response
+from kvd.frontend.v3.key_responses import (
+    SHORT_BYTES,
+    record_response,
+)
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.wait_queue import (
     WaitQueue,
@@ -28,19 +29,19 @@ from kvd.frontend.v3.wait_queue import (
 )
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import RequestRejected
-
-_SHARED_RECORDS: Final = 4
 
 
 class Elections:
     """Implements the v3 Election service."""
 
-    def __init__(self, client: ServiceClient) -> None:
+    def __init__(self, client: ServiceClient, store: V3) -> None:
+        self._store: Final = store
         self._client: Final = client
 
     def observe(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
-        return _ObserveStream(self._client, caller, outlet)
+        return _ObserveStream(self._client, self._store, caller, outlet)
 
     async def campaign(self, caller: Caller, request: pb.CampaignRequest) -> Encoded:
         """Join an election, and respond once the client has become its leader."""
@@ -85,8 +86,7 @@ class Elections:
         found = await self._client.range(caller, first_key_request(request.name))
         if not found.kvs:
             raise RequestRejected(rpc_errors.ELECTION_NO_LEADER)
-        response = pb.LeaderResponse(header=found.header, kv=found.kvs[0])
-        return response.SerializeToString()
+        return _leader_response(self._store, found.header, found.kvs[0])
 
     async def resign(self, caller: Caller, request: pb.ResignRequest) -> Encoded:
         leader = _require_leader_key(request)
@@ -106,12 +106,16 @@ def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.Le
     return request.leader
 
 
-@lru_cache(_SHARED_RECORDS)
-def _intern_record(record: bytes) -> bytes:
-    """
-    Return a shared copy of a key-value record, so observers do not each keep their own.
-    """
-    return record
+def _leader_response(
+    store: V3, header: pb.ResponseHeader, record: pb.KeyValue
+) -> Encoded:
+    """Encode a LeaderResponse. A large, current record is shared with the store."""
+    if record.ByteSize() > SHORT_BYTES:
+        found = store.evaluate_small_range(pb.RangeRequest(key=record.key))
+        if found is not None and found.records == [record.SerializeToString()]:
+            prefix = pb.LeaderResponse(header=header).SerializeToString()
+            return record_response(prefix, found.records[0])
+    return pb.LeaderResponse(header=header, kv=record).SerializeToString()
 
 
 @attrs.define(eq=False, slots=False)
@@ -121,6 +125,7 @@ class _ObserveStream:
     """
 
     _client: ServiceClient
+    _store: V3
     _caller: Caller
     _outlet: ResponseOutlet
 
@@ -200,12 +205,7 @@ class _ObserveStream:
             await events.next_event()
 
     def _send_leader(self, header: pb.ResponseHeader, record: pb.KeyValue) -> None:
-        prefix = pb.LeaderResponse(header=header).SerializeToString()
-        shared = _intern_record(record.SerializeToString())
-        leader = encode_nested_response(
-            b"\x12", ChunkedMessage(len(shared), iter((shared,)))
-        )
-        self._outlet.send(concatenate_fields([prefix, leader]))
+        self._outlet.send(_leader_response(self._store, header, record))
 
     async def _wait_until_client_reads(self) -> None:
         """Wait until the client can accept more responses."""

@@ -37,7 +37,7 @@ from kvd.frontend.v3.gateway_errors import error_response, translate_gateway_fai
 from kvd.frontend.v3.gateway_stream import SHORT_BYTES, GatewayStream, MoreInput
 from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.frontend.v3.message_json import (
-    parsed_bytes,
+    rendering_bytes,
     response_json,
     response_json_chunks,
 )
@@ -46,9 +46,15 @@ from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.admission.timing import RequestTiming
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
-from kvd.net.http.exchange import AnyResponse, Client, Request, Response
+from kvd.net.http.exchange import (
+    AnyResponse,
+    Client,
+    Request,
+    Response,
+    StreamedResponse,
+)
 from kvd.net.http.long_responses import (
-    streamed_response,
+    BodyWriter,
     whole_or_incremental_response,
 )
 from kvd.net.http.port import HttpPort
@@ -57,24 +63,11 @@ from kvd.store.mvcc.rpc_errors import (
     Rejection,
     RequestRejected,
     Status,
-    unsendable_response_error,
 )
 
 PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
 """The gateway's path prefixes. Older clients use ``/v3beta/`` and ``/v3alpha/``."""
 
-NESTED_BYTES_MAX: Final = 4 << 20
-"""
-Maximum size of a nested response, such as a transaction with large ranges, that the
-gateway converts to JSON. It is parsed in one go, which blocks the reactor for about 20
-ms at this size.
-"""
-
-_TOO_LONG: Final = Rejection(
-    Status.RESOURCE_EXHAUSTED,
-    "the response is too large for the JSON gateway; request fewer keys at a time, or "
-    "use gRPC",
-)
 _HEADERS: Final = common_responses.JSON + (
     b"Grpc-Metadata-Content-Type: application/grpc\r\n"
 )
@@ -217,9 +210,12 @@ class Gateway:
             finally:
                 request.body = b""
 
+        admission = self._port.admission
+        token = _subprotocol_token(request) or block.authorization
+        admission.attribute_to_token(admission.scheduler.current_flow, token)
         socket = WebSocket(
             request,
-            self._port.admission,
+            admission,
             start_call,
             bytes_max=self.body_bytes_max("POST", request.path),
             is_duplex=method.client_streams,
@@ -301,28 +297,21 @@ class Gateway:
         self, method: Method, response: Encoded, flow: Flow
     ) -> AnyResponse | Deferred[AnyResponse]:
         kind, admission = method.response, self._port.admission
-        size = held_bytes = encoded_size(response)
-        if isinstance(response, bytes):
-            if size <= SHORT_BYTES and admission.scheduler.has_time_left(size):
-                return Response(200, _HEADERS, response_json(kind, response))
-        elif response.is_nested and size > NESTED_BYTES_MAX:
-            raise RequestRejected(
-                unsendable_response_error(response.written_revision, _TOO_LONG)
-            )
-        else:
-            held_bytes = 0  # A chunked response shares its records with the store.
+        size = encoded_size(response)
+        if (
+            isinstance(response, bytes)
+            and size <= SHORT_BYTES
+            and admission.scheduler.has_time_left(size)
+        ):
+            return Response(200, _HEADERS, response_json(kind, response))
         chunks = response_json_chunks(kind, response)
         if size <= STEP_BYTES:
             return whole_or_incremental_response(admission, 200, _HEADERS, chunks)
-        return streamed_response(
-            admission,
-            200,
-            _HEADERS,
-            chunks,
-            flow=flow,
-            held_bytes=held_bytes,
-            rendering_bytes=held_bytes + parsed_bytes(response),
+        held_bytes = rendering_bytes(response)
+        writer = partial(
+            BodyWriter, admission, chunks, flow=flow, held_bytes=held_bytes
         )
+        return StreamedResponse(200, _HEADERS, writer)
 
     # -- streams -----------------------------------------------------------------------
 

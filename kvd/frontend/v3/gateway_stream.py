@@ -6,7 +6,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -15,13 +16,13 @@ from twisted.python.failure import Failure
 from kvd.frontend.heartbeats import RESPONSE_HEADER, Heartbeats
 from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
-    CHUNK_BYTES,
     BadBodyError,
     Caller,
     Encoded,
     RequestStream,
     StreamHandler,
     encoded_size,
+    held_bytes,
 )
 from kvd.frontend.v3.gateway_errors import (
     DEADLINE_EXCEEDED,
@@ -30,10 +31,14 @@ from kvd.frontend.v3.gateway_errors import (
     translate_gateway_failure,
 )
 from kvd.frontend.v3.json_body import JsonBody
-from kvd.frontend.v3.long_responses import SHED_ERROR
-from kvd.frontend.v3.message_json import response_json, response_json_chunks
+from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
+from kvd.frontend.v3.message_json import (
+    rendering_bytes,
+    response_json,
+    response_json_chunks,
+)
 from kvd.net.admission.control import AdmissionControl
-from kvd.net.admission.memory_ledger import Stage
+from kvd.net.http.channel import Connection
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.store.mvcc.messages import Message
 from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
@@ -43,10 +48,12 @@ SHORT_BYTES: Final = 4 << 10
 
 HTTP_CHUNK_BYTES: Final = 8 << 20
 """
-Size above which a JSON line is split into several HTTP chunks, with backpressure. An
+Size of a response above which its JSON line is split into several HTTP chunks. An
 event with the largest value and previous value is smaller than this.
 """
 
+# Maximum size of a response whose line is rendered completely before it is sent.
+_WHOLE_LINE_BYTES: Final = 16 << 10
 _REQUESTS_MAX: Final = 100  # maximum requests handled per reactor iteration
 
 MoreInput: TypeAlias = Callable[[], Deferred[bytes]]
@@ -84,39 +91,28 @@ class GatewayStream:
         self._heartbeats: Final = heartbeats
         self._scheduler: Final = admission.scheduler
         self._flow: Final = admission.scheduler.current_flow
-        # Memory reserved for the JSON chunk that is being rendered.
+        # Memory reserved for the responses that are queued or being rendered.
         self._memory: Final = admission.ledger.reserve(
-            self._flow, self._abort_to_free_memory, stage=Stage.RENDERING
+            self._flow, self._abort_to_free_memory
         )
         # Memory reserved for requests not yet passed to the RPC handler. If the method
         # takes only one request, its memory stays reserved for the whole call.
         self._request_memory: Final = admission.ledger.reserve(
             self._flow, self._end_call_to_free_memory
         )
-        # The protobuf size of the response that is being sent as JSON.
-        self._line_bytes = 0
-        self._line_held_bytes = 0
         self._requests: RequestStream | None = None
         self._outlet: BodySink | None = None
         self._waiting: deque[Encoded] = deque()
         # Yields the unsent parts of a large response's JSON line.
         self._line: Iterator[bytes] | None = None
-        # Fires with the next HTTP chunk of the response that is being rendered.
-        self._rendering: Deferred[bytes] | None = None
+        self._is_scheduled = False  # writing the next part of that line is scheduled
+        self._held_bytes = 0  # the memory of the queued responses and of that line
         # Whether the RPC handler has paused and is waiting for ``resume``.
         self._was_blocked = False
         # The final bytes of the HTTP body, such as an error line. None until the call
         # has ended.
         self._last: bytes | None = None
         self._is_closed = False
-
-    @property
-    def buffered_bytes(self) -> int:
-        """
-        The memory used by unsent responses, excluding records shared with the store.
-        """
-        current = self._line_held_bytes if self._line is not None else 0
-        return current + sum(map(_response_memory_bytes, self._waiting))
 
     def open(
         self,
@@ -203,7 +199,7 @@ class GatewayStream:
 
     def _end_call_to_free_memory(self, _is_shed: bool) -> None:
         self._stop_rpc_handler()
-        self.end(SHED_ERROR)
+        self.end(SHED_STREAM_ERROR)
 
     def _on_failure(self, failure: Failure) -> None:
         if not self._is_closed:
@@ -223,12 +219,13 @@ class GatewayStream:
         )
 
     def send(self, response: Encoded) -> None:
-        """Queue a response, to be sent as one line of JSON."""
+        """Queue a response as one line of JSON. Its chunks may be iterated twice."""
         if self._last is not None or self._is_closed:
             return
         self._counts.sent += 1
         self._counts.sent_bytes += encoded_size(response)
         self._waiting.append(response)
+        self._held_bytes += held_bytes(response)
         self._write_responses()
         self._was_blocked |= self.is_blocked
 
@@ -257,7 +254,7 @@ class GatewayStream:
     @property
     def is_idle(self) -> bool:
         """Whether no response is queued or being rendered."""
-        return not self._waiting and self._line is None and self._rendering is None
+        return not self._waiting and self._line is None
 
     def start_body(self, outlet: BodySink) -> GatewayStream:
         """Start sending the body, after the response headers have been sent."""
@@ -304,8 +301,13 @@ class GatewayStream:
                 StreamedResponse(200, self._headers, self.start_body)
             )
             return
-        outlet = self._outlet
-        while outlet is not None and self._rendering is None and not self._is_closed:
+        if self._outlet is not None:
+            self._write_to(self._outlet)
+        if not self._is_closed:
+            self._memory.resize(self._held_bytes)
+
+    def _write_to(self, outlet: BodySink) -> None:
+        while not (self._is_scheduled or self._is_closed):
             if self._line is None and not self._waiting:
                 if self._last is not None:
                     last = self._last
@@ -320,6 +322,7 @@ class GatewayStream:
                 return
             if self._line is None:
                 response = self._waiting.popleft()
+                self._held_bytes -= held_bytes(response)
                 size = encoded_size(response)
                 if (
                     isinstance(response, bytes)
@@ -329,24 +332,10 @@ class GatewayStream:
                     line = response_json(self._method.response, response)
                     outlet.send(b'{"result":%b}\n' % line)
                     continue
-                self._line, self._line_bytes = self._json_line_parts(response), size
-                self._line_held_bytes = _response_memory_bytes(response)
-            self._schedule_json_rendering(self._line)
-
-    def _schedule_json_rendering(self, line: Iterator[bytes]) -> None:
-        """
-        Render and send the next chunk of JSON, once the client's memory budget allows.
-        """
-        # JSON takes about twice as many bytes as protobuf.
-        granted = self._memory.acquire(min(2 * self._line_bytes, HTTP_CHUNK_BYTES))
-        self._rendering = rendering = granted.addCallback(
-            lambda _: self._scheduler.queue_generator(
-                self._render_chunk(line), self._flow
-            )
-        )
-        rendering.addCallback(self._on_chunk_rendered).addErrback(
-            self._on_render_failed
-        )
+                self._held_bytes += rendering_bytes(response)
+                self._line = self._iter_line(outlet, response)
+            self._is_scheduled = True
+            self._scheduler.queue_task(self._write_part_of_line, self._flow)
 
     def _abort_to_free_memory(self, _is_shed: bool) -> None:
         outlet = self._outlet
@@ -354,41 +343,44 @@ class GatewayStream:
         if outlet is not None:
             outlet.abort()
 
-    def _json_line_parts(self, response: Encoded) -> Iterator[bytes]:
-        """Yield the JSON line of a large response."""
-        yield b'{"result":'
-        yield from response_json_chunks(self._method.response, response)
+    def _iter_line(self, outlet: BodySink, response: Encoded) -> Iterator[bytes]:
+        """Yield the parts of a response's JSON line. Some may be empty."""
+        render = partial(response_json_chunks, self._method.response, response)
+        start, end = b'{"result":', b"}\n"
+        size = encoded_size(response)
+        if size <= _WHOLE_LINE_BYTES:
+            for chunk in render():
+                start += chunk
+                if not self._scheduler.has_time_left():
+                    yield b""
+        else:
+            if isinstance(outlet, Connection) and size <= HTTP_CHUNK_BYTES:
+                # A chunk starts with its size. Rendering the line twice avoids holding
+                # a copy of it for each watcher.
+                line_bytes = len(start) + len(end)
+                for chunk_bytes in map(len, render(is_dry_run=True)):
+                    line_bytes += chunk_bytes
+                    if not self._scheduler.has_time_left():
+                        yield b""
+                outlet.start_chunk(line_bytes)
+            yield start
+            yield from render()
+            start = b""
         self._line = None
-        yield b"}\n"
+        self._held_bytes -= rendering_bytes(response)
+        yield start + end
 
-    def _render_chunk(self, line: Iterator[bytes]) -> Generator[None, None, bytes]:
-        """Render the next HTTP chunk of a JSON response, yielding between parts."""
-        parts: list[bytes] = []
-        size = 0
-        for part in line:
-            parts.append(part)
-            size += len(part)
-            if size >= HTTP_CHUNK_BYTES:
-                break
-            yield
-        return b"".join(parts)
-
-    def _on_chunk_rendered(self, chunk: bytes) -> None:
-        self._rendering = None
-        self._memory.release()
-        if self._outlet is not None:
-            self._outlet.send(chunk)
-        self._write_responses()
-
-    def _on_render_failed(self, failure: Failure) -> None:
-        """
-        Abort the connection after an internal error, so the client notices the missing
-        line.
-        """
-        outlet = self._outlet
-        # If the call was canceled, there is no connection left to abort.
-        if outlet is not None:
-            translate_gateway_failure(failure, self._method.path)
+    def _write_part_of_line(self) -> None:
+        self._is_scheduled = False
+        outlet, line = self._outlet, self._line
+        if outlet is None or line is None:
+            return
+        try:
+            if part := next(line):
+                outlet.send(part)
+            self._write_responses()
+        except Exception:  # noqa: BLE001 -- abort, so that the client notices the gap
+            translate_gateway_failure(Failure(), self._method.path)
             self.stop()
             outlet.abort()
 
@@ -411,9 +403,6 @@ class GatewayStream:
         self._line = None
         self._memory.close()
         self._request_memory.close()
-        rendering, self._rendering = self._rendering, None
-        if rendering is not None:
-            rendering.cancel()
         self._deadlines.remove(self)
 
     def _on_cancelled(self, response: Deferred[AnyResponse]) -> None:
@@ -422,7 +411,3 @@ class GatewayStream:
         """
         self.stop()
         response.callback(stream_error_response(CANCELED))
-
-
-def _response_memory_bytes(response: Encoded) -> int:
-    return len(response) if isinstance(response, bytes) else CHUNK_BYTES

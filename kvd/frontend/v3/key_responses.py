@@ -8,11 +8,15 @@ from typing import Any, Final
 
 from kvd.frontend.v3.calls import (
     CHUNK_BYTES,
+    SHARED_BYTES,
     ChunkedMessage,
     Encoded,
+    chunking_bytes,
     coalesce_chunks,
     encoded_size,
+    held_bytes,
     join_chunks,
+    take_joined,
 )
 from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.ranges import RangeResult
@@ -20,21 +24,10 @@ from kvd.store.mvcc.records import varint, without_value
 from kvd.store.mvcc.results import DeleteResult, PutResult
 
 SHORT_RECORDS: Final = 1024
-SHORT_BYTES: Final = 256 << 10
-"""
-Total record size above which a response is encoded over several reactor iterations.
-"""
-
-SCARCE_SHORT_BYTES: Final = 64 << 10
-"""
-When client memory is scarce, responses larger than this are encoded chunk by chunk as
-they are sent. Smaller ones would not save memory that way.
-"""
+SHORT_BYTES: Final = 16 << 10
+"""Total record size above which a response is encoded only as it is sent."""
 
 _STEP_RECORDS: Final = 512
-# Maximum size of a response in which one large item may be split across chunks. The
-# JSON gateway must parse such a response in one go.
-_SPLIT_BYTES_MAX: Final = 2 << 20
 
 
 def encode_message_field(tag: bytes, content: bytes) -> bytes:
@@ -107,11 +100,19 @@ def delete_response(
     )
 
 
-def put_response(header: bytes, put: PutResult) -> bytes:
+def put_response(header: bytes, put: PutResult) -> Encoded:
     """Encode a PutResponse."""
-    if put.previous is None:
-        return header
-    return header + encode_message_field(b"\x12", put.previous)
+    return header if put.previous is None else record_response(header, put.previous)
+
+
+def record_response(header: bytes, record: bytes) -> Encoded:
+    """Encode a response whose second field is a record, without copying a large one."""
+    prefix = header + b"\x12" + varint(len(record))
+    if len(record) < SHARED_BYTES:
+        return prefix + record
+    return ChunkedMessage(
+        len(prefix) + len(record), (prefix, record), chunking_bytes(1)
+    )
 
 
 def put_only_txn_response(header: bytes, revision: int, count: int) -> bytes:
@@ -138,21 +139,21 @@ def repeated_field_response(
     :param content: encodes one item, or None if the items are already encoded.
     :param copied_max: the size above which the items are encoded only as they are sent.
     """
-    is_split = False
     if len(items) <= SHORT_RECORDS:
         batch = _encode_items(items, content)
         total = sum(map(len, batch))
         if total <= copied_max:
             return b"".join((prefix, _encode_repeated_field(tag, batch), tail))
-        is_split = total <= _SPLIT_BYTES_MAX and max(map(len, batch)) > CHUNK_BYTES
-    size, largest = len(prefix) + len(tail), 0
+    size, largest_copy = len(prefix) + len(tail), 0
     for at in range(0, len(items), _STEP_RECORDS):
         batch = _encode_items(items[at : at + _STEP_RECORDS], content)
         size += sum([len(item) + 1 + len(varint(len(item))) for item in batch])
-        largest = max(largest, *map(len, batch))
-        yield
-    chunks = _iter_repeated_field_chunks(prefix, tag, items, tail, content, is_split)
-    return ChunkedMessage(size, chunks, is_nested=is_split, record_bytes_max=largest)
+        if content is not None:
+            largest_copy = max(largest_copy, *map(len, batch))
+        if at + _STEP_RECORDS < len(items):
+            yield
+    chunks = _iter_repeated_field_chunks(prefix, tag, items, tail, content)
+    return ChunkedMessage(size, chunks, chunking_bytes(len(items)) + largest_copy)
 
 
 def _encode_items(
@@ -167,32 +168,25 @@ def _iter_repeated_field_chunks(
     items: Sequence[Any],
     tail: bytes,
     content: Callable[[Any], bytes] | None,
-    is_split: bool,
 ) -> Iterator[bytes]:
-    """
-    Yield the chunks of a response that has one repeated field.
-
-    :param is_split: whether to split a large item across several chunks.
-    """
+    """Yield the chunks of a response that has one repeated field."""
     parts = [prefix]
     size = 0
     for item in items:
         encoded: bytes = item if content is None else content(item)
-        if is_split and len(encoded) > CHUNK_BYTES:
-            yield b"".join((*parts, tag, varint(len(encoded))))
-            for at in range(0, len(encoded), CHUNK_BYTES):
-                yield encoded[at : at + CHUNK_BYTES]
-            parts = []
+        if len(encoded) >= SHARED_BYTES:
+            parts += (tag, varint(len(encoded)))
+            yield take_joined(parts)
+            yield encoded
             size = 0
             continue
         parts += (tag, varint(len(encoded)), encoded)
         size += len(encoded)
         if size >= CHUNK_BYTES or len(parts) > 3 * _STEP_RECORDS:
-            yield b"".join(parts)
-            parts = []
+            yield take_joined(parts)
             size = 0
     parts.append(tail)
-    yield b"".join(parts)
+    yield take_joined(parts)
 
 
 def encode_nested_response(tag: bytes, response: Encoded) -> Encoded:
@@ -201,7 +195,7 @@ def encode_nested_response(tag: bytes, response: Encoded) -> Encoded:
         return encode_message_field(tag, response)
     prefix = tag + varint(response.size)
     chunks = chain((prefix,), response.chunks)
-    return ChunkedMessage(len(prefix) + response.size, chunks, is_nested=True)
+    return ChunkedMessage(len(prefix) + response.size, chunks, response.held_bytes)
 
 
 def concatenate_fields(fields: list[Encoded], copied_max: int = SHORT_BYTES) -> Encoded:
@@ -212,7 +206,8 @@ def concatenate_fields(fields: list[Encoded], copied_max: int = SHORT_BYTES) -> 
     return ChunkedMessage(
         size,
         coalesce_chunks(chain.from_iterable(map(_iter_chunks, fields))),
-        is_nested=True,
+        # Only one of the fields is being sent at a time.
+        max(map(held_bytes, fields)) + chunking_bytes(len(fields) - 1),
     )
 
 

@@ -15,7 +15,6 @@ from kvd.frontend.v3.authorization import Authorization
 from kvd.frontend.v3.calls import (
     CHUNK_BYTES,
     Caller,
-    ChunkedMessage,
     Encoded,
     PendingResponse,
     ResponseCallbacks,
@@ -26,7 +25,6 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
 from kvd.frontend.v3.key_responses import (
-    SCARCE_SHORT_BYTES,
     SHORT_BYTES,
     concatenate_fields,
     delete_response,
@@ -50,6 +48,7 @@ from kvd.frontend.v3.pinned_reads import RevisionPinningReads
 from kvd.frontend.v3.quota import Quota, put_cost, put_list_cost, txn_cost
 from kvd.frontend.v3.range_streams import RangeStream
 from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS, ProposalPermit
+from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
@@ -88,6 +87,8 @@ _OPERATION_BYTES: Final = 1 << 10
 Approximate memory that one transaction operation or its result uses. Large results are
 not counted, because they share their records with the store.
 """
+
+_BUSY_CONNECTION_BYTES: Final = 256 << 10
 
 # A lower bound for the time that a transaction needs to examine one key.
 _KEY_SECONDS: Final = 0.000_001
@@ -131,7 +132,6 @@ class Keys:
         self._responses = context.long_responses
         self._context = context
         self._scheduler = context.scheduler
-        self._ledger = context.admission.ledger
         self._apply_budget = context.admission.apply_budget
         self._pinned = RevisionPinningReads(
             context.store, context.clock, context.config
@@ -453,12 +453,15 @@ class Keys:
         self._authorization.check(caller, request)
         store = self._store
         found = store.evaluate_small_range(request)
-        if found is not None and (
-            is_small_response(found.records, SCARCE_SHORT_BYTES)
-            or is_small_response(found.records, self._chunking_threshold_bytes())
-        ):
+        if found is not None:
             header = self._headers.encode_header_field(store.revision)
-            return small_range_response(header, request, found)
+            copied_max = self._chunking_threshold_bytes()
+            if is_small_response(found.records, copied_max):
+                return small_range_response(header, request, found)
+            # A range that may wait for memory must not retain its records meanwhile.
+            if (size := ITEM_BYTES * len(found.records)) <= SMALL_BYTES:
+                steps = partial(range_response, header, request, found, copied_max)
+                return self._responses.build(size, steps)
         begin = partial(self._serve_range_incrementally, caller, request)
         track = partial(self._abort_if_blocking_compaction, [request])
         return self._responses.build(
@@ -477,7 +480,9 @@ class Keys:
 
     def _chunking_threshold_bytes(self) -> int:
         """Return the size above which a response is encoded in chunks, not at once."""
-        return SCARCE_SHORT_BYTES if self._ledger.is_memory_scarce else SHORT_BYTES
+        # A copy would only wait behind the connection's other unsent responses.
+        is_busy = self._scheduler.current_flow.reserved_bytes > _BUSY_CONNECTION_BYTES
+        return _OPERATION_BYTES if is_busy else SHORT_BYTES
 
     def _serve_read_only_txn(
         self,
@@ -519,8 +524,6 @@ class Keys:
             raise RequestRejected(
                 rpc_errors.unsendable_response_error(written, error.rejection)
             ) from None
-        if isinstance(encoded_response, ChunkedMessage):
-            return encoded_response._replace(written_revision=written)
         return encoded_response
 
     def _encode_txn_branch(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -26,6 +26,9 @@ Tracker: TypeAlias = Callable[[Deferred[T]], Deferred[T]]
 
 SHED_ERROR: Final = Rejection(Status.RESOURCE_EXHAUSTED, SHED)
 """The error for a call that is canceled to free memory before it changed anything."""
+
+SHED_STREAM_ERROR: Final = Rejection(Status.UNAVAILABLE, SHED)
+"""The same for a watch or lease renewal, which etcd's clients resume on this status."""
 
 # The memory of the Deferreds and callbacks of a computation that waits for its budget.
 _WAITING_BYTES: Final = 4 << 10
@@ -199,7 +202,7 @@ def attach_memory(result: tuple[Encoded, AutoReleasedMemory]) -> Encoded:
 
 
 def _iter_chunks_then_release_memory(
-    chunks: Iterator[bytes], _memory: AutoReleasedMemory
+    chunks: Iterable[bytes], _memory: AutoReleasedMemory
 ) -> Iterator[bytes]:
     """
     Yield a response's chunks, keeping its memory reserved while this generator lives.

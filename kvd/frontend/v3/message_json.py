@@ -9,20 +9,29 @@ from __future__ import annotations
 
 from binascii import b2a_base64
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import cache
 from typing import Any, Final, TypeAlias
 
 from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.message_factory import GetMessageClass
 
-from kvd.frontend.v3.calls import CHUNK_BYTES, Encoded, encoded_size, join_chunks
+from kvd.frontend.v3.calls import (
+    Encoded,
+    encoded_size,
+    held_bytes,
+)
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.json_text import encode, escape_in_chunks, join_into_chunks, quoted
 from kvd.store.mvcc.messages import Message
+from kvd.store.mvcc.records import read_varint
 
 # The number of bytes of a large value that are base64-encoded in one step.
 _BASE64_BYTES: Final = STEP_BYTES // 4 * 3
-# A value that is being rendered exists in the parsed message, and as a copy.
-_COPIES: Final = 2
+# Consecutive fields are parsed together up to this size. A larger field is rendered
+# straight from its encoding, so that a response never holds a copy of a large record.
+_WINDOW_BYTES: Final = 4 << 10
+_LENGTH_DELIMITED: Final = 2  # a protobuf wire type; the schema's only other is varint
 
 # A function that renders one field value as JSON.
 _Write: TypeAlias = Callable[[Any], str]
@@ -40,28 +49,23 @@ def message_json(message: Message) -> str:
     return f"{{{','.join(written)}}}"
 
 
-def response_json_chunks(kind: type[Message], response: Encoded) -> Iterator[bytes]:
+def response_json_chunks(
+    kind: type[Message], response: Encoded, *, is_dry_run: bool = False
+) -> Iterator[bytes]:
     """
     Render an encoded response as JSON, in chunks of about ``STEP_BYTES``.
 
     :param kind: the message class of the response.
+    :param is_dry_run: true if only the size matters, so that filler may replace values.
     """
-    return join_into_chunks(_iter_message_json(_parse_lazily(kind, response)))
+    chunks = (response,) if isinstance(response, bytes) else response.chunks
+    renderer = _Renderer(iter(chunks), is_dry_run)
+    return join_into_chunks(renderer.iter_message(kind, encoded_size(response)))
 
 
-def _parse_lazily(kind: type[Message], response: Encoded) -> Iterator[Message]:
-    """Yield a response as partial messages, without keeping their encoded form."""
-    if isinstance(response, bytes) or response.is_nested:
-        yield kind.FromString(join_chunks(response))
-    else:
-        yield from map(kind.FromString, response.chunks)
-
-
-def parsed_bytes(response: Encoded) -> int:
-    """Return the memory that :func:`response_json_chunks` allocates for parsing."""
-    if isinstance(response, bytes) or response.is_nested:
-        return _COPIES * encoded_size(response)
-    return _COPIES * max(CHUNK_BYTES, response.record_bytes_max)
+def rendering_bytes(response: Encoded) -> int:
+    """Return the memory of a response while :func:`response_json_chunks` is paused."""
+    return held_bytes(response) + 3 * min(encoded_size(response), _WINDOW_BYTES)
 
 
 def response_json(kind: type[Message], response: bytes) -> bytes:
@@ -69,65 +73,94 @@ def response_json(kind: type[Message], response: bytes) -> bytes:
     return encode(message_json(kind.FromString(response)))
 
 
-def _iter_message_json(messages: Iterable[Message]) -> Iterator[str]:
-    """
-    Render one JSON object from a message that is split into consecutive partial
-    messages.
+class _Renderer:
+    """Converts a stream of protobuf data to JSON in constant memory."""
 
-    A repeated field may continue from one partial message to the next.
-    """
-    yield "{"
-    open_list: object = None  # the repeated field whose JSON array is still open
-    comma = ""
-    for message in messages:
-        for field, value in message.ListFields():
-            prefix, write, is_repeated = _json_format_of_field(field)
-            if open_list is not None and field is not open_list:
-                yield "]"
-                open_list = None
-            if not is_repeated:
-                yield comma + prefix
-                yield from _iter_value_json(write, value)
-            for item in value if is_repeated else ():
-                yield "," if field is open_list else f"{comma}{prefix}["
-                open_list = field
-                yield from _iter_value_json(write, item)
-            comma = ","
-    yield "}" if open_list is None else "]}"
+    def __init__(self, chunks: Iterator[bytes], is_dry_run: bool) -> None:
+        self._chunks: Final = chunks
+        self._is_dry_run: Final = is_dry_run
+        self._chunk = memoryview(b"")  # the unread part of the current chunk
+        self._unread = b""  # data that was read too early, and precedes that part
 
+    def _read(self, size: int) -> bytes:
+        parts: list[bytes | memoryview] = [self._unread[:size]]
+        self._unread = self._unread[size:]
+        while size := size - len(parts[-1]):
+            chunk = self._chunk or memoryview(next(self._chunks))
+            parts.append(chunk[:size])
+            self._chunk = chunk[size:]
+        return b"".join(parts)
 
-def _iter_value_json(write: _Write, value: object) -> Iterator[str]:
-    """Render a value as JSON, split into several strings if it is large."""
-    if isinstance(value, bytes) and len(value) > _BASE64_BYTES:
+    def iter_message(self, kind: type[Message], size: int) -> Iterator[str]:
+        """Render the next ``size`` bytes as one JSON object."""
+        yield "{"
+        open_list: object = None  # the repeated field whose JSON array is still open
+        comma = ""
+        for field, texts in self._iter_values(kind, size):
+            if field is open_list:
+                yield ","
+            else:
+                prefix, _, is_repeated = _json_format_of_field(field)
+                yield f"{']' if open_list else ''}{comma}{prefix}{'[' * is_repeated}"
+                open_list, comma = field if is_repeated else None, ","
+            yield from texts
+        yield "}" if open_list is None else "]}"
+
+    def _iter_values(
+        self, kind: type[Message], size: int
+    ) -> Iterator[tuple[object, Iterable[str]]]:
+        """Yield the field descriptor and the JSON of each value in a message."""
+        while size:
+            window = self._read(min(size, _WINDOW_BYTES))
+            end = size if size == len(window) else _complete_fields_size(window)
+            if end:
+                self._unread = window[end:] + self._unread
+                size -= end
+                for field, value in kind.FromString(window[:end]).ListFields():
+                    _, write, is_repeated = _json_format_of_field(field)
+                    for item in value if is_repeated else (value,):
+                        yield field, (write(item),)
+                continue
+            tag, at = read_varint(window, 0)
+            length, at = read_varint(window, at)
+            self._unread, window = window[at:] + self._unread, b""
+            size -= at + length
+            field = kind.DESCRIPTOR.fields_by_number[tag >> 3]
+            yield field, self._iter_large_value(field, length)
+
+    # The protobuf library has no type annotation for descriptors.
+    def _iter_large_value(self, field: Any, size: int) -> Iterator[str]:  # noqa: ANN401
+        if field.message_type is not None:
+            yield from self.iter_message(GetMessageClass(field.message_type), size)
+            return
         yield '"'
-        for at in range(0, len(value), _BASE64_BYTES):
-            yield write(value[at : at + _BASE64_BYTES])[1:-1]
+        if field.type == FieldDescriptor.TYPE_STRING:
+            yield from escape_in_chunks(self._read(size))
+        else:
+            for at in range(0, size, _BASE64_BYTES):
+                yield self._read_base64(min(size - at, _BASE64_BYTES))
         yield '"'
-    elif isinstance(value, str) and len(value) > STEP_BYTES:
-        yield '"'
-        yield from escape_in_chunks(value)
-        yield '"'
-    elif write is message_json and _may_be_large_message(value):
-        yield from _iter_message_json((value,))  # type: ignore[arg-type]  # value is a message
-    else:
-        yield write(value)
+
+    def _read_base64(self, size: int) -> str:
+        data = self._read(size)
+        if self._is_dry_run:
+            return "AAAA" * ((size + 2) // 3)
+        return b2a_base64(data, newline=False).decode("ascii")
 
 
-# The protobuf library has no type annotation for descriptors.
-def _may_be_large_message(message: Any) -> bool:  # noqa: ANN401
-    """
-    Return whether a message should be rendered incrementally.
-
-    A message with submessages always is, because measuring it costs as much as parsing
-    it.
-    """
-    return _has_submessages(message.DESCRIPTOR) or message.ByteSize() > STEP_BYTES
-
-
-# The protobuf library has no type annotation for descriptors.
-@cache
-def _has_submessages(descriptor: Any) -> bool:  # noqa: ANN401
-    return any(field.message_type for field in descriptor.fields)
+def _complete_fields_size(data: bytes) -> int:
+    """Return the size of the complete fields at the start of a truncated message."""
+    end = 0
+    with suppress(IndexError):
+        while True:
+            tag, at = read_varint(data, end)
+            number, at = read_varint(data, at)
+            if tag & 7 == _LENGTH_DELIMITED:
+                at += number
+            if at > len(data):
+                break
+            end = at
+    return end
 
 
 def _write_bytes(value: bytes) -> str:

@@ -12,7 +12,6 @@ from twisted.internet.defer import Deferred
 from kvd.frontend.v3.calls import encoded_size
 from kvd.frontend.v3.incremental_stream import IncrementalResponseStream
 from kvd.frontend.v3.key_responses import (
-    SCARCE_SHORT_BYTES,
     encode_nested_response,
     range_response,
 )
@@ -104,7 +103,7 @@ class RangeStream(IncrementalResponseStream):
 
         A large response copies its records from the store only as the client reads it.
         """
-        response = yield from range_response(header, request, chunk, SCARCE_SHORT_BYTES)
+        response = yield from range_response(header, request, chunk)
         self._outlet.send(
             encode_nested_response(b"\x0a", attach_memory((response, memory)))
         )

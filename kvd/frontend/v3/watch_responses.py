@@ -11,7 +11,13 @@ from collections.abc import Callable, Generator, Iterator
 from functools import lru_cache
 from typing import Final
 
-from kvd.frontend.v3.calls import ChunkedMessage, Encoded, coalesce_chunks
+from kvd.frontend.v3.calls import (
+    SHARED_BYTES,
+    ChunkedMessage,
+    Encoded,
+    chunking_bytes,
+    coalesce_chunks,
+)
 from kvd.store.mvcc.records import is_deletion, mod_revision_of, varint, varint_size
 
 RESPONSE_BYTES: Final = 2 << 20
@@ -119,10 +125,9 @@ def split_into_responses(
         part_prefix = (
             encode_prefix(last) + _FRAGMENT if is_fragment else encode_prefix(last)
         )
-        chunks = coalesce_chunks(
-            _encode_events_lazily(part_prefix, changes, before, first, end)
-        )
-        responses.append(ChunkedMessage(len(part_prefix) + size, chunks))
+        chunks = _EventChunks(part_prefix, changes, before, first, end)
+        held_bytes = chunking_bytes(end - first)
+        responses.append(ChunkedMessage(len(part_prefix) + size, chunks, held_bytes))
     return responses
 
 
@@ -135,13 +140,40 @@ def _field_size(size: int) -> int:
     return 1 + varint_size(size) + size
 
 
-def _encode_events_lazily(
-    prefix: bytes,
-    changes: list[bytes],
-    before: list[bytes | None],
-    first: int,
-    end: int,
-) -> Iterator[bytes]:
-    yield prefix
-    for at in range(first, end):
-        yield encode_event(changes[at], before[at] if before else None)
+class _EventChunks:
+    """The chunks of one watch response, which can be iterated more than once."""
+
+    def __init__(
+        self,
+        prefix: bytes,
+        changes: list[bytes],
+        before: list[bytes | None],
+        first: int,
+        end: int,
+    ) -> None:
+        self._prefix: Final = prefix
+        self._changes: Final = changes
+        self._before: Final = before
+        self._first: Final = first
+        self._end: Final = end
+
+    def __iter__(self) -> Iterator[bytes]:
+        return coalesce_chunks(self._iter_parts())
+
+    def _iter_parts(self) -> Iterator[bytes]:
+        yield self._prefix
+        for at in range(self._first, self._end):
+            change = self._changes[at]
+            before = self._before[at] if self._before else None
+            if len(change) + len(before or b"") < SHARED_BYTES:
+                yield encode_event(change, before)
+            else:
+                yield from _event_parts(change, before)
+
+
+def _event_parts(change: bytes, before: bytes | None) -> list[bytes]:
+    """Return the output of :func:`encode_event` in parts, without copying records."""
+    parts = [change] if is_deletion(change) else [b"\x12", varint(len(change)), change]
+    if before is not None:
+        parts += (b"\x1a", varint(len(before)), before)
+    return [b"\x5a", varint(sum(map(len, parts))), *parts]

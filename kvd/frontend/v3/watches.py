@@ -29,7 +29,7 @@ from kvd.frontend.v3.calls import (
     ResponseOutlet,
 )
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.long_responses import SHED_ERROR
+from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
 from kvd.frontend.v3.watch_responses import encode_event, split_into_responses
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.mvcc import rpc_errors
@@ -50,10 +50,10 @@ WATCHER_BYTES: Final = 1 << 10
 SHORT_CHANGES: Final = 2_000
 """Maximum number of changes that are encoded in one reactor iteration."""
 
-SHORT_BYTES: Final = 64 << 10
+SHORT_BYTES: Final = 16 << 10
 """
 Maximum total size of the changes that are encoded as watch events without yielding to
-the reactor.
+the reactor. Each watcher gets its own copy of those.
 """
 
 PREVIOUS_COST_BYTES: Final = 128
@@ -452,7 +452,7 @@ class WatchCall:
 
     def _end_call_to_free_memory(self, _is_shed: bool) -> None:
         self.stop()
-        self.outlet.end(SHED_ERROR)
+        self.outlet.end(SHED_STREAM_ERROR)
 
     def send_progress(self, checks_max: int) -> int:
         """

@@ -24,7 +24,7 @@ _log: Final = Logger(__name__)
 
 SHED: Final = (
     "etcdserver: request canceled to stay within client-memory-bytes; this client was "
-    "using the most memory"
+    "stalled or using the most memory"
 )
 """The error message for a request that is canceled (shed) to free memory."""
 
@@ -40,7 +40,7 @@ _MESSAGES: Final = {
         "further requests wait; raise that option, or use more connections"
     ),
     "stalled": "canceling requests of {principal} that make no progress",
-    "shed": "shedding requests of {principal}, the largest user of client-memory-bytes",
+    "shed": "shedding requests of {principal} to stay within client-memory-bytes",
 }
 EVENTS: Final = tuple(_MESSAGES)
 """
@@ -57,6 +57,7 @@ class AdmissionControl:
     :param cost_seconds: the clock that measures work; by default that of ``clock``.
     :ivar events: how often requests were ``throttled``, ``stream-limited``, ``stalled``
         and ``shed``.
+    :ivar user_of_token: returns the user of a valid v3 token, or else "".
     """
 
     def __init__(
@@ -66,7 +67,7 @@ class AdmissionControl:
         config: Config,
         cost_seconds: Callable[[], float] | None = None,
     ) -> None:
-        self._clock: Final = clock
+        self.clock: Final = clock
         self.after_reading: Final = after_reading
         self.scheduler: Final = Scheduler(
             clock, after_reading, cost_seconds or clock.seconds
@@ -84,6 +85,7 @@ class AdmissionControl:
         )
         self.deadlines: Final = Deadlines(clock)
         self.events: Final[Counter[str]] = Counter()
+        self.user_of_token: Callable[[bytes], str] = lambda _token: ""
         self._unauthenticated: Final = FairShareNode(
             self.scheduler.root, _UNAUTHENTICATED_CPU_COST_FACTOR
         )
@@ -138,6 +140,15 @@ class AdmissionControl:
                 self._get_or_create_principal(f"user {user}", self.scheduler.root)
             )
 
+    def attribute_to_token(self, flow: Flow, token: bytes) -> None:
+        """
+        Identify a new connection's user before its first request has arrived in full.
+
+        A large body then does not wait behind those of unauthenticated clients.
+        """
+        if token and not flow.user and (user := self.user_of_token(token)):
+            self.attribute_to_user(flow, user)
+
     def _get_or_create_principal(self, name: str, parent: FairShareNode) -> Principal:
         name = name[:_NAME_LENGTH_MAX]
         principal = self._principals.get(name)
@@ -168,7 +179,7 @@ class AdmissionControl:
             principal.shed += 1
         else:
             principal.throttled += 1
-        now, entry = self._clock.seconds(), (principal.name, event)
+        now, entry = self.clock.seconds(), (principal.name, event)
         if entry not in self._logged and now - self._logged_at >= _LOG_SECONDS:
             self._logged.add(entry)
             self._logged_at = now

@@ -1,23 +1,21 @@
 """
 Accounts for the memory that a member retains on behalf of clients.
 
-Three rules keep the total within the ``client-memory-bytes`` budget:
+Two rules keep the total within the ``client-memory-bytes`` budget:
 
-**Backpressure.** A request for more memory waits while its principal (the user or
-client address) holds more than is left for everyone else. A connection with a large
-backlog of unsent responses starts no new requests.
+**Queuing.** Work that needs much memory waits for a *grant*, and principals (users or
+client addresses) take turns.
 
-**Progress.** A memory reservation that waits for its client is canceled if the client
-sends or reads too little before a deadline.
+**Shedding.** Requests are canceled only while the budget is exceeded.
 
-**Shedding.** When the budget is exceeded, the requests of the client that holds the
-most memory are canceled.
+See ``docs/design/admission.rst``.
 """
 
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Hashable, Iterator
 from enum import Enum, auto
 from functools import partial
 from typing import Final, TypeAlias, TypeVar
@@ -25,7 +23,7 @@ from typing import Final, TypeAlias, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from kvd.net.admission.principals import Flow, Principal, Task
+from kvd.net.admission.principals import FairShareNode, Flow, Principal, Task
 from kvd.net.admission.scheduler import Scheduler
 
 T = TypeVar("T")
@@ -39,39 +37,22 @@ argument is True if the goal is to free memory, and False if the client has stal
 SMALL_BYTES: Final = 16 << 10
 """Memory reservations up to this size are always granted without waiting."""
 
-BACKLOG_BYTES_MAX: Final = 8 << 20
-"""A connection starts no new requests while its unsent responses exceed this size."""
-
-SCARCE_BACKLOG_BYTES_MAX: Final = 64 << 10
-"""
-A stricter limit on a connection's unsent response bytes, which applies while more than
-half of the client memory budget is in use.
-"""
-
-SCARCE_PROGRESS_SECONDS: Final = 5.0
-"""
-How long a client may stop sending or reading before its request is canceled, if memory
-is scarce or the same client is waiting for more memory.
-"""
+STALL_SECONDS: Final = 5.0
+STALL_BYTES: Final = 32 << 10
+"""A connection is stalled if it transfers less than this in ``STALL_SECONDS``."""
 
 
 class Stage(Enum):
     """
     The phases in which a request needs memory, in the order in which they occur.
 
-    Each stage has its own queues. A request keeps the memory of one stage while it
-    waits for that of the next, so a shared queue could deadlock.
+    Each stage has its own pool. A request keeps the memory of one stage while it
+    waits for that of the next, so a shared pool could deadlock.
     """
 
     BODY = auto()
     RESPONSE = auto()
-    RENDERING = auto()
 
-
-# A pending request for memory: its size, and the callback to run once it is granted.
-_Request: TypeAlias = tuple[int, Task]
-# Identifies a queue of requests for memory.
-_Queue: TypeAlias = tuple[Principal, Stage]
 
 _SWEEP_SECONDS: Final = 1.0
 # Maximum time per reactor iteration to spend on canceling requests to free memory.
@@ -89,15 +70,14 @@ class MemoryReservation:
 
     :param cancel: ends the owning request or connection. None if the owner cannot be
         canceled, as with a write in the Raft log.
-    :param is_backlog: whether the memory is released without any further request from
-        the client. Only such memory may delay the connection's new requests.
-    :param stage: selects the queue in which :meth:`request` waits.
+    :param pool: the pool in which :meth:`request` waits.
     :ivar size: the reserved bytes.
     :ivar closes_flow: whether canceling this reservation also ends the connection's
         other requests. It is then canceled after theirs, so that they get an error that
         explains why.
     :ivar progress_at: when the client last sent or read enough data, or None unless the
         owner is waiting for its client.
+    :ivar grant: the pending or granted :meth:`request`, if there is one.
     """
 
     def __init__(
@@ -105,18 +85,16 @@ class MemoryReservation:
         ledger: MemoryLedger,
         flow: Flow,
         cancel: Cancel | None,
-        is_backlog: bool,
-        stage: Stage,
+        pool: _Pool,
     ) -> None:
         self._ledger: Final = ledger
         self.flow: Final = flow
         self.cancel = cancel
-        self.is_backlog: Final = is_backlog
-        self.stage: Final = stage
+        self.pool: Final = pool
         self.size = 0
         self.closes_flow = False
         self.progress_at: float | None = None
-        self.granted: Task | None = None
+        self.grant: _Grant | None = None
         self._progress_bytes = 0
 
     def resize(self, size: int) -> None:
@@ -124,15 +102,42 @@ class MemoryReservation:
         if size != self.size:
             self._ledger.resize(self, size)
 
+    def share(self, key: Hashable, size: int) -> None:
+        """
+        Add memory that other reservations may hold too. The budget counts it once.
+
+        :param key: identifies the memory. Call :meth:`unshare` with it afterward.
+        """
+        self._ledger.share(self, key, size)
+
+    def unshare(self, key: Hashable) -> None:
+        """Undo one call of :meth:`share`."""
+        self._ledger.unshare(self, key)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the owner is waiting for the memory that it has requested."""
+        return self.grant is not None and self.grant.notify is not None
+
     def request(self, size: int, granted: Task) -> bool:
         """
         Request that this reservation grow to ``size`` bytes, before using the memory.
 
         :param granted: called when the memory is granted after a wait. The owner must
             not hold anything that other clients need until then.
-        :returns: True if the memory was granted at once.
+        :returns: True if the memory may be used now.
         """
+        if self.grant is not None and self.is_waiting:
+            self.grant.notify = granted
+            return False
+        if size <= self.size or size <= SMALL_BYTES:
+            self.resize(max(size, self.size))
+            return True
         return self._ledger.request(self, size, granted)
+
+    def take(self, size: int) -> None:
+        """Get a grant for memory already in use, so that later requests wait for it."""
+        self.pool.grant(_Grant(self, size))
 
     def acquire(self, size: int) -> Deferred[None]:
         """
@@ -144,14 +149,6 @@ class MemoryReservation:
         if self.request(size, partial(granted.callback, None)):
             granted.callback(None)
         return granted
-
-    def notify_granted(self) -> None:
-        """
-        Tell the requester that its memory was granted, unless it has given up since.
-        """
-        granted, self.granted = self.granted, None
-        if granted is not None:
-            granted()
 
     def start_stall_timer(self) -> None:
         """
@@ -168,6 +165,7 @@ class MemoryReservation:
         :param of_bytes: the total that the client has yet to transfer, if that exceeds
             the reserved size.
         """
+        self.flow.transferred_bytes += size
         self._progress_bytes += size
         needed = max(self.size, of_bytes) // _PROGRESS_DIVISOR
         if self._progress_bytes > min(needed, _PROGRESS_BYTES_MAX):
@@ -188,7 +186,10 @@ class MemoryReservation:
 
         The reservation can be used again afterward.
         """
-        self._ledger.release(self)
+        self.stop_stall_timer()
+        if self.grant is not None:
+            self.pool.withdraw(self.grant)
+        self.resize(0)
 
     def close(self) -> None:
         """
@@ -198,7 +199,7 @@ class MemoryReservation:
         its memory long after that memory has stopped counting against the budget.
         """
         self.cancel = None
-        self._ledger.release(self)
+        self.release()
 
     def close_and_return(self, outcome: T) -> T:
         """Like :meth:`close`, for use as a Deferred's callback or errback."""
@@ -206,11 +207,181 @@ class MemoryReservation:
         return outcome
 
 
+class _Grant:
+    """
+    A reservation's claim on a pool. ::
+
+        waiting --> held --> lapsed     still charged, but no longer part of the pool
+
+    :ivar notify: the requester's callback, until it is called or no longer wanted.
+    :ivar owners: the nodes of the fair-share tree whose shares it uses while held.
+    :ivar stalled_seconds: the time since the connection had transferred ``mark_bytes``.
+    """
+
+    def __init__(self, reservation: MemoryReservation, size: int) -> None:
+        self.reservation: Final = reservation
+        self.size: Final = size
+        self.flow: Final = reservation.flow
+        # The connection's principal changes if the client authenticates meanwhile.
+        self.queued_as: Final = reservation.flow.principal
+        self.notify: Task | None = None
+        self.owners: list[FairShareNode] = []
+        self.mark_bytes = reservation.flow.transferred_bytes
+        self.stalled_seconds = 0.0
+
+    @property
+    def has_progressed(self) -> bool:
+        """Whether the connection has transferred enough, or waits for the CPU."""
+        moved_bytes = self.flow.transferred_bytes - self.mark_bytes
+        return moved_bytes >= STALL_BYTES or bool(self.flow.tasks)
+
+    def notify_requester(self) -> None:
+        notify, self.notify = self.notify, None
+        if notify is not None:
+            notify()
+
+
+class _Pool:
+    """
+    The memory that can be granted for one :class:`Stage`, and the queue for it.
+
+    :ivar waiting: the queue. Principals take turns, and so do their connections.
+    :ivar owned_bytes: the held grants of each principal and group of principals.
+    :ivar lapsed: the grants of stalled connections, in the order in which they lapsed.
+    """
+
+    def __init__(self, scheduler: Scheduler, size: int) -> None:
+        self._scheduler: Final = scheduler
+        self._free_bytes = size
+        # A larger grant counts as this much, so that it does not block all others.
+        self._grant_bytes_max: Final = size // 2
+        self.owned_bytes: Final[dict[FairShareNode, int]] = {}
+        self.waiting: Final[dict[Principal, dict[Flow, dict[_Grant, None]]]] = {}
+        self.held: Final[dict[_Grant, None]] = {}
+        self.lapsed: Final[dict[_Grant, None]] = {}
+        # Whether the free memory is being saved up for the principal whose turn it is.
+        self._is_exhausted = False
+        self._is_scheduled = False
+
+    def grant_or_queue(self, grant: _Grant, notify: Task) -> bool:
+        """Grant a request and return True, unless it would overtake or not fit."""
+        if (
+            not (self._is_exhausted or self._is_scheduled)
+            and grant.queued_as not in self.waiting
+            and self._is_within_share(grant)
+        ):
+            if self._counted_bytes(grant) <= self._free_bytes:
+                self.grant(grant)
+                return True
+            self._is_exhausted = True
+        grant.reservation.grant, grant.notify = grant, notify
+        flows = self.waiting.setdefault(grant.queued_as, {})
+        flows.setdefault(grant.flow, {})[grant] = None
+        return False
+
+    def _counted_bytes(self, grant: _Grant) -> int:
+        return min(grant.size, self._grant_bytes_max)
+
+    def _is_within_share(self, grant: _Grant) -> bool:
+        """Return False if a further grant would give a client more than it leaves."""
+        size = self._counted_bytes(grant)
+        for owner in _owners(grant.flow):
+            owned = self.owned_bytes.get(owner, 0)
+            if owned and owned + size > self._free_bytes - size:
+                return False
+        return True
+
+    def grant(self, grant: _Grant) -> None:
+        """Take a grant's memory from the pool, and charge it to its reservation."""
+        reservation = grant.reservation
+        reservation.grant, grant.owners = grant, _owners(grant.flow)
+        self.held[grant] = None
+        self._count(grant, self._counted_bytes(grant))
+        reservation.resize(max(grant.size, reservation.size))
+
+    def _count(self, grant: _Grant, size: int) -> None:
+        self._free_bytes -= size
+        for owner in grant.owners:
+            if owned := self.owned_bytes.pop(owner, 0) + size:
+                self.owned_bytes[owner] = owned
+
+    def withdraw(self, grant: _Grant) -> None:
+        """End a grant in any state."""
+        grant.reservation.grant = grant.notify = None
+        if grant in self.lapsed:
+            del self.lapsed[grant]
+        elif grant in self.held:
+            self._take_back(grant)
+        else:
+            self._schedule_grants()
+            self._dequeue(grant)
+
+    def _take_back(self, grant: _Grant) -> None:
+        del self.held[grant]
+        self._count(grant, -self._counted_bytes(grant))
+        self._schedule_grants()
+
+    def _dequeue(self, grant: _Grant) -> None:
+        """Remove a waiting grant, which ends its principal's and connection's turn."""
+        flows = self.waiting.pop(grant.queued_as)
+        grants = flows.pop(grant.flow)
+        del grants[grant]
+        if grants:
+            flows[grant.flow] = grants
+        if flows:
+            self.waiting[grant.queued_as] = flows
+
+    def _schedule_grants(self) -> None:
+        if self.waiting and not self._is_scheduled:
+            self._is_scheduled = True
+            scheduler = self._scheduler
+            scheduler.queue_cleanup(self._grant_waiting, scheduler.background)
+
+    def _grant_waiting(self) -> None:
+        self._is_scheduled = self._is_exhausted = False
+        turns = deque(self.waiting)
+        while turns:
+            principal = turns.popleft()
+            grant = next(iter(next(iter(self.waiting[principal].values()))))
+            if not self._is_within_share(grant):
+                continue
+            if self._counted_bytes(grant) > self._free_bytes:
+                self._is_exhausted = True
+                return
+            self._dequeue(grant)
+            self.grant(grant)
+            self._scheduler.queue_task(grant.notify_requester, grant.flow)
+            if principal in self.waiting:
+                turns.append(principal)
+
+    def lapse_stalled_grants(self, elapsed_seconds: float) -> None:
+        """Stop waiting for the memory of stalled connections, which still keep it."""
+        for grant in list(self.held):
+            grant.stalled_seconds += elapsed_seconds
+            if grant.has_progressed:
+                grant.mark_bytes = grant.flow.transferred_bytes
+                grant.stalled_seconds = 0.0
+            elif grant.stalled_seconds >= STALL_SECONDS and self._is_awaited(grant):
+                self._take_back(grant)
+                self.lapsed[grant] = None
+
+    def _is_awaited(self, grant: _Grant) -> bool:
+        if self._is_exhausted or len(grant.owners) > 1:
+            return bool(self.waiting)
+        return grant.owners[0] in self.waiting or grant.queued_as in self.waiting
+
+
+def _owners(flow: Flow) -> list[FairShareNode]:
+    principal = flow.principal
+    group = principal.memory_limit_owner
+    return [principal] if group is principal else [principal, group]
+
+
 class MemoryLedger:
     """
     Tracks all memory that a member holds for its clients, and enforces the budget.
 
-    :param progress_seconds: how long a client may stall while memory is plentiful.
+    :param progress_seconds: how long a client may stall before it times out.
     :param report: called with a principal and ``throttled``, ``stalled`` or ``shed``.
     """
 
@@ -224,18 +395,18 @@ class MemoryLedger:
         report: Callable[[Principal, str], None],
     ) -> None:
         self._clock: Final = clock
-        self._scheduler: Final = scheduler
         self._root: Final = scheduler.root
         self.budget_bytes: Final = budget_bytes
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
         self._by_flow: dict[Flow, dict[MemoryReservation, None]] = {}
-        # Pending requests for memory, grouped by client and kind, and then by
-        # connection. The connections in a group are served round-robin.
-        self._waiting: dict[_Queue, dict[Flow, dict[MemoryReservation, _Request]]] = {}
-        # Maps each memory reservation to the queue in which it last requested memory.
-        self._requesters: dict[MemoryReservation, _Queue] = {}
-        self._granted_counts: dict[_Queue, int] = {}
+        # The other half of the budget is for memory that cannot wait.
+        self._bodies: Final = _Pool(scheduler, budget_bytes // 4)
+        self._responses: Final = _Pool(scheduler, budget_bytes // 4)
+        # The size of each piece of shared memory, and the number of its holders.
+        self._shared: Final[dict[Hashable, tuple[int, int]]] = {}
+        # What the principals' totals count more than once.
+        self._duplicate_bytes = 0
         # Memory reservations whose client has yet to send or read data, longest wait
         # first.
         self._watched: dict[MemoryReservation, None] = {}
@@ -246,23 +417,18 @@ class MemoryLedger:
     @property
     def used_bytes(self) -> int:
         """The total bytes of memory that are reserved for clients."""
-        return self._root.reserved_bytes
-
-    @property
-    def is_memory_scarce(self) -> bool:
-        """Whether more than half of the client memory budget is in use."""
-        return 2 * self._root.reserved_bytes > self.budget_bytes
+        return self._root.reserved_bytes - self._duplicate_bytes
 
     def reserve(
         self,
         flow: Flow,
         cancel: Cancel | None,
         *,
-        is_backlog: bool = False,
         stage: Stage = Stage.BODY,
     ) -> MemoryReservation:
         """Create an empty :class:`MemoryReservation` for a connection."""
-        return MemoryReservation(self, flow, cancel, is_backlog, stage)
+        pool = self._bodies if stage is Stage.BODY else self._responses
+        return MemoryReservation(self, flow, cancel, pool)
 
     def resize(self, reservation: MemoryReservation, size: int) -> None:
         """
@@ -278,18 +444,9 @@ class MemoryLedger:
                 del self._by_flow[flow]
         reservation.size = size
         flow.add_reserved_bytes(change)
-        used = self._root.reserved_bytes
-        if reservation.is_backlog:
-            flow.backlog_bytes += change
-            limit = (
-                SCARCE_BACKLOG_BYTES_MAX if self.is_memory_scarce else BACKLOG_BYTES_MAX
-            )
-            was_full, flow.is_full = flow.is_full, flow.backlog_bytes > limit
-            if was_full and not flow.is_full:
-                self._scheduler.resume_delayed_requests(flow)
-        if used > self.budget_bytes and change > 0 and not self._is_shedding:
+        if change > 0 and self.used_bytes > self.budget_bytes and not self._is_shedding:
             self._is_shedding = True
-            self._clock.callLater(0, self._cancel_largest_memory_users)
+            self._clock.callLater(0, self._shed)
         elif change < 0:
             self._released_bytes -= change
             if 4 * self._released_bytes > self.budget_bytes:
@@ -308,92 +465,40 @@ class MemoryLedger:
         if gc.isenabled():
             gc.collect(1)
 
-    def release(self, reservation: MemoryReservation) -> None:
-        """Free a reservation's memory, and grant waiting requests that now fit."""
-        reservation.granted = None
-        reservation.stop_stall_timer()
-        reservation.resize(0)
-        queue = self._requesters.pop(reservation, None)
-        if queue is None:
-            return
-        if not self._dequeue_memory_request(queue, reservation):
-            self._granted_counts[queue] -= 1
-            if not self._granted_counts[queue]:
-                del self._granted_counts[queue]
-        self._grant_waiting_requests(queue)
+    def share(self, reservation: MemoryReservation, key: Hashable, size: int) -> None:
+        """Charge memory in full to each holder's principal, but once to the budget."""
+        size, holders = self._shared.get(key, (size, 0))
+        self._shared[key] = size, holders + 1
+        if holders:
+            self._duplicate_bytes += size
+        reservation.resize(reservation.size + size)
 
-    # -- Backpressure ------------------------------------------------------------------
+    def unshare(self, reservation: MemoryReservation, key: Hashable) -> None:
+        """Remove one holder of shared memory."""
+        size, holders = self._shared.pop(key)
+        if holders > 1:
+            self._shared[key] = size, holders - 1
+            self._duplicate_bytes -= size
+            self._released_bytes -= min(size, reservation.size)
+        # A reservation that has been shed is already empty.
+        reservation.resize(max(reservation.size - size, 0))
 
     def request(self, reservation: MemoryReservation, size: int, granted: Task) -> bool:
         """
         Grant ``size`` bytes and return True, or queue the request and return False.
         """
-        flow = reservation.flow
-        queue = self._requesters.get(reservation)
-        if queue is not None:
-            if reservation in self._waiting.get(queue, {}).get(flow, ()):
-                return False
-        elif size > SMALL_BYTES:
-            queue = flow.principal, reservation.stage
-            self._requesters[reservation] = queue
-            more = size - reservation.size
-            if queue in self._waiting or not self._may_reserve(queue, flow, more):
-                flows = self._waiting.setdefault(queue, {})
-                flows.setdefault(flow, {})[reservation] = size, granted
-                self._report(flow.principal, "throttled")
-                self._schedule_stall_check(_SWEEP_SECONDS)
-                return False
-            self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
-        reservation.resize(size)
-        return True
+        pool = reservation.pool
+        # A request that waited while it held a grant could deadlock.
+        if reservation.grant is not None:
+            pool.withdraw(reservation.grant)
+        if pool.grant_or_queue(_Grant(reservation, size), granted):
+            return True
+        reservation.stop_stall_timer()
+        self._report(reservation.flow.principal, "throttled")
+        self._schedule_stall_check(_SWEEP_SECONDS)
+        return False
 
-    def _may_reserve(self, queue: _Queue, flow: Flow, size: int) -> bool:
-        """
-        Return whether a connection's client may reserve ``size`` more bytes of memory.
-
-        A request always fits if no other request from its queue holds memory. A waiting
-        request therefore never depends on other clients, and a release in its own queue
-        is certain to wake it.
-        """
-        free_bytes = self.budget_bytes - self._root.reserved_bytes - size
-        # Check the memory use of the connection's current client identity. That
-        # identity changes if the client authenticates while its request for memory is
-        # queued.
-        return (
-            queue not in self._granted_counts
-            or flow.principal.memory_limit_owner.reserved_bytes + size <= free_bytes
-        )
-
-    def _dequeue_memory_request(
-        self, queue: _Queue, reservation: MemoryReservation
-    ) -> bool:
-        """Remove a pending request for memory. Return False if there was none."""
-        flows = self._waiting.get(queue, {})
-        requests = flows.get(reservation.flow, {})
-        if requests.pop(reservation, None) is None:
-            return False
-        if not requests:
-            del flows[reservation.flow]
-            if not flows:
-                del self._waiting[queue]
-        return True
-
-    def _grant_waiting_requests(self, queue: _Queue) -> None:
-        while flows := self._waiting.get(queue):
-            flow = next(iter(flows))
-            reservation, (size, granted) = next(iter(flows[flow].items()))
-            if not self._may_reserve(queue, flow, size - reservation.size):
-                return
-            # Move this connection to the back of the wait queue, so that memory is
-            # granted round-robin.
-            flows[flow] = flows.pop(flow)
-            self._dequeue_memory_request(queue, reservation)
-            self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
-            reservation.resize(max(size, reservation.size))
-            reservation.granted = granted
-            self._scheduler.queue_task(reservation.notify_granted, flow)
-
-    # -- Progress ----------------------------------------------------------------------
+    # -- Stalled clients ---------------------------------------------------------------
 
     def start_stall_timer(self, reservation: MemoryReservation) -> None:
         """
@@ -405,9 +510,9 @@ class MemoryLedger:
         self._schedule_stall_check(_SWEEP_SECONDS)
 
     def _schedule_stall_check(self, seconds: float) -> None:
-        if (self._watched or self._waiting) and self._sweep_call is None:
+        if self._sweep_call is None:
             self._sweep_call = self._clock.callLater(
-                seconds, self._cancel_stalled_requests
+                seconds, self._check_stalled_clients, seconds
             )
 
     def stop_stall_timer(self, reservation: MemoryReservation) -> None:
@@ -415,59 +520,21 @@ class MemoryLedger:
         del self._watched[reservation]
         reservation.progress_at = None
 
-    def _cancel_stalled_requests(self) -> None:
+    def _check_stalled_clients(self, elapsed_seconds: float) -> None:
         self._sweep_call = None
         now = self._clock.seconds()
-        until = now + _CANCEL_SECONDS
-        pause = _SWEEP_SECONDS
-        for reservation in self._stalled_reservations(now):
-            if not self._has_stalled_too_long(reservation, now):
-                continue
-            self._cancel_reservation(reservation, is_shed=False)
-            if self._clock.seconds() >= until:
-                pause = 0.0
+        self._bodies.lapse_stalled_grants(elapsed_seconds)
+        self._responses.lapse_stalled_grants(elapsed_seconds)
+        while self._watched:
+            oldest = next(iter(self._watched))
+            if now - (oldest.progress_at or 0.0) < self._progress_seconds:
                 break
-        # Retry all queues, because ``release`` retries only that of its own client.
-        for queue in list(self._waiting):
-            self._grant_waiting_requests(queue)
-        self._schedule_stall_check(pause)
-
-    def _stalled_reservations(self, now: float) -> list[MemoryReservation]:
-        """
-        List the memory reservations of clients that may have stalled, oldest first.
-        """
-        seconds = self._progress_seconds
-        if self._waiting or self.is_memory_scarce:
-            seconds = min(seconds, SCARCE_PROGRESS_SECONDS)
-        stalled: list[MemoryReservation] = []
-        for reservation in self._watched:
-            if now - (reservation.progress_at or 0.0) < seconds:
+            self._cancel_reservation(oldest, is_shed=False)
+            if self._clock.seconds() >= now + _CANCEL_SECONDS:
+                self._schedule_stall_check(0.0)
                 break
-            stalled.append(reservation)
-        return stalled
-
-    def _has_stalled_too_long(self, reservation: MemoryReservation, now: float) -> bool:
-        """
-        Return whether a client has neither sent nor read enough data for too long.
-
-        The timeout is shorter if the same client is waiting for more memory. Other
-        clients' waits do not shorten it, or any client could get all slow readers
-        canceled.
-        """
-        since = reservation.progress_at
-        if since is None:
-            return False
-        principal, waiting = reservation.flow.principal, self._waiting
-        is_needed = (
-            self.is_memory_scarce
-            or any((principal, stage) in waiting for stage in Stage)
-            # The request for memory may be queued under the client's previous identity,
-            # if the client has authenticated since making it.
-            or self._requesters.get(reservation) in waiting
-        )
-        return now - since >= self._progress_seconds or (
-            is_needed and now - since >= SCARCE_PROGRESS_SECONDS
-        )
+        if self._watched or self._bodies.waiting or self._responses.waiting:
+            self._schedule_stall_check(_SWEEP_SECONDS)
 
     def stop(self) -> None:
         """
@@ -479,10 +546,8 @@ class MemoryLedger:
 
     # -- Shedding ----------------------------------------------------------------------
 
-    def _cancel_largest_memory_users(self) -> None:
-        """
-        Cancel the top memory users' requests until an eighth of the budget is free.
-        """
+    def _shed(self) -> None:
+        """Cancel requests until an eighth of the budget is free."""
         # Keep ``_is_shedding`` set while canceling. The error responses reserve memory,
         # and each would otherwise schedule another round in the same reactor iteration.
         is_done = True
@@ -491,49 +556,78 @@ class MemoryLedger:
         finally:
             self._is_shedding = not is_done
         if not is_done:
-            self._clock.callLater(0, self._cancel_largest_memory_users)
+            self._clock.callLater(0, self._shed)
 
     def _shed_for_one_time_slice(self) -> bool:
         """Cancel requests, and return False if time ran out before enough were."""
         if self.used_bytes <= self.budget_bytes:
             return True
         target_bytes = self.budget_bytes - self.budget_bytes // 8
-        flows = sorted(self._by_flow, key=_memory_usage, reverse=True)
-        until = self._clock.seconds() + _CANCEL_SECONDS
-        for flow in flows:
-            for reservation in sorted(
-                self._by_flow.get(flow, ()), key=_cancellation_sort_key
-            ):
-                if reservation.cancel is not None and reservation.size:
-                    self._cancel_reservation(reservation, is_shed=True)
-                # Any remaining memory belongs to a request that cannot be canceled, or
-                # to a connection that is still closing. It will be released soon. Count
-                # it as freed, so that smaller requests are not canceled instead.
-                target_bytes += reservation.size
-                if self.used_bytes <= target_bytes:
-                    return True
-                if self._clock.seconds() >= until:
-                    return False
+        until = 0.0
+        seen: set[MemoryReservation] = set()
+        for reservation in self._shedding_order():
+            if reservation in seen:
+                continue
+            seen.add(reservation)
+            # Sorting must not use up the time slice.
+            until = until or self._clock.seconds() + _CANCEL_SECONDS
+            is_cancelable = reservation.cancel is not None
+            if is_cancelable and reservation.size:
+                self._cancel_reservation(reservation, is_shed=True)
+            # Any remaining memory belongs to a request that cannot be canceled, or to a
+            # connection that is still closing. It will be released soon. Count it as
+            # freed, so that smaller requests are not canceled instead.
+            target_bytes += reservation.size
+            if self.used_bytes <= target_bytes:
+                return True
+            if is_cancelable and self._clock.seconds() >= until:
+                return False
         return True
+
+    def _shedding_order(self) -> Iterator[MemoryReservation]:
+        """Yield the reservations of stalled connections, then of the largest users."""
+        stalled: dict[Flow, list[MemoryReservation]] = {}
+        for grant in [*self._bodies.lapsed, *self._responses.lapsed]:
+            if not grant.has_progressed:
+                stalled.setdefault(grant.flow, []).append(grant.reservation)
+        for flow, lapsed in stalled.items():
+            # A response's grant is freed by canceling the stream that is sending it.
+            yield from [it for it in self._by_flow.get(flow, ()) if it in self._watched]
+            yield from lapsed
+        for flow in sorted(self._by_flow, key=self._memory_usage, reverse=True):
+            yield from sorted(self._by_flow.get(flow, ()), key=_cancellation_sort_key)
+
+    def _memory_usage(self, flow: Flow) -> tuple[bool, int, int, int]:
+        principal = flow.principal
+        group = principal.memory_limit_owner
+        # Unauthenticated clients go first, unless they hold too little to be the cause.
+        return (
+            group is not principal
+            and 8 * self._ungranted_bytes(group) > self.budget_bytes,
+            self._ungranted_bytes(group),
+            self._ungranted_bytes(principal),
+            flow.reserved_bytes,
+        )
+
+    def _ungranted_bytes(self, owner: FairShareNode) -> int:
+        """Return the memory that a client did not wait its turn for."""
+        granted = self._bodies.owned_bytes.get(owner, 0)
+        return (
+            owner.reserved_bytes - granted - self._responses.owned_bytes.get(owner, 0)
+        )
 
     def _cancel_reservation(
         self, reservation: MemoryReservation, *, is_shed: bool
     ) -> None:
         cancel = reservation.cancel
-        self.release(reservation)
+        reservation.release()
         if cancel is not None:
             self._report(reservation.flow.principal, "shed" if is_shed else "stalled")
             cancel(is_shed)
 
 
-def _memory_usage(flow: Flow) -> tuple[int, int, int]:
-    principal = flow.principal
-    return (
-        principal.memory_limit_owner.reserved_bytes,
-        principal.reserved_bytes,
-        flow.reserved_bytes,
-    )
-
-
-def _cancellation_sort_key(reservation: MemoryReservation) -> tuple[bool, int]:
-    return reservation.closes_flow, -reservation.size
+def _cancellation_sort_key(reservation: MemoryReservation) -> tuple[bool, bool, int]:
+    # A complete response's grant cannot be canceled, and counts as freed. The streams
+    # that keep it in use must therefore go first.
+    is_sent = reservation.cancel is None and reservation.grant is not None
+    return reservation.closes_flow, is_sent, -reservation.size

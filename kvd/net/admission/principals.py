@@ -131,10 +131,9 @@ class Flow(FairShareNode):
     :ivar on_move: called after the flow has moved to another principal.
     :ivar tasks: work that waits for CPU time, oldest first.
     :ivar ready_at: while it has tasks, the time since which it has waited for its turn.
-    :ivar held: requests that wait for the backlog to shrink, oldest first.
-    :ivar backlog_bytes: memory that the flow will release without further input, such
-        as unsent responses.
-    :ivar is_full: whether the backlog is too large to start another request.
+    :ivar held: requests that wait for CPU time to start, oldest first.
+    :ivar transferred_bytes: the data of large requests and responses that its client
+        has sent or accepted.
     :ivar apply_seconds: the time it took to apply the flow's latest write.
     """
 
@@ -147,8 +146,7 @@ class Flow(FairShareNode):
         self.ready_at = 0.0
         self.tasks: Final[deque[Task]] = deque()
         self.held: Final[dict[Task, None]] = {}
-        self.backlog_bytes = 0
-        self.is_full = False
+        self.transferred_bytes = 0
         self.cpu_seconds = 0.0
         self.apply_seconds = 0.0
         self.requests = 0

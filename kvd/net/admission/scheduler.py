@@ -217,7 +217,7 @@ class Scheduler:
         Run a request's task now if possible, or else queue it with
         :meth:`queue_request`.
         """
-        if flow.is_full or not self.can_run_now():
+        if not self.can_run_now():
             self.queue_request(flow, task)
             return
         previous = self.switch_flow(flow)
@@ -249,32 +249,23 @@ class Scheduler:
 
     def queue_request(self, flow: Flow, task: Task) -> None:
         """
-        Queue the start of a request, delaying it while its connection has a backlog.
-
-        The task must not hold anything that other clients need, because the
-        connection's own client decides how long it waits. Remove it from ``flow.held``
-        to cancel it.
+        Queue the start of a request. Remove it from ``flow.held`` to cancel it.
         """
-        if not flow.held and not flow.is_full:
+        if not flow.held:
             self.queue_task(partial(self._start_delayed_requests, flow), flow)
         flow.held[task] = None
 
-    def resume_delayed_requests(self, flow: Flow) -> None:
-        """Start the requests that were delayed by a connection's unsent responses."""
-        if flow.held:
-            self.queue_task(partial(self._start_delayed_requests, flow), flow)
-
     def _start_delayed_requests(self, flow: Flow) -> None:
         try:
-            while flow.held and not flow.is_full:
+            while flow.held:
                 task = next(iter(flow.held))
                 del flow.held[task]
                 task()
                 if not self.has_time_left():
                     break
         finally:
-            if not flow.is_full:
-                self.resume_delayed_requests(flow)
+            if flow.held:
+                self.queue_task(partial(self._start_delayed_requests, flow), flow)
 
     def wait_to_start_request(self, connection: Flow | None = None) -> Deferred[None]:
         """

@@ -23,7 +23,6 @@ from twisted.python.failure import Failure
 from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow, Task
 from kvd.net.http import common_responses
-from kvd.net.http.channel import BLOCKED_SECONDS
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.common_responses import INTERNAL_ERROR, PLAIN_TEXT
 from kvd.net.http.exchange import (
@@ -162,14 +161,6 @@ class Call:
             return self._stream.is_idle
         return self._parsed_request is not None and self._parsed_request.is_open_ended
 
-    @property
-    def buffered_bytes(self) -> int:
-        """
-        The bytes of memory that a streamed response holds for data that is not sent
-        yet.
-        """
-        return 0 if self._stream is None else self._stream.buffered_bytes
-
     def pause(self) -> None:
         """
         Pause the streamed body, because the client of an embedding site is not reading.
@@ -179,20 +170,6 @@ class Call:
         self.is_blocked = True
         if self._server is not None and not self._finished:
             self._reserve_memory(self._server, SMALL_BYTES).start_stall_timer()
-            self._server.monitor_stalled_client(self)
-
-    def track_unsent_bytes(self, now: float) -> bool:
-        """
-        Count a paused response against its client's memory budget.
-
-        Return False if the client is reading again.
-        """
-        memory = self._memory
-        if memory is None or memory.progress_at is None:
-            return False
-        if now - memory.progress_at >= BLOCKED_SECONDS:
-            memory.resize(SMALL_BYTES + self.buffered_bytes)
-        return True
 
     def _reserve_memory(self, server: HttpPort, size: int) -> MemoryReservation:
         if self._memory is None:

@@ -51,7 +51,9 @@ from kvd.net.http.response_framing import (
 from kvd.net.http.write_buffer import (
     Transport,
     WriteBuffer,
+    blocked_write_bytes,
     is_secure,
+    limit_kernel_send_queue,
     replace_protocol,
     shrink_transport_buffers,
 )
@@ -62,10 +64,6 @@ if TYPE_CHECKING:
 _log: Final = Logger(__name__)
 # Reading from the socket pauses when more than this many bytes are unparsed.
 _READ_AHEAD_MAX: Final = 16 << 10
-# A streamed response's queued data counts against the memory budget only after its
-# client has stopped reading for this long. Watchers share their events, so a brief
-# pause of many watchers retains little memory.
-BLOCKED_SECONDS: Final = 1.0
 _SERVICE_UNAVAILABLE = "503 Service Unavailable"
 
 
@@ -107,6 +105,8 @@ class Connection:
         self._input_ended = False  # the client has half-closed the connection
         self.responses_sent = 0  # number of completed responses
         self._chunked = False  # the streamed response uses chunked encoding
+        self._chunk_left = 0  # the unsent bytes of a chunk that is sent in parts
+        self._has_streamed = False
         self._request: Request | None = None  # the request being served
         self._pending_response: Deferred[AnyResponse] | PendingResponse | None = None
         self._stream: BodyProducer | None = None
@@ -194,9 +194,8 @@ class Connection:
 
     def pauseProducing(self) -> None:
         self.is_blocked = True
-        self._unsent_memory.resize(self._buffer.written_bytes + SMALL_BYTES)
+        self._unsent_memory.resize(blocked_write_bytes(self._buffer.written_bytes))
         self._unsent_memory.start_stall_timer()
-        self._port.monitor_stalled_client(self)
 
     def resumeProducing(self) -> None:
         self.is_blocked = False
@@ -276,20 +275,6 @@ class Connection:
         return not self.has_request_in_progress
 
     # -- Admission control -------------------------------------------------------------
-
-    def track_unsent_bytes(self, now: float) -> bool:
-        """
-        Count unsent response data against the memory budget of a stalled client.
-
-        Return False if the client is reading again.
-        """
-        since = self._unsent_memory.progress_at
-        if since is None:
-            return False
-        if self._stream is not None and now - since >= BLOCKED_SECONDS:
-            size = self._buffer.written_bytes + self._stream.buffered_bytes
-            self._unsent_memory.resize(size + SMALL_BYTES)
-        return True
 
     def _cancel_request(self, is_shed: bool) -> None:
         if self._request is not None:
@@ -413,8 +398,7 @@ class Connection:
         if self._input_ended:
             self._handle_end_of_input()
             return
-        needed = parser.memory_needed_bytes
-        if needed > SMALL_BYTES and not self._reserve_memory(needed):
+        if parser.received_bytes > SMALL_BYTES and not self._reserve_memory():
             self._port.clear_timeout(self)
             self._pause_reading()
             return
@@ -451,11 +435,17 @@ class Connection:
             self._close_after_response = self._close_after_response or parsed.last
             self._start_request(parsed.handler, parsed.request, unread=False)
 
-    def _reserve_memory(self, size: int) -> bool:
+    def _reserve_memory(self) -> bool:
+        """Request memory for the rest of a large request; return False to wait."""
         self._is_large = True
-        if not self._request_memory.request(size, self.resume):
+        memory, parser = self._request_memory, self._parser
+        if memory.size < parser.expected_bytes:
+            self._port.admission.attribute_to_token(self._flow, parser.authorization)
+            # The first two reads are part of the connection's fixed cost.
+            memory.resize(max(parser.received_bytes - 2 * _READ_AHEAD_MAX, 0))
+        if not memory.request(parser.expected_bytes, self.resume):
             return False
-        self._request_memory.start_stall_timer()
+        memory.start_stall_timer()
         return True
 
     def _limit_read_ahead(self) -> None:
@@ -483,8 +473,11 @@ class Connection:
             self._close_after_response = True
         if self._port.deadlines:
             self._port.clear_timeout(self)
-        if self._is_large:
+        head_bytes = self._parser.head_bytes
+        if self._is_large or head_bytes > SMALL_BYTES:
+            self._is_large = True
             self._request_memory.stop_stall_timer()
+            self._request_memory.resize(head_bytes + len(request.body))
         if self._parser.continue_due:
             self._parser.continue_due = False
             self._buffer.put(CONTINUE)
@@ -546,8 +539,9 @@ class Connection:
 
     def _send_response(self, request: Request, response: AnyResponse) -> None:
         if self._is_large:
-            self._is_large = False
             self._request_memory.release()
+            # The headers stay in memory for as long as the response is streamed.
+            self._request_memory.resize(self._parser.head_bytes)
         if isinstance(response, StreamedResponse):
             self._open_stream(request, response)
             return
@@ -573,6 +567,9 @@ class Connection:
 
     def _open_stream(self, request: Request, response: StreamedResponse) -> None:
         request.free_body()
+        if not self._has_streamed:
+            self._has_streamed = True
+            limit_kernel_send_queue(self._transport)
         self._chunked = response.length is None and not request.is_http10
         if response.length is None and request.is_http10:
             self._close_after_response = True
@@ -595,6 +592,9 @@ class Connection:
     def _on_response_complete(self) -> None:
         """Close the connection or start the next request after a complete response."""
         self.responses_sent += 1
+        if self._is_large:
+            self._is_large = False
+            self._request_memory.release()
         self._request = None
         self._stream = None
         if self._close_after_response:
@@ -608,10 +608,21 @@ class Connection:
     # -- BodySink methods for a streamed response --------------------------------------
 
     def send(self, data_chunk: bytes) -> None:
-        """Send one chunk of the response body."""
-        self._buffer.put(encode_chunk(data_chunk) if self._chunked else data_chunk)
+        """Send one chunk of the response body, or part of one that has been started."""
+        self._flow.transferred_bytes += len(data_chunk)
+        if self._chunk_left:
+            self._chunk_left -= len(data_chunk)
+            self._buffer.put(data_chunk if self._chunk_left else data_chunk + b"\r\n")
+        else:
+            self._buffer.put(encode_chunk(data_chunk) if self._chunked else data_chunk)
         if not self._is_processing:
             self._buffer.flush()
+
+    def start_chunk(self, size: int) -> None:
+        """Make the next ``size`` bytes that are sent one HTTP chunk."""
+        if self._chunked:
+            self._chunk_left = size
+            self._buffer.put(b"%x\r\n" % size)
 
     def take_received_bytes(self, on_more: Callable[[], None]) -> bytes:
         """

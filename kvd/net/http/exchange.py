@@ -162,13 +162,6 @@ class BodyProducer(Protocol):
         Whether the producer is waiting for an event, like a watch with no changes.
         """
 
-    @property
-    def buffered_bytes(self) -> int:
-        """
-        Bytes held for a client that is not reading, apart from the transport's own
-        buffer.
-        """
-
     def resume(self) -> None:
         """Resume sending, because the client is reading again."""
 

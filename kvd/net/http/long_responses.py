@@ -2,56 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Hashable, Iterator
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from kvd.net.admission.control import AdmissionControl
-from kvd.net.admission.memory_ledger import Stage
+from kvd.net.admission.memory_ledger import SMALL_BYTES, STALL_SECONDS
 from kvd.net.admission.principals import Flow
-from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.net.http.response_framing import LENGTH_MAX
 
 _log: Final = Logger(__name__)
 
 
-def streamed_response(
-    admission: AdmissionControl,
-    status: int,
-    headers: bytes,
-    chunks: Iterator[bytes],
-    *,
-    flow: Flow,
-    buffered_bytes: int = 0,
-    held_bytes: int = 0,
-    rendering_bytes: int = 0,
-) -> StreamedResponse:
-    """
-    Build a response with chunked encoding, within its client's memory budget.
-
-    :param chunks: the body. Each chunk must take a bounded time to produce, and may be
-        empty.
-    :param flow: the client's connection.
-    :param buffered_bytes: the store's memory that ``chunks`` keeps in use. It counts
-        against the client's budget only if the client stops reading.
-    :param held_bytes: the memory that ``chunks`` holds until its first chunk is sent.
-    :param rendering_bytes: the memory that ``chunks`` holds between two chunks.
-        Rendering waits until the client's budget allows it.
-    """
-    writer = partial(
-        _BudgetedWriter,
-        admission=admission,
-        flow=flow,
-        chunks=chunks,
-        buffered_bytes=buffered_bytes,
-        held_bytes=held_bytes,
-        rendering_bytes=rendering_bytes,
-    )
-    return StreamedResponse(status, headers, writer)
+Pinned: TypeAlias = tuple[Hashable, int]
+"""
+The identity and size of stored data that a response keeps in memory even if it is
+overwritten. It counts against the budget, once, only if a client stops reading.
+"""
 
 
 def incremental_response(
@@ -60,7 +33,7 @@ def incremental_response(
     headers: bytes,
     chunks: Iterator[bytes],
     *,
-    buffered_bytes: int = 0,
+    pinned: Pinned | None = None,
     bodiless: bool = False,
     rendered: bytes = b"",
 ) -> Deferred[AnyResponse]:
@@ -68,7 +41,7 @@ def incremental_response(
     Build a response from an iterator, letting other clients run between chunks.
 
     As in Go, a short body is sent with ``Content-Length``. A longer one becomes a
-    :func:`streamed_response`.
+    streamed response.
 
     :param bodiless: true for a HEAD request.
     :param rendered: the start of the body, which precedes ``chunks``.
@@ -84,15 +57,15 @@ def incremental_response(
             body += chunk
         if bodiless:
             return Response(status, headers, b"", framed=False)
-        return streamed_response(
+        writer = partial(
+            BodyWriter,
             admission,
-            status,
-            headers,
-            _prepend([body], chunks),
+            chunks,
             flow=admission.scheduler.current_flow,
-            buffered_bytes=buffered_bytes,
-            held_bytes=len(body),
+            first=body,
+            pinned=pinned,
         )
+        return StreamedResponse(status, headers, writer)
 
     steps = render_first_chunks(rendered)
     try:
@@ -110,48 +83,47 @@ def whole_or_incremental_response(
     headers: bytes,
     chunks: Iterator[bytes],
     *,
-    buffered_bytes: int = 0,
+    pinned: Pinned | None = None,
     bodiless: bool = False,
     on_incremental: Callable[[], None] = lambda: None,
 ) -> Response | Deferred[AnyResponse]:
     """
     Render a small response immediately, or else like :func:`incremental_response`.
 
-    The response is immediate if it takes about two chunks at most, and clients have not
+    The response is immediate if it is shorter than a full chunk, and clients have not
     used up their CPU time for this reactor iteration.
 
     :param on_incremental: called before returning if rendering will continue later.
     """
     body = next(chunks)
-    for chunk in chunks:
-        if len(body) > STEP_BYTES or not admission.scheduler.has_time_left(STEP_BYTES):
-            on_incremental()
-            return incremental_response(
-                admission,
-                status,
-                headers,
-                chunks,
-                buffered_bytes=buffered_bytes,
-                bodiless=bodiless,
-                rendered=body + chunk,
-            )
+    while len(body) < STEP_BYTES:
+        chunk = next(chunks, None)
+        if chunk is None:
+            return Response(status, headers, body)
         body += chunk
-    return Response(status, headers, body)
-
-
-def _prepend(first: list[bytes], chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Like ``itertools.chain``, but free each of the first chunks once it is used."""
-    while first:
-        yield first.pop(0)
-    yield from chunks
+        if not admission.scheduler.has_time_left(STEP_BYTES):
+            break
+    on_incremental()
+    return incremental_response(
+        admission,
+        status,
+        headers,
+        chunks,
+        pinned=pinned,
+        bodiless=bodiless,
+        rendered=body,
+    )
 
 
 class BodyWriter:
     """
     Writes a large response body one chunk at a time, while the client keeps reading.
 
+    :param chunks: the body. Each chunk must take a bounded time to produce, and may be
+        empty.
     :param flow: the connection to charge, by default the one whose work is running.
-    :ivar buffered_bytes: the memory that stays in use until the last chunk is written.
+    :param held_bytes: the memory that ``chunks`` holds, apart from stored data.
+    :param first: the start of the body, if it has already been rendered.
     :ivar stopped: fires when the body is complete or has been abandoned.
     """
 
@@ -159,31 +131,61 @@ class BodyWriter:
 
     def __init__(
         self,
-        scheduler: Scheduler,
+        admission: AdmissionControl,
         chunks: Iterator[bytes],
-        buffered_bytes: int,
         outlet: BodySink,
+        *,
         flow: Flow | None = None,
+        held_bytes: int = SMALL_BYTES,
+        pinned: Pinned | None = None,
+        first: bytes = b"",
     ) -> None:
-        self.buffered_bytes = buffered_bytes
         self.stopped: Deferred[None] = Deferred()
-        self._scheduler = scheduler
+        self._clock = admission.clock
+        self._scheduler = admission.scheduler
+        self._first = first
         self._chunks: Iterator[bytes] | None = chunks
         self._outlet = outlet
-        self._flow = flow
+        self._flow = flow or admission.scheduler.current_flow
+        self._memory = admission.ledger.reserve(self._flow, self._abort)
+        self._memory.resize(held_bytes + len(first))
+        self._pinned = pinned
+        # Charges the pinned data. It stays set once it has fired.
+        self._stall_call: IDelayedCall | None = None
         self._is_waiting = False  # writing the next chunk is already scheduled
         self.resume()
 
     def resume(self) -> None:
         """Schedule the next chunk, unless the client is not reading."""
-        if self._chunks is None or self._is_waiting or self._outlet.is_blocked:
+        if self._chunks is None or self._is_waiting:
             return
-        self._is_waiting = True
-        self._scheduler.queue_task(self._write_next_chunk, self._flow)
+        if not self._outlet.is_blocked:
+            self._cancel_stall_call()
+            self._is_waiting = True
+            self._scheduler.queue_task(self._write_next_chunk, self._flow)
+        elif self._pinned is not None and self._stall_call is None:
+            key, size = self._pinned
+            self._stall_call = self._clock.callLater(
+                STALL_SECONDS, self._memory.share, key, size
+            )
+
+    def _cancel_stall_call(self) -> None:
+        """Stop charging the pinned data, or cancel the timer that would charge it."""
+        call, self._stall_call = self._stall_call, None
+        if call is not None and call.active():
+            call.cancel()
+        elif call is not None and self._pinned is not None:
+            self._memory.unshare(self._pinned[0])
+
+    def _abort(self, _is_shed: bool) -> None:
+        self.stop()
+        self._outlet.abort()
 
     def stop(self) -> None:
         """Drop the remaining chunks, for example after a disconnect."""
         self._chunks = None
+        self._cancel_stall_call()
+        self._memory.close()
         if not self.stopped.called:
             self.stopped.callback(None)
 
@@ -194,8 +196,10 @@ class BodyWriter:
         self._is_waiting = False
         if self._chunks is None:
             return
+        first, self._first = self._first, b""
+        self._memory.resize(self._memory.size - len(first))
         try:
-            chunk = next(self._chunks, None)
+            chunk = first or next(self._chunks, None)
             if chunk is None:
                 self.stop()
                 self._outlet.end()
@@ -203,60 +207,5 @@ class BodyWriter:
                 self._outlet.send(chunk)
         except Exception:  # noqa: BLE001 -- abort, do not truncate silently
             _log.failure("internal error while writing a response")
-            self.stop()
-            self._outlet.abort()
+            self._abort(False)
         self.resume()
-
-
-class _BudgetedWriter(BodyWriter):
-    """
-    A :class:`BodyWriter` that reserves the memory of a :func:`streamed_response`.
-
-    The reservation must not set ``is_backlog``. A connection whose backlog is full does
-    not resume its writers, so the writer's own memory could pause it forever.
-    """
-
-    def __init__(
-        self,
-        outlet: BodySink,
-        *,
-        admission: AdmissionControl,
-        flow: Flow,
-        chunks: Iterator[bytes],
-        buffered_bytes: int,
-        held_bytes: int,
-        rendering_bytes: int,
-    ) -> None:
-        ledger = admission.ledger
-        # One response must not exceed the budget on its own.
-        self._rendering_bytes = min(rendering_bytes, ledger.budget_bytes // 4)
-        self._memory = ledger.reserve(flow, self._abort, stage=Stage.RENDERING)
-        self._memory.resize(held_bytes)
-        self._has_memory = not rendering_bytes
-        super().__init__(admission.scheduler, chunks, buffered_bytes, outlet, flow)
-
-    def _on_granted(self) -> None:
-        self._has_memory = True
-        self.resume()
-
-    def resume(self) -> None:
-        """Schedule the next chunk, once the client reads and the memory is granted."""
-        if not (self._has_memory or self._outlet.is_blocked or self._chunks is None):
-            size = self._rendering_bytes
-            self._has_memory = self._memory.request(size, self._on_granted)
-        if self._has_memory:
-            super().resume()
-
-    def _write_next_chunk(self) -> None:
-        if self._chunks is not None:
-            self._memory.resize(self._rendering_bytes)
-        super()._write_next_chunk()
-
-    def stop(self) -> None:
-        """Drop the remaining chunks, and release their memory."""
-        self._memory.close()
-        super().stop()
-
-    def _abort(self, _is_shed: bool) -> None:
-        self.stop()
-        self._outlet.abort()

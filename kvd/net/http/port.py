@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import TYPE_CHECKING, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IDelayedCall, IProtocol, IReactorTime
@@ -28,17 +28,6 @@ from kvd.net.http.response_framing import ResponseEncoder
 
 if TYPE_CHECKING:
     from twisted.web import server
-
-
-class StalledClient(Protocol):
-    """A connection, HTTP/2 stream or embedded request whose client is not reading."""
-
-    def track_unsent_bytes(self, now: float) -> bool:
-        """
-        Count unsent response data against the client's memory budget.
-
-        Return False if the client has resumed reading.
-        """
 
 
 _SWEEP_SECONDS = 1.0
@@ -111,8 +100,6 @@ class HttpPort(Factory):
             clock, AfterReading(clock), config
         )
         self.scheduler = self.admission.scheduler
-        # HTTP/1 connections whose clients have stopped reading.
-        self._blocked: set[StalledClient] = set()
         self._sweep_call: IDelayedCall | None = None
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
@@ -314,7 +301,6 @@ class HttpPort(Factory):
         self._rejected.discard(connection)
         self._by_principal.remove(connection)
         self.clear_timeout(connection)
-        self._blocked.discard(connection)
         self._finish_drain_if_idle()
 
     def start_request_timeout(self, connection: PortConnection, *, body: bool) -> bool:
@@ -351,14 +337,6 @@ class HttpPort(Factory):
         """Limit how long a client may take to read the data sent before a close."""
         self._set_deadline(connection, self.settings.body_timeout / 1000)
 
-    def monitor_stalled_client(self, connection: StalledClient) -> None:
-        """
-        Start checking periodically how much unsent data is held for a client that has
-        stopped reading.
-        """
-        self._blocked.add(connection)
-        self._schedule_timeout_check()
-
     def _set_deadline(self, connection: PortConnection, seconds: float) -> None:
         self.deadlines[connection] = self.clock.seconds() + seconds
         self._schedule_timeout_check()
@@ -377,8 +355,7 @@ class HttpPort(Factory):
                 # Thousands can be due, and each one takes several system calls.
                 time_out = partial(self._time_out, connection, due)
                 self.scheduler.queue_cleanup(time_out, connection.flow)
-        self._blocked = {it for it in self._blocked if it.track_unsent_bytes(now)}
-        if self.deadlines or self._blocked:
+        if self.deadlines:
             self._schedule_timeout_check()
 
     def _time_out(self, connection: PortConnection, due: float) -> None:

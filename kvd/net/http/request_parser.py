@@ -11,6 +11,7 @@ Each call parses at most one request, and leaves the following bytes in the buff
 from __future__ import annotations
 
 import re
+from sys import getsizeof
 from typing import TYPE_CHECKING, Final
 
 from kvd.base.value_class import ValueClass
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
 # Maximum number of bytes to read and discard from a body that the route does not use,
 # as in Go.
 _UNWANTED_BODY_MAX = 256 << 10
+# The memory of a parsed header field, apart from its text.
+_FIELD_BYTES: Final = 128
 _HEAD_END = re.compile(rb"\n\r?\n")
 
 
@@ -76,6 +79,7 @@ class RequestParser:
 
     :ivar continue_due: true if the connection should send ``100 Continue``.
     :ivar secure: true if the connection uses TLS.
+    :ivar head_bytes: the memory of the latest request's line and headers.
     """
 
     def __init__(self, port: HttpPort) -> None:
@@ -93,6 +97,7 @@ class RequestParser:
         self._credentials_fields: HeaderBlock | None = None
         self._body: _PartialBody | None = None
         self.continue_due = False
+        self.head_bytes = 0
 
     def feed(self, data: bytes) -> None:
         """Append received bytes to the buffer."""
@@ -132,18 +137,28 @@ class RequestParser:
         return self._body is not None
 
     @property
-    def memory_needed_bytes(self) -> int:
-        """
-        The memory to reserve for the request that is arriving, or 0 while the request
-        is small.
-        """
+    def authorization(self) -> bytes:
+        """The unverified credentials of the request whose body is arriving, if any."""
+        return b"" if self._body is None else self._body.request.headers.authorization
+
+    @property
+    def received_bytes(self) -> int:
+        """The memory of the request that is arriving."""
         body = self._body
         if body is None:
-            is_long = self.unparsed_bytes > SMALL_BYTES
-            return self._settings.header_bytes_max if is_long else 0
+            return len(self._data) - self._position
+        data = body.data if body.chunked is None else body.chunked.data
+        return self.head_bytes + len(data)
+
+    @property
+    def expected_bytes(self) -> int:
+        """The memory that the arriving request may need until its next part starts."""
+        body = self._body
+        if body is None:
+            return self._settings.header_bytes_max
         if body.chunked is not None:
-            return body.limit
-        return body.request.headers.length if body.wanted else 0
+            return self.head_bytes + body.limit
+        return self.head_bytes + (body.request.headers.length if body.wanted else 0)
 
     def next_request(self) -> ParsedRequest | None:
         """
@@ -185,6 +200,7 @@ class RequestParser:
             return self._parse_request_line_and_headers(line, block, common_line)
         self._discard_input_up_to(end + 4)
         self._first = False
+        self.head_bytes = len(head)
         return self._route(common_line, fields)
 
     def _cached_headers_with_credentials(self, block: bytes) -> HeaderBlock | None:
@@ -261,13 +277,18 @@ class RequestParser:
             raise BadRequestError(HEADERS_TOO_LARGE)
         parsed = common_line or parse_request_line(line, first=self._first)
         self._first = False
-        return self._route(parsed, self._blocks.parse(block, parsed.is_http10))
+        headers = self._blocks.parse(block, parsed.is_http10)
+        self.head_bytes = len(line) + len(block) + _FIELD_BYTES * len(headers.fields)
+        return self._route(parsed, headers)
 
     def _route(self, line: RequestLine, fields: HeaderBlock) -> ParsedRequest | None:
         """Route a request whose headers are complete, and start reading its body."""
         is_http10 = line.is_http10
         line.secure = self.secure
         path, handler, limit = self._port.route(line, fields)
+        # One character can make Python use four bytes for each of the others.
+        if self.head_bytes > SMALL_BYTES:
+            self.head_bytes += getsizeof(path) + getsizeof(line.query)
         request = Request(line.method, path, line.query, fields, is_http10)
         length = fields.length
         if fields.expects_other:

@@ -29,6 +29,7 @@ from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import generate_accept_token
 
 from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.net.http.common_responses import PLAIN_TEXT
 from kvd.net.http.exchange import (
     AnyResponse,
@@ -149,6 +150,8 @@ class WebSocket:
         if isinstance(response, Response):
             self.end(response.body)
             return
+        if not self._is_duplex:
+            self._memory.release()
         body = response.begin(self)
         if self._is_closed:
             body.stop()
@@ -189,7 +192,7 @@ class WebSocket:
     def _may_read(self) -> bool:
         # Do not read from a client that is not reading its responses, or the pongs for
         # its pings would pile up in memory.
-        if self._is_closed or self._connection.is_blocked:
+        if self._is_closed or self._connection.is_blocked or self._memory.is_waiting:
             return False
         return self._wanted is not None or not self._is_duplex
 
@@ -220,16 +223,26 @@ class WebSocket:
             if len(self._message) > self._bytes_max:
                 self._close(CloseReason.MESSAGE_TOO_BIG)
                 return
-            self._memory.resize(len(self._message))
             if not event.message_finished:
-                self._memory.record_bytes_transferred(len(data))
-                self._memory.start_stall_timer()
+                self._reserve_rest_of_message(len(data))
                 return
+            self._memory.resize(len(self._message))
             self._memory.stop_stall_timer()
             self._flow.requests += 1
             message, self._message = bytes(self._message), bytearray()
             wanted, self._wanted = self._wanted, None
             wanted.callback(message)
+
+    def _reserve_rest_of_message(self, received_bytes: int) -> None:
+        memory, size = self._memory, len(self._message)
+        memory.resize(max(memory.size, size))
+        memory.record_bytes_transferred(received_bytes)
+        if size <= SMALL_BYTES or memory.request(self._bytes_max, self._on_granted):
+            memory.start_stall_timer()
+
+    def _on_granted(self) -> None:
+        self._memory.start_stall_timer()
+        self._resume_reading()
 
     def _abort_to_free_memory(self, _is_shed: bool) -> None:
         self.abort()
@@ -278,13 +291,6 @@ class WebSocket:
         if self._body is not None:
             return self._body.is_idle
         return self._pending is None or self._request.is_open_ended
-
-    @property
-    def buffered_bytes(self) -> int:
-        """
-        The memory that the handler's response holds for a client that is not reading.
-        """
-        return 0 if self._body is None else self._body.buffered_bytes
 
     def resume(self) -> None:
         """Resume the response and the input, because the client is reading again."""

@@ -54,7 +54,7 @@ def limit_kernel_send_queue(transport: object) -> None:
     Keep the kernel's send queue short with ``TCP_NOTSENT_LOWAT``, if available.
 
     Linux would otherwise queue megabytes of a large response, and later writes would
-    have to wait behind them.
+    have to wait behind them. A slow reader would also seem to be stalled.
     """
     while isinstance(transport, TLSMemoryBIOProtocol):
         transport = transport.transport
@@ -62,6 +62,15 @@ def limit_kernel_send_queue(transport: object) -> None:
     if isinstance(handle, socket.socket) and _UNSENT_OPTION is not None:
         with suppress(OSError):  # setting the option fails if this is not a TCP socket
             handle.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, _UNSENT_BYTES)
+
+
+def blocked_write_bytes(written_bytes: int) -> int:
+    """
+    Return the memory to charge for a write that has filled the transport's buffer.
+
+    One chunk of a large response is part of a connection's fixed cost.
+    """
+    return max(written_bytes - 2 * _BUFFER_BYTES, 1)
 
 
 def is_secure(transport: object) -> bool:

@@ -21,6 +21,7 @@ from kvd.net.http.exchange import Client
 from kvd.net.http.write_buffer import (
     Transport,
     WriteBuffer,
+    blocked_write_bytes,
     is_secure,
     limit_kernel_send_queue,
     shrink_transport_buffers,
@@ -189,7 +190,7 @@ class Http2Connection:
 
     def pauseProducing(self) -> None:
         self._layer.is_blocked = True
-        self._unsent_memory.resize(self._written_bytes + _READ_AHEAD_MAX)
+        self._unsent_memory.resize(blocked_write_bytes(self._written_bytes))
         self._unsent_memory.start_stall_timer()
 
     def resumeProducing(self) -> None:
@@ -234,6 +235,7 @@ class Http2Connection:
             # is left to time out.
             self._update_timeout()
         else:
+            arriving = [it for it in arriving if not self._layer.bodies.is_waiting(it)]
             late = self._overdue_streams.intersection(arriving)
             self._overdue_streams = set(arriving)
             self._start_request_timeout(body=True)

@@ -18,6 +18,7 @@ from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.frames import FRAME_BYTES_MAX, WINDOW_BYTES, WINDOW_MAX
 from kvd.net.http2.header_decoder import HeaderBlockError
 from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeaderReader
+from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream
 
@@ -89,6 +90,7 @@ class FrameLayer(FrameSender):
             frames.settings(
                 {
                     frames.MAX_CONCURRENT_STREAMS: streams_max,
+                    frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
                     frames.MAX_HEADER_LIST_SIZE: HEADER_LIST_BYTES_MAX,
                 }
             )
@@ -199,7 +201,8 @@ class FrameLayer(FrameSender):
             self._read_data_on_closed_stream(stream_id)
             return
         stream.receive_window -= size
-        if stream.receive_window < 0:
+        # The client may not have received the smaller window size (RFC 9113 6.9.3).
+        if stream.receive_window < STREAM_WINDOW_BYTES - WINDOW_BYTES:
             self.reset(stream, frames.FLOW_CONTROL_ERROR)
             return
         if stream.left >= 0:
@@ -288,7 +291,9 @@ class FrameLayer(FrameSender):
         ):
             self._reject_stream(stream_id, frames.REFUSED_STREAM)
             return
-        stream = Stream(self, stream_id, headers, self._stream_window, WINDOW_BYTES)
+        stream = Stream(
+            self, stream_id, headers, self._stream_window, STREAM_WINDOW_BYTES
+        )
         stream.timeout = self._header_reader.timeout
         self.streams[stream_id] = stream
         self.stream_bytes += stream.size

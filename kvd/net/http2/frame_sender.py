@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Final
 
 from twisted.logger import Logger
@@ -28,6 +27,7 @@ BATCH_BYTES: Final = 64 << 10
 """Maximum amount of queued stream data to send in one write."""
 
 _ABANDONED_MAX: Final = 1024
+_QUEUE_ITEM_BYTES: Final = 100  # the overhead of an item in a stream's send queue
 # Up to this many bytes per write skip the round-robin stream queues and are sent
 # immediately.
 _BURST_BYTES: Final = 256 << 10
@@ -62,7 +62,7 @@ class FrameSender:
         self.scheduler: Final = admission.scheduler
         self._ledger: Final = admission.ledger
         self.flow: Final = flow
-        self.bodies: Final = RequestBodies(admission.ledger, flow)
+        self.bodies: Final = RequestBodies(admission, flow)
         self.streams: dict[int, Stream] = {}
         self._flush = flush
         self._last_id = 0
@@ -167,12 +167,18 @@ class FrameSender:
             if size:
                 self._append_to_data_frame(stream.id, data, size)
         else:
-            self._enqueue_data(stream, data, size)
+            self._enqueue_data(stream, data, size, size + _QUEUE_ITEM_BYTES)
             self._schedule_stream(stream)
         self._request_flush(more)
 
     def send_chunks(
-        self, stream: Stream, chunks: Iterator[bytes], size: int, *, more: bool = False
+        self,
+        stream: Stream,
+        chunks: Iterator[bytes],
+        size: int,
+        held_bytes: int,
+        *,
+        more: bool = False,
     ) -> None:
         """
         Queue data that an iterator produces lazily, as the client reads it.
@@ -180,9 +186,10 @@ class FrameSender:
         If the iterator raises, the stream is reset.
 
         :param size: the total size of the chunks.
+        :param held_bytes: the memory that the iterator and its latest chunk use.
         :param more: see :meth:`send_headers`.
         """
-        self._enqueue_data(stream, chunks, size)
+        self._enqueue_data(stream, chunks, size, held_bytes)
         self._schedule_stream(stream)
         self._request_flush(more)
 
@@ -258,19 +265,6 @@ class FrameSender:
         receiver = stream.receiver
         self._discard_stream(stream)
         receiver.on_close(stream)
-
-    def resume_stream_later(self, stream: Stream) -> None:
-        """
-        Schedule a paused stream to resume once its connection has less unsent data.
-        """
-        stream.resume_task = task = partial(self._resume_stream, stream)
-        self.scheduler.queue_request(self.flow, task)
-
-    def _resume_stream(self, stream: Stream) -> None:
-        stream.resume_task = None
-        if stream.was_blocked and not stream.is_blocked:
-            stream.was_blocked = False
-            stream.receiver.on_resume(stream)
 
     def count_stream_memory(self, stream: Stream, size: int) -> None:
         """Add ``size`` bytes to the connection's memory use until this stream ends."""
@@ -381,9 +375,9 @@ class FrameSender:
             self._growing_id = self._growing_bytes = 0
 
     def _enqueue_data(
-        self, stream: Stream, data: bytes | Iterator[bytes], size: int
+        self, stream: Stream, data: bytes | Iterator[bytes], size: int, held_bytes: int
     ) -> None:
-        stream.enqueue_data(data, size)
+        stream.enqueue_data(data, size, held_bytes)
         self._track_unsent_bytes(stream, 0)
 
     def _track_unsent_bytes(self, stream: Stream, sent: int) -> None:
@@ -395,7 +389,7 @@ class FrameSender:
                 memory.release()
             return
         if memory is None:
-            memory = self._ledger.reserve(self.flow, stream.cancel, is_backlog=True)
+            memory = self._ledger.reserve(self.flow, stream.cancel)
             stream.response_memory = memory
         memory.resize(stream.buffered_bytes)
         memory.start_stall_timer()
@@ -436,9 +430,6 @@ class FrameSender:
         self.stream_bytes -= stream.size
         if stream.request_memory is not None:
             self.bodies.release(stream)
-        if stream.resume_task is not None:
-            self.flow.held.pop(stream.resume_task, None)
-            stream.resume_task = None
 
     def _remember_closed_stream(self, stream_id: int) -> None:
         if len(self._abandoned) >= _ABANDONED_MAX:

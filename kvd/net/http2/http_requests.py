@@ -5,9 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.control import SHED
-from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.http.calls import Call, CallRequest, body_bytes_max, split_header_lines
-from kvd.net.http.channel import BLOCKED_SECONDS
 from kvd.net.http.common_responses import RETRY_AFTER, plain_error
 from kvd.net.http.exchange import Client, Response
 from kvd.net.http.headers import HOST
@@ -28,12 +26,6 @@ _CONNECTION_FIELDS: Final = frozenset((b"connection", b"transfer-encoding"))
 _EXPECTED: Final = (b"expect", b"100-continue")
 _CONTINUE: Final = HeaderFrame(encode_header_block(100, []), ends_stream=False)
 _CREDENTIALS: Final = b"authorization"
-# Memory for a request body without a declared length is reserved in increments of this
-# size.
-_UNKNOWN_BYTES: Final = 64 << 10
-# Maximum memory that is reserved for a paused streaming response. Any further unsent
-# data is assumed to be shared with the key-value store.
-_PRODUCER_BYTES_MAX: Final = 64 << 10
 # The memory of a request that is being served, in addition to that of its stream.
 _CALL_BYTES: Final = 6 << 10
 
@@ -66,11 +58,6 @@ class _HttpRequest(StreamReceiver):
         self._owner = owner
         self._body = bytearray()
         self._body_max = 0
-        self._producer_bytes = 0  # memory reserved for a paused streaming response
-        self._blocked_at: float | None = None
-        # Memory reserved for all remaining unsent data, once the client has stopped
-        # reading for a while.
-        self._backlog_memory: MemoryReservation | None = None
         self._call: Call | None = None
         self._bodiless = stream.headers.method == b"HEAD"
 
@@ -105,8 +92,9 @@ class _HttpRequest(StreamReceiver):
         One byte beyond the route's size limit is enough to detect an oversized body.
         """
         stream, buffered = self._stream, len(self._body)
-        declared = max(stream.left, 1) if stream.left >= 0 else _UNKNOWN_BYTES
-        missing = min(declared, self._body_max + 1 - buffered)
+        missing = self._body_max + 1 - buffered
+        if stream.left >= 0:
+            missing = min(missing, stream.left)
         stream.layer.bodies.on_data(
             stream, size=size, buffered=buffered, missing=missing
         )
@@ -133,13 +121,11 @@ class _HttpRequest(StreamReceiver):
 
     def on_resume(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Resume a streamed response, because the client is reading again."""
-        self._release_unsent_data_memory()
         if self._call is not None:
             self._call.resume()
 
     def on_close(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Cancel the call, because the stream was reset or the connection was lost."""
-        self._release_unsent_data_memory()
         call, self._call = self._call, None
         if call is not None:
             call.cancel()
@@ -199,47 +185,9 @@ class _HttpRequest(StreamReceiver):
         self._stream.layer.send(self._stream, chunk)
         if self._call is not None:
             self._call.is_blocked = self._stream.is_blocked
-            if self._call.is_blocked:
-                self._count_producer_memory(self._call.buffered_bytes)
-
-    def _count_producer_memory(self, buffered_bytes: int) -> None:
-        """Count a paused response producer's memory against the client's budget."""
-        size = min(buffered_bytes, _PRODUCER_BYTES_MAX)
-        if size > self._producer_bytes:
-            self._stream.layer.count_stream_memory(
-                self._stream, size - self._producer_bytes
-            )
-            self._producer_bytes = size
-        if self._blocked_at is None:
-            self._blocked_at = self._owner.server.clock.seconds()
-            self._owner.server.monitor_stalled_client(self)
-
-    def track_unsent_bytes(self, now: float) -> bool:
-        """Count all unsent response data against a stalled client's memory budget."""
-        since, call = self._blocked_at, self._call
-        if since is None or call is None:
-            return False
-        if now - since >= BLOCKED_SECONDS:
-            size = max(call.buffered_bytes - self._producer_bytes, 0)
-            memory = self._backlog_memory
-            if memory is None:
-                stream = self._stream
-                self._backlog_memory = stream.layer.bodies.reserve_extra_memory(
-                    stream, size
-                )
-            else:
-                memory.resize(size)
-        return True
-
-    def _release_unsent_data_memory(self) -> None:
-        self._blocked_at = None
-        memory, self._backlog_memory = self._backlog_memory, None
-        if memory is not None:
-            memory.close()
 
     def finish(self) -> None:
         """End the stream after its queued data."""
-        self._release_unsent_data_memory()
         self._call = None
         self._stream.layer.end(self._stream)
 

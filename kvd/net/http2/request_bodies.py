@@ -2,7 +2,8 @@
 Reserves memory for HTTP/2 request bodies that span several frames.
 
 A client may always fill a stream's initial flow-control window. The window grows only
-after the rest of the request has been reserved from the client's memory budget.
+after the rest of the request has been reserved from the client's memory budget. A
+declared length alone reserves nothing.
 """
 
 from __future__ import annotations
@@ -10,9 +11,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvd.net.admission.memory_ledger import MemoryLedger, MemoryReservation
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.admission.principals import Flow
 from kvd.net.http2.stream import Stream
+
+STREAM_WINDOW_BYTES: Final = 16 << 10
+"""A stream's initial receive window, and thus the memory of a body that must wait."""
 
 
 class RequestBodies:
@@ -22,14 +27,21 @@ class RequestBodies:
     :ivar incomplete: the streams whose bodies are still arriving, oldest first.
     """
 
-    def __init__(self, ledger: MemoryLedger, flow: Flow) -> None:
-        self._ledger: Final = ledger
+    def __init__(self, admission: AdmissionControl, flow: Flow) -> None:
+        self._ledger: Final = admission.ledger
+        self._admission: Final = admission
         self._flow: Final = flow
         # The number of body bytes that each incomplete request still has to send.
         self.incomplete: Final[dict[Stream, int]] = {}
 
     def on_data(
-        self, stream: Stream, *, size: int, buffered: int, missing: int
+        self,
+        stream: Stream,
+        *,
+        size: int,
+        buffered: int,
+        missing: int,
+        decoded: int = 0,
     ) -> None:
         """
         Account for part of a request body, and request memory for the rest.
@@ -40,38 +52,54 @@ class RequestBodies:
         :param buffered: all bytes of the body that are in memory.
         :param missing: the bytes still to come, as far as is known; 0 if the client
             does not have to send anything for the request to proceed.
+        :param decoded: the size that a compressed body may expand to.
         """
         memory = stream.request_memory
         if memory is None:
             memory = self._ledger.reserve(self._flow, stream.cancel)
             stream.request_memory = memory
+            if not self._flow.user:
+                fields = dict(stream.headers.fields)
+                token = fields.get(b"token") or fields.get(b"authorization", b"")
+                self._admission.attribute_to_token(self._flow, token)
         self.incomplete[stream] = missing
         memory.record_bytes_transferred(size)
         memory.resize(max(memory.size, buffered))
-        if missing <= stream.receive_window + stream.credit or memory.request(
-            buffered + missing, partial(self._grow_receive_window, stream)
+        window = stream.receive_window + stream.credit
+        if missing > window > STREAM_WINDOW_BYTES // 2:
+            self._wait_for_data(stream, window)
+        elif missing <= max(window, 0) or memory.request(
+            max(buffered + missing, decoded), partial(self._on_granted, stream)
         ):
-            self._grow_receive_window(stream)
-        else:
-            memory.stop_stall_timer()
+            self._wait_for_data(stream, missing)
 
-    def _grow_receive_window(self, stream: Stream) -> None:
-        missing, memory = self.incomplete.get(stream, 0), stream.request_memory
+    def _on_granted(self, stream: Stream) -> None:
+        self._wait_for_data(stream, self.incomplete.get(stream, 0))
+
+    def _wait_for_data(self, stream: Stream, size: int) -> None:
+        """Let the client send ``size`` more bytes, and expect it to."""
+        memory = stream.request_memory
         if memory is None:
             return
-        if not missing:
+        if not size:
             memory.stop_stall_timer()
             return
         memory.start_stall_timer()
-        increment = missing - stream.receive_window - stream.credit
-        if increment > 0:
+        if size > stream.receive_window:
+            increment = max(size - stream.receive_window - stream.credit, 0)
             stream.layer.grow_receive_window(stream, increment, now=True)
+
+    def is_waiting(self, stream: Stream) -> bool:
+        """Return whether a stream's body is waiting for memory, not for its client."""
+        return stream.request_memory is not None and stream.request_memory.is_waiting
 
     def on_body_complete(self, stream: Stream, size: int) -> None:
         """Record that a body of ``size`` bytes is complete and awaits its response."""
         self.incomplete.pop(stream, None)
         memory = stream.request_memory
         if memory is not None:
+            if memory.is_waiting:
+                memory.release()
             memory.stop_stall_timer()
             memory.resize(size)
 

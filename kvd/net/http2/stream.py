@@ -7,20 +7,17 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.memory_ledger import MemoryReservation
-from kvd.net.admission.principals import Task
 from kvd.net.http2 import frames
 from kvd.net.http2.request_headers import STREAM_BYTES, RequestHeaders
 
 if TYPE_CHECKING:
     from kvd.net.http2.frame_sender import FrameSender
 
-BLOCKED_BYTES: Final = 64 << 10
+BLOCKED_BYTES: Final = 16 << 10
 """A stream with at least this many unsent bytes asks its producer to pause."""
 
 # Maximum number of chunks to take from a response iterator to fill one DATA frame.
 _CHUNKS_PER_FRAME_MAX: Final = 256
-# Minimum memory that a lazily generated response is assumed to use, in bytes.
-_CHUNK_BYTES: Final = 64 << 10
 
 
 class StreamReceiver:
@@ -77,12 +74,11 @@ class Stream:
     :ivar timeout: the request's ``grpc-timeout`` value, or ``b""``.
     :ivar has_ended: true once the client has sent END_STREAM.
     :ivar unsent_bytes: the size of the unsent response data, rendered or not.
-    :ivar buffered_bytes: the memory that the unsent data uses.
+    :ivar buffered_bytes: the memory that the unsent data uses, apart from records that
+        it shares with the store.
     :ivar is_response_complete: true if only ``last`` follows the queued data.
     :ivar last: the frame that ends the stream, or ``b""`` if its last DATA frame does.
     :ivar is_scheduled: true while the stream is in the round-robin send queue.
-    :ivar resume_task: set while the stream is paused because other streams' unsent data
-        fills the connection's backlog.
     :ivar size: this stream's part of its connection's memory use.
     :ivar request_memory: the reservation of a request body that spans several frames.
     :ivar response_memory: the reservation of the unsent data, if there is any.
@@ -111,7 +107,6 @@ class Stream:
         self.is_response_complete = False
         self.last = b""
         self.is_scheduled = False
-        self.resume_task: Task | None = None
         self.size = STREAM_BYTES + headers.size
         self.request_memory: MemoryReservation | None = None
         self.response_memory: MemoryReservation | None = None
@@ -119,19 +114,18 @@ class Stream:
         self._data = b""  # the chunk of response data that is being sent
         self._at = 0
         self._held_now = 0  # bytes of memory held for the chunk being sent
-        self._queue: deque[bytes | Iterator[bytes]] | None = None
+        # Unsent data, and the memory that each item holds.
+        self._queue: deque[tuple[bytes | Iterator[bytes], int]] | None = None
 
     @property
     def is_blocked(self) -> bool:
         """
-        Whether this stream or its connection has too much unsent data.
+        Whether this stream has too much unsent data.
 
         As a side effect, a blocked stream's receiver is scheduled to be resumed later.
         """
-        if self.unsent_bytes < BLOCKED_BYTES and not self.layer.flow.is_full:
+        if self.unsent_bytes < BLOCKED_BYTES:
             return False
-        if not self.unsent_bytes and self.resume_task is None:
-            self.layer.resume_stream_later(self)
         self.was_blocked = True
         return True
 
@@ -139,8 +133,10 @@ class Stream:
         """End the stream to free memory, or because its client has stalled."""
         if self.unsent_bytes:
             # Do not reset the stream with ENHANCE_YOUR_CALM. gRPC clients report that
-            # as RESOURCE_EXHAUSTED, which wrongly implies that a write was not applied.
+            # as RESOURCE_EXHAUSTED, which wrongly implies that a write was not applied,
+            # and from which etcd's clients do not resume a watch.
             is_calm = is_shed and self.headers.is_read_only
+            is_calm = is_calm and self.is_response_complete
             code = frames.ENHANCE_YOUR_CALM if is_calm else frames.INTERNAL_ERROR
             self.layer.reset(self, code)
         elif is_shed:
@@ -148,13 +144,15 @@ class Stream:
         else:
             self.receiver.time_out(self)
 
-    def enqueue_data(self, data: bytes | Iterator[bytes], size: int) -> None:
+    def enqueue_data(
+        self, data: bytes | Iterator[bytes], size: int, held_bytes: int
+    ) -> None:
         """Append data, or an iterator that produces it, to the send queue."""
         if self._queue is None:
             self._queue = deque()
-        self._queue.append(data)
+        self._queue.append((data, held_bytes))
         self.unsent_bytes += size
-        self.buffered_bytes += size if isinstance(data, bytes) else _CHUNK_BYTES
+        self.buffered_bytes += held_bytes
 
     def dequeue_data(self, size: int) -> bytes:
         """
@@ -193,26 +191,24 @@ class Stream:
                 break
             if not chunks:
                 break
-            first = queue[0]
+            first, held_bytes = queue[0]
             if isinstance(first, bytes):
                 self._data = first
-                self._held_now = len(first)
+                self._held_now = held_bytes
                 queue.popleft()
                 continue
             chunk = next(first, None)
             chunks -= 1
             if chunk is None:
                 queue.popleft()
-                self._held_now = _CHUNK_BYTES
+                self._held_now = held_bytes
             elif chunk:
                 self._data = chunk
-                self._held_now = max(len(chunk) - _CHUNK_BYTES, 0)
-                self.buffered_bytes += self._held_now
             else:
                 break
         self.unsent_bytes -= size - left
         if not self.unsent_bytes:
-            self.buffered_bytes = self._held_now = 0
+            self.discard_unsent_data()  # An idle stream must not keep its last record.
         return taken[0] if len(taken) == 1 else b"".join(taken)
 
     def discard_unsent_data(self) -> None:

@@ -164,8 +164,8 @@ class LinearizableReads:
             scheduler.switch_flow(flow)
             if timing is not None:
                 timing.confirmed_at, timing.cpu_mark = scheduler.since, flow.cpu_seconds
-            if flow.is_full or not scheduler.can_run_now():
-                # The client or the member is overloaded, so postpone this read. It may
+            if not scheduler.can_run_now():
+                # The member is overloaded, so postpone this read. It may
                 # then see a newer state, which is still linearizable.
                 scheduler.queue_request(
                     flow, partial(_complete_read, result, applied_index)

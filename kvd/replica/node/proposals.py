@@ -133,10 +133,8 @@ class ProposalTracker:
         self._outbox[request_id.sequence] = now, data
         self._outbox_bytes += len(data)
         if len(data) > SMALL_BYTES:
-            memory = self._ledger.reserve(
-                self._scheduler.current_flow, None, is_backlog=True
-            )
-            memory.resize(len(data))
+            memory = self._ledger.reserve(self._scheduler.current_flow, None)
+            memory.take(len(data))
             self._reservations[request_id.sequence] = memory
 
     def has_capacity(self, size: int) -> bool:

@@ -175,14 +175,6 @@ class Relay(Protocol, TimeoutMixin):
         """True if this response is a watch stream and no event is partly sent."""
         return self._endless and self._between_events
 
-    @property
-    def buffered_bytes(self) -> int:
-        """
-        The number of response bytes buffered here: always 0, because reading from the
-        member is paused while the client is not reading.
-        """
-        return 0
-
     def stop(self) -> None:
         self._mark_closed()
         self._close_upstream()

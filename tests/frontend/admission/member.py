@@ -6,6 +6,7 @@ The gRPC client is written by hand, because h2 is too slow for thousands of call
 
 from __future__ import annotations
 
+import gzip
 import json
 from base64 import b64encode
 from collections.abc import Callable
@@ -16,6 +17,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, FRAME_BYTES_MAX, WINDOW_BYTES
+from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Principal
 from tests.client_port import Client, parse_responses
@@ -125,7 +127,7 @@ class Member:
     def shed_everything(self) -> None:
         """Act as if the budget were zero for a moment."""
         self.ledger.budget_bytes, budget_bytes = 0, self.ledger.budget_bytes
-        self.ledger._cancel_largest_memory_users()
+        self.ledger._shed()
         self.ledger.budget_bytes = budget_bytes
 
 
@@ -151,7 +153,7 @@ class GrpcCall:
     unsent: memoryview
     is_last: bool
     is_reading: bool
-    window: int = WINDOW_BYTES
+    window: int = STREAM_WINDOW_BYTES
     fields: dict[str, str] = attrs.Factory(dict)
     data: bytearray = attrs.Factory(bytearray)
     size: int = 0
@@ -193,7 +195,9 @@ class GrpcConnection:
         self._output += frames.settings({frames.INITIAL_WINDOW_SIZE: window})
         self._output += frames.window_update(0, 16 * MIB)
 
-    def start(self, method, *requests, is_reading=True, withheld=0) -> GrpcCall:
+    def start(
+        self, method, *requests, is_reading=True, withheld=0, is_gzipped=False
+    ) -> GrpcCall:
         """
         Start a call. A streaming one stays open.
 
@@ -204,12 +208,15 @@ class GrpcConnection:
         if path not in self._blocks:
             fields = [(":method", "POST"), (":scheme", "http"), (":path", path)]
             fields.append(("content-type", "application/grpc"))
+            fields.append(("grpc-encoding", "gzip"))
             token = [("token", self._token)] if self._token else []
             self._blocks[path] = block(fields + token)
         data = b"".join(
             framed(item if isinstance(item, bytes) else item.SerializeToString())
             for item in requests
         )
+        if is_gzipped:
+            data = b"\1" + framed(gzip.compress(data[5:], 1))[1:]
         call = GrpcCall(
             id=2 * len(self.calls) + 1,
             method=pb.METHODS[path],

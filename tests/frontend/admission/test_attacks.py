@@ -7,10 +7,9 @@ import tracemalloc
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.net.admission.memory_ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.http2 import frames
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import Status
 from tests.client_port import Client
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB
 from tests.fuzzer.runner import heap_bytes
@@ -42,17 +41,18 @@ def test_memory_of_a_large_request_is_released_while_its_small_response_is_unrea
 def test_burst_of_requests_cannot_make_the_server_buffer_unlimited_responses(
     start_member, method, serializable
 ):
-    """A6: the backlog is checked when a request runs, not when its headers arrive."""
+    """A6: unsent responses share their records with the store."""
     member = start_member()
     member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
     request = pb.RangeRequest(key=b"a", serializable=serializable)
     if method == "Txn":
         request = pb.TxnRequest(success=[pb.RequestOp(request_range=request)])
     attacker = member.connect("attacker", window=0)
+    before = heap_bytes()
     for _ in range(500):
         attacker.start(method, request)
     member.settle()
-    assert BACKLOG_BYTES_MAX < member.peak_bytes < BACKLOG_BYTES_MAX + 4 * MIB
+    assert heap_bytes() - before < 2 * member.peak_bytes < 16 * MIB
     assert member.call("Range", pb.RangeRequest(key=b"a")).count == 1
 
 
@@ -60,7 +60,7 @@ def test_unread_responses_on_many_connections_stay_within_the_memory_budget(
     start_member,
 ):
     member = start_member(client_memory_bytes=16 * MIB)
-    member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
+    member.call("Put", pb.PutRequest(key=b"a", value=bytes(15 * KIB)))  # is copied
     victim = member.connect("victim", window=0)
     waiting = victim.start("Range", pb.RangeRequest(key=b"a"))
     for _ in range(160):
@@ -124,21 +124,21 @@ def test_stalled_response_is_reset_even_if_another_stream_makes_progress(start_m
     assert member.ledger.used_bytes == 0
 
 
-def test_stalled_request_times_out_even_if_other_streams_make_progress(start_member):
+def test_stalled_request_is_overtaken_even_if_small_calls_make_progress(start_member):
     member = start_member(client_memory_bytes=4 * MIB)
     client = member.connect("client")
     put = pb.PutRequest(key=b"a", value=bytes(MIB))
     stalled = client.start("Put", put, withheld=1)
     waiting = client.start("Put", put)
-    for _ in range(int(SCARCE_PROGRESS_SECONDS) + 1):
+    for _ in range(int(STALL_SECONDS) + 3):
         assert waiting.status is None
         small = client.start("Put", pb.PutRequest(key=b"b"))
         member.settle()
         assert small.status == 0
         member.wait(1)
-        if stalled.status:
+        if waiting.status is not None:
             break
-    assert (stalled.status, waiting.status) == (Status.DEADLINE_EXCEEDED, 0)
+    assert (stalled.status, waiting.status) == (None, 0)
 
 
 @pytest.mark.parametrize("ending", ["lost", "canceled", "timed out", "shed", "drained"])
@@ -205,17 +205,18 @@ def test_concurrent_range_streams_do_not_each_copy_a_large_chunk(
     assert {(call.status, call.size > 3 * MIB) for call in calls} == {(0, True)}
 
 
-def test_unread_range_streams_stay_near_the_connections_unsent_data_limit(
+def test_unread_range_streams_share_their_records_with_the_store(
     start_member,
 ):
-    """A6: the backlog is checked when a step runs, not only when it is queued."""
+    """A6."""
     member = start_member()
     member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
     attacker = member.connect("attacker", window=0)
+    before = heap_bytes()
     for _ in range(500):
         attacker.start("RangeStream", pb.RangeRequest(key=b"a"))
     member.settle()
-    assert BACKLOG_BYTES_MAX < member.peak_bytes < BACKLOG_BYTES_MAX + 4 * MIB
+    assert heap_bytes() - before < 2 * member.peak_bytes < 16 * MIB
 
 
 def test_stalled_backup_is_aborted_before_retained_history_fills_the_quota(

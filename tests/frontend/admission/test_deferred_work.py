@@ -38,8 +38,6 @@ def test_backlog_of_a_stalled_http2_v2_watch_counts_against_the_memory_budget(
     member.settle()
     for _ in range(12):
         put_v2(member, "a", 100 * KIB)
-    assert member.ledger.used_bytes < 300 * KIB  # A brief pause is not charged.
-    member.wait(3)
     assert member.ledger.used_bytes > MIB
     client.send(frames.window_update(0, 4 * MIB) + frames.window_update(1, 4 * MIB))
     member.settle()

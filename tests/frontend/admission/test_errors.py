@@ -58,15 +58,15 @@ def test_client_using_the_most_memory_is_rejected_so_a_new_client_can_be_served(
 ):
     member = start_member(client_memory_bytes=2 * MIB)
     hog = member.connect("hog")
-    put = pb.PutRequest(key=b"hog", value=bytes(60_000))
-    partial = [hog.start("Put", put, withheld=1) for _ in range(33)]
+    put = pb.PutRequest(key=b"hog", value=bytes(15_000))
+    partial = [hog.start("Put", put, withheld=1) for _ in range(112)]
     member.settle()
     assert not member.admission.events
     newcomer = member.connect("newcomer").start("Put", LARGE_PUT)
     member.settle()
     assert newcomer.status == 0
     shed = [call for call in partial if call.status is not None]
-    assert 0 < len(shed) < 10
+    assert 0 < len(shed) < 30
     for call in shed:
         assert_exhausted(call)
     assert member.call("Range", pb.RangeRequest(key=b"hog")).count == 0
@@ -82,11 +82,11 @@ def test_grpc_read_dropped_to_free_memory_gets_resource_exhausted(member, method
     assert_exhausted(call)
 
 
-def test_watch_dropped_to_free_memory_gets_resource_exhausted(member):
+def test_watch_dropped_to_free_memory_gets_a_status_from_which_clients_resume(member):
     create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
     call = member.connect("client").start("Watch", create)
     shed_now(member)
-    assert_exhausted(call)
+    assert (call.status, call.fields["grpc-message"]) == (Status.UNAVAILABLE, SHED)
     assert member.components.v3_api.watches.watcher_count == 0
 
 

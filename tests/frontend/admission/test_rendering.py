@@ -9,7 +9,6 @@ from kvd.embedding.inprocess import InProcessResponse
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.net.http.calls import CallRequest
 from kvd.store.mvcc import messages as pb
-from tests.client_port import Client
 from tests.frontend.admission.member import MIB, response_of
 
 LARGE = {"key": b"large"}
@@ -32,11 +31,13 @@ def test_concurrent_large_gateway_responses_on_one_http2_connection_all_complete
     calls = [client.post("kv/range", LARGE) for _ in range(20)]
     member.settle()
     assert [value_in(call.data) for call in calls] == [bytes(MIB)] * 20
-    assert set(member.admission.events) == {"throttled"}
+    assert not member.admission.events
     assert member.peak_bytes <= member.ledger.budget_bytes
 
 
-def test_gateway_response_resumes_after_a_pause_while_memory_is_scarce(start_member):
+def test_gateway_response_resumes_after_a_pause_while_most_memory_is_in_use(
+    start_member,
+):
     member = start_member()
     store_large_value(member)
     hoard = member.hoard("other", member.ledger.budget_bytes // 2 + 1)
@@ -49,25 +50,11 @@ def test_gateway_response_resumes_after_a_pause_while_memory_is_scarce(start_mem
     hoard.close()
 
 
-def test_gateway_responses_that_wait_behind_a_slow_reader_can_be_shed(start_member):
-    member = start_member(client_memory_bytes=16 * MIB)
+def test_unread_gateway_responses_can_be_shed(start_member):
+    member = start_member(client_memory_bytes=3 * MIB)
     store_large_value(member)
-    member.fill(3000, bytes(1000))
-    member.post(
-        "attacker", "kv/range", {"key": b"k", "range_end": b"l"}
-    ).wire.capacity = 1000
-    member.settle()
-    # Unfinished uploads use up the attacker's share, so that a queue forms.
-    head = "POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nContent-Length: 1000000\r\n\r\n{"
-    uploads = [Client(member, "attacker").send(head) for _ in range(7)]
-    member.settle()
-    for number in range(30):
-        if number == 3:
-            for upload in uploads:
-                upload.lose()
-        # Each response has its own copy of the previous value.
-        put = LARGE | {"ignore_value": True, "prev_kv": True}
-        member.post("attacker", "kv/put", put)
+    for _ in range(250):
+        member.post("attacker", "kv/range", LARGE).wire.capacity = 1000
         member.settle()
     assert member.admission.events["shed"]
     assert member.ledger.used_bytes <= member.ledger.budget_bytes
@@ -89,7 +76,7 @@ def test_the_key_list_of_a_lease_is_charged_to_the_client_that_requested_it(
     assert reader.reserved_bytes == member.ledger.used_bytes > 0
 
 
-def test_waiting_response_starts_once_another_client_has_freed_memory(start_member):
+def test_large_value_is_served_at_once_although_a_copy_would_not_fit(start_member):
     member = start_member()
     store_large_value(member)
     member.fill(3000, bytes(1000))
@@ -99,9 +86,7 @@ def test_waiting_response_starts_once_another_client_has_freed_memory(start_memb
     hoard = member.hoard("other", member.ledger.budget_bytes - MIB)
     waiting = member.post("app", "kv/range", LARGE)
     member.settle()
-    assert b"kvs" not in waiting.wire.written
     hoard.close()
-    member.wait(2)
     assert value_in(response_of(waiting).body) == bytes(MIB)
     assert download.end == "open"
 

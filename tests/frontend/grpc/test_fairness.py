@@ -116,7 +116,7 @@ def test_repeatedly_pausing_and_resuming_a_streaming_handler_does_not_recurse():
 
     def send_until_blocked():
         depths.append(len(inspect.stack(0)))
-        for _ in range(20):
+        for _ in range(40):
             if watch.outlet.is_blocked:
                 break
             watch.outlet.send(b"x" * 10_000)

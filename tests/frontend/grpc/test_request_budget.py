@@ -8,9 +8,9 @@ import pytest
 
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
-from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame, settings
+from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame
 from kvd.store.mvcc import messages as pb
-from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort, framed
+from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort, framed
 from tests.net.http2.wire import RawClient, headers
 
 REQUEST_SECONDS = QUANTUM_SECONDS / 2.5
@@ -129,23 +129,3 @@ def test_streaming_messages_yield_to_the_reactor_when_the_time_slice_is_used_up(
     assert len(watch.requests) == 3
     port.settle()
     assert len(watch.requests) == 100
-
-
-def test_requests_resumed_after_backpressure_are_spread_over_reactor_iterations():
-    port = SlowPort()
-    port.range_result = bytes(40 << 20)
-    client = RawClient(port)
-    client.send(settings({frames.INITIAL_WINDOW_SIZE: 1000}))
-    client.send(
-        open_stream_frames(1, RANGE, MESSAGE), frame(frames.DATA, END_STREAM, 1)
-    )
-    large = framed(pb.PutRequest(key=b"a", value=bytes(16_300)).SerializeToString())
-    for stream_id in range(3, 23, 2):
-        client.send(
-            open_stream_frames(stream_id, PUT, large),
-            frame(frames.DATA, END_STREAM, stream_id),
-        )
-    assert len(port.requests) == 1
-    client.client.send(frames.rst_stream(1, frames.CANCEL))
-    assert max(requests_per_iteration(port)) == 3
-    assert len(port.requests) == 11

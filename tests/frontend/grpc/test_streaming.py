@@ -156,7 +156,7 @@ def test_slow_reading_client_applies_backpressure_to_the_streaming_service(port)
         watch.outlet.send(b"x" * 10_000)
         sent += 1
         client.iterate()
-    assert 10 < sent < 20
+    assert 6 < sent < 10
     assert watch.notified == []
     client.consumes = True
     client.h2.increment_flow_control_window(1 << 24)

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from kvd.frontend.v2.key_responses import FROZEN_BYTES
+from kvd.net.admission.memory_ledger import STALL_SECONDS
 from tests.frontend.ui.page import parse_events
 
 
@@ -63,7 +64,7 @@ def test_search_with_an_unread_response_counts_against_the_memory_budget(
     client.wire.capacity = 0
     client.send("GET /ui/api/search?for=0 HTTP/1.1\r\nHost: kvd\r\n\r\n")
     page.settle()
-    page.clock.advance(1)
+    page.clock.advance(STALL_SECONDS)
     assert page.admission.ledger.used_bytes > FROZEN_BYTES
 
 

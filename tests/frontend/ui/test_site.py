@@ -176,7 +176,6 @@ class FakeStream:
     """A fake stream that sends one event and records the calls that it receives."""
 
     is_idle = True
-    buffered_bytes = 5
 
     def __init__(self, outlet):
         self.outlet = outlet

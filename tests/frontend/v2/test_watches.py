@@ -542,7 +542,7 @@ def test_chunk_of_a_large_event_is_freed_once_every_watcher_has_sent_it():
     class Chunk(bytearray):
         """Unlike bytes, this can be weakly referenced."""
 
-    event = ChunkedEvent((Chunk(b"%d" % number) for number in range(3)), 3)
+    event = ChunkedEvent((Chunk(b"%d" % number) for number in range(3)), ("key", 3))
     fast, slow = event.iter_chunks(), event.iter_chunks()
     del event
     first = weakref.ref(next(fast))

@@ -284,7 +284,10 @@ def test_write_is_audited_with_unknown_outcome_when_its_client_disconnects(audit
     assert left == gone | {"address": "10.0.0.7"}
 
 
-def test_a_write_whose_response_is_too_large_for_json_is_reported_as_applied(audited):
+def test_a_write_whose_response_is_too_large_is_reported_as_applied(
+    audited, monkeypatch
+):
+    monkeypatch.setattr("kvd.frontend.v3.keys.TXN_BYTES_MAX", 4 << 20)
     audited.fetch("kv/put", put("a", "x" * 500_000))
     reads = [{"request_range": {"key": base64("a")}}] * 10
     assert (

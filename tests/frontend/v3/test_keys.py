@@ -244,7 +244,6 @@ def test_large_transaction_response_is_chunked(harness, monkeypatch):
         put(harness, b"%d" % number, b"value")
     response = read_all_keys_in_txn(harness, 5)
     assert isinstance(response, ChunkedMessage)
-    assert response.is_nested
     chunks = list(response.chunks)
     assert sum(map(len, chunks)) == response.size
     assert max(map(len, chunks)) < 100

@@ -41,7 +41,7 @@ class LockHarness:
         )
         self.rpcs = {
             **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
-            **coroutine_rpcs("v3electionpb.Election", Elections(client)),
+            **coroutine_rpcs("v3electionpb.Election", Elections(client, self.store)),
         }
 
     def begin(self, path, request):
@@ -285,18 +285,6 @@ def test_election_observer_that_does_not_read_pauses_the_underlying_watch(calls)
     calls.clock.advance(0)
     assert observer.notified == [b"1", b"2", b"3", b"4"]
     observer.requests.stop()
-
-
-def test_election_observers_share_one_copy_of_a_large_leader_value(calls):
-    sent = []
-    for _ in range(2):
-        calls.observe().send = sent.append
-    value = b"x" * 300_000
-    calls.campaign(7, value)
-    calls.clock.advance(0)
-    first, second = [list(item.chunks) for item in sent]
-    assert first[-1] is second[-1]
-    assert pb.LeaderResponse.FromString(b"".join(first)).kv.value == value
 
 
 def test_election_observe_call_ends_with_the_error_of_its_underlying_request(

@@ -1,6 +1,7 @@
 """Responses as JSON."""
 
 import json
+from random import Random
 
 import pytest
 from google.protobuf.json_format import Parse
@@ -107,3 +108,27 @@ def test_json_chunks_are_bounded_in_size():
     )
     assert max(map(len, chunks)) < 70_000
     assert json.loads(b"".join(chunks))["token"] == "\x00" * 100_000
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_nested_response_renders_the_same_however_it_is_split_into_chunks(seed):
+    random = Random(seed)
+
+    def data():
+        sizes = (0, 3, 100, random.randrange(4070, 4100), random.randrange(60_000))
+        return random.randbytes(random.choice(sizes))
+
+    def txn(depth):
+        kvs = [{"key": data(), "value": data(), "lease": -1} for _ in range(depth * 3)]
+        inner = [{"response_txn": txn(depth - 1)}] if depth else []
+        ranges = [{"response_range": {"kvs": kvs, "count": len(kvs)}}]
+        return {"succeeded": True, "responses": ranges + inner + ranges}
+
+    message = pb.TxnResponse(**txn(2))
+    whole, step = message.SerializeToString(), random.choice((7, 4096, 50_000))
+    parts = [whole[at : at + step] for at in range(0, len(whole), step)]
+    response = ChunkedMessage(len(whole), parts)
+    text = b"".join(response_json_chunks(pb.TxnResponse, response))
+    assert text.decode() == message_json(message)
+    dry_run = response_json_chunks(pb.TxnResponse, response, is_dry_run=True)
+    assert sum(map(len, dry_run)) == len(text)

@@ -6,7 +6,7 @@ import gc
 
 import pytest
 
-from kvd.frontend.v3 import long_responses
+from kvd.frontend.v3 import keys, long_responses
 from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.maintenance import Maintenance
@@ -75,8 +75,9 @@ def run(queued):
 
 @pytest.fixture
 def store(monkeypatch):
-    for module in (long_responses, memory_ledger):
+    for module in (keys, long_responses, memory_ledger):
         monkeypatch.setattr(module, "SMALL_BYTES", 1)
+    monkeypatch.setattr(long_responses, "_WAITING_BYTES", 1)
     gc.disable()  # the revision must be released without a garbage collection
     yield Store()
     gc.enable()
@@ -182,7 +183,9 @@ def test_read_waiting_for_memory_does_not_block_compaction_and_is_not_aborted(
         outcome = store.start(method, txn if method == "Txn" else EVERYTHING)
     store.overwrite_and_compact(1)
     assert store.history_bytes() == 0
-    store.clock.pump([CHECK_SECONDS, 2 * GRACE_SECONDS])
+    for seconds in (CHECK_SECONDS, 2 * GRACE_SECONDS):
+        memory.record_bytes_transferred(memory_ledger.STALL_BYTES)
+        store.clock.advance(seconds)
     assert not outcome
     if method != "RangeStream":
         memory.release()

@@ -9,7 +9,7 @@ import pytest
 from kvd.errors import WatchersFailed
 from kvd.frontend.v3 import watch_responses, watches
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, encoded_size, join_chunks
-from kvd.frontend.v3.long_responses import SHED_ERROR
+from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
 from kvd.frontend.v3.watches import PROGRESS_SECONDS, Watches
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
@@ -509,7 +509,7 @@ def test_responses_with_past_events_stay_below_4_mib(harness):
     assert max(sizes) < 4 << 20
 
 
-def test_large_prev_kv_values_are_sent_in_valid_chunks(harness):
+def test_large_prev_kv_values_are_sent_in_chunks(harness):
     """Deleting large values must not copy them for each watcher."""
     value = b"x" * 300_000
     harness.put(b"a", value=value)
@@ -528,8 +528,7 @@ def test_large_prev_kv_values_are_sent_in_valid_chunks(harness):
         assert max(map(len, chunks)) < 301_000
         whole = pb.WatchResponse.FromString(b"".join(chunks))
         assert [event.prev_kv.value for event in whole.events] == [value, value]
-        for chunk in chunks:
-            pb.WatchResponse.FromString(chunk)
+        assert list(response.chunks) == chunks  # The gateway reads them twice.
 
 
 def test_large_key_values_are_shared_between_watchers_instead_of_copied(harness):
@@ -546,7 +545,7 @@ def test_large_key_values_are_shared_between_watchers_instead_of_copied(harness)
     try:
         harness.iterate()
         waiting, _ = tracemalloc.get_traced_memory()
-        being_sent = [[next(item.chunks), next(item.chunks)] for item in sent]
+        being_sent = [list(item.chunks) for item in sent]
         started, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -663,7 +662,7 @@ def test_watch_stream_whose_keys_exceed_the_memory_budget_is_ended():
     assert not harness.outlet.ended
     harness.watch(b"x" * 50_000)
     harness.iterate()
-    assert (harness.outlet.ended, outlet.ended) == ([SHED_ERROR], [])
+    assert (harness.outlet.ended, outlet.ended) == ([SHED_STREAM_ERROR], [])
     assert harness.service.watcher_count == 1
     assert harness.service.ledger.used_bytes == watches.WATCHER_BYTES + 3
 

@@ -6,8 +6,15 @@ import weakref
 
 import pytest
 
-from kvd.net.admission.memory_ledger import SCARCE_PROGRESS_SECONDS, SMALL_BYTES, Stage
+from kvd.net.admission.memory_ledger import (
+    SMALL_BYTES,
+    STALL_BYTES,
+    STALL_SECONDS,
+    Stage,
+)
 from tests.net.admission.harness import BUDGET, MIB, PROGRESS_SECONDS
+
+POOL = BUDGET // 4
 
 
 def request(member, flow, label, size):
@@ -17,14 +24,14 @@ def request(member, flow, label, size):
     return reservation
 
 
-def test_single_client_must_wait_once_it_holds_half_of_the_memory_budget(member):
+def test_single_client_must_wait_once_it_holds_half_of_the_pool(member):
     flow = member.flow("10.0.0.1")
     granted = [request(member, flow, number, MIB) for number in range(100)]
-    assert member.ledger.used_bytes == BUDGET // 2
+    assert member.ledger.used_bytes == POOL // 2
     granted[0].release()
     member.iterate()
-    assert member.ran == list(range(33))
-    assert flow.principal.throttled == 68
+    assert member.ran == list(range(9))
+    assert flow.principal.throttled == 92
 
 
 def test_other_clients_do_not_wait_for_memory_behind_a_heavy_client(member):
@@ -130,27 +137,80 @@ def test_client_that_trickles_single_bytes_is_canceled_as_stalled(member):
     assert member.canceled == [("trickle", False)]
 
 
-def test_stalled_client_is_canceled_sooner_while_other_requests_wait_for_memory(member):
+def test_requests_stop_waiting_for_a_stalled_client_without_canceling_it(member):
     flow = member.flow("10.0.0.1")
-    request(member, flow, "stalled", BUDGET // 2).start_stall_timer()
+    request(member, flow, "stalled", POOL // 2).start_stall_timer()
     request(member, flow, "waiting", MIB)
-    member.wait(int(SCARCE_PROGRESS_SECONDS) + 1)
-    assert member.canceled == [("stalled", False)]
-    assert member.ran[-1] == "waiting"
+    member.wait(int(STALL_SECONDS) - 1)
+    assert member.ran == ["stalled"]
+    member.wait(2)
+    assert (member.ran, member.canceled) == (["stalled", "waiting"], [])
 
 
-@pytest.mark.parametrize("is_scarce", [False, True])
-def test_client_waiting_for_memory_does_not_shorten_other_clients_stall_timeouts(
-    member, is_scarce
-):
-    member.reserve(member.flow("10.0.0.2"), "other", MIB).start_stall_timer()
+def test_requests_keep_waiting_for_a_slow_client(member):
     flow = member.flow("10.0.0.1")
-    member.reserve(flow, "own", MIB).start_stall_timer()
-    request(member, flow, "granted", BUDGET // 2 if is_scarce else MIB)
-    request(member, flow, "waiting", BUDGET // 2)
-    member.wait(int(SCARCE_PROGRESS_SECONDS) + 1)
-    assert member.canceled == [("other", False)] * is_scarce + [("own", False)]
-    member.wait(int(PROGRESS_SECONDS))
+    slow = request(member, flow, "slow", POOL // 2)
+    request(member, flow, "waiting", MIB)
+    for _ in range(30):
+        slow.record_bytes_transferred(STALL_BYTES // 4)
+        member.wait(1)
+    assert (member.ran, member.canceled) == (["slow"], [])
+
+
+def test_longest_stalled_clients_are_shed_before_a_larger_active_one(member):
+    member.reserve(member.flow("active"), "active", BUDGET // 3)
+    for number in range(12):
+        request(member, member.flow(f"10.0.0.{number}"), number, 4 * MIB)
+    member.wait(3 * int(STALL_SECONDS))
+    assert member.canceled == [(number, True) for number in range(4)]
+
+
+def test_many_clients_wait_in_order_even_for_their_first_request(member):
+    held = [request(member, member.flow(f"10.0.0.{n}"), n, MIB) for n in range(200)]
+    for reservation in held:
+        assert member.ledger.used_bytes <= POOL
+        reservation.release()
+        member.iterate()
+    assert (member.ran, member.canceled) == (list(range(200)), [])
+
+
+def test_smaller_requests_do_not_starve_a_large_one(member):
+    held = [request(member, member.flow(f"10.0.0.{n}"), n, MIB) for n in range(16)]
+    request(member, member.flow("large"), "large", 4 * MIB)
+    for number in range(4):
+        held[number].release()
+        member.iterate()
+        request(member, member.flow(f"10.0.1.{number}"), "later", MIB)
+    assert member.ran[16:] == ["large"]
+
+
+def test_client_is_not_shed_for_memory_that_it_was_granted(member):
+    request(member, member.flow("patient"), "patient", POOL // 2)
+    for number in range(64):
+        member.reserve(member.flow(f"10.0.0.{number}"), "hoarder", MIB)
+    member.iterate()
+    assert set(member.canceled) == {("hoarder", True)}
+
+
+def test_shared_memory_counts_once_until_its_last_holder_is_done(member):
+    holders = [member.reserve(member.flow(f"10.0.0.{n}"), n) for n in range(100)]
+    for holder in holders:
+        holder.share("event", MIB)
+    member.iterate()
+    for holder in holders:
+        assert member.ledger.used_bytes == MIB
+        holder.unshare("event")
+    assert (member.ledger.used_bytes, member.canceled) == (0, [])
+
+
+def test_client_that_stalls_many_requests_cannot_get_a_paused_client_canceled(member):
+    request(member, member.flow("10.0.0.2"), "other", MIB).start_stall_timer()
+    flow = member.flow("10.0.0.1")
+    for _ in range(20):
+        request(member, flow, "own", POOL // 2)
+    member.wait(int(PROGRESS_SECONDS) - 1)
+    assert set(member.canceled) == {("own", True)}
+    member.wait(2)
     assert ("other", False) in member.canceled
 
 
@@ -179,7 +239,7 @@ def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member
             if not live[-1].request(size, lambda it=live[-1]: waiting.discard(it)):
                 waiting.add(live[-1])
         elif action < 0.5:
-            live.append(member.reserve(flow, number, size, is_backlog=True))
+            live.append(member.reserve(flow, number, size))
         elif action < 0.6:
             member.control.attribute_to_user(flow, chance.choice("abc"))
         elif live:
@@ -196,15 +256,16 @@ def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member
             reservation.release()
         member.iterate(3)
     assert {principal.reserved_bytes for principal in member.control.principals} == {0}
-    assert not any(flow.is_full or flow.backlog_bytes for flow in flows)
 
 
 def test_memory_limit_holds_when_a_connection_authenticates_while_requests_wait(member):
     flow = member.flow("10.0.0.1", is_auth_enabled=True)
     reservations = [request(member, flow, number, MIB) for number in range(100)]
     member.control.attribute_to_user(flow, "app")
-    reservations[0].release()
-    assert member.ledger.used_bytes == BUDGET // 2
+    for reservation in reservations[:8]:
+        reservation.release()
+    member.iterate()
+    assert member.ledger.used_bytes == POOL // 2
 
 
 def test_responses_and_request_bodies_wait_for_memory_in_separate_queues(
@@ -214,7 +275,7 @@ def test_responses_and_request_bodies_wait_for_memory_in_separate_queues(
     for _ in range(100):
         request(member, flow, "body", MIB)
     first, second = (member.reserve(flow, "", stage=Stage.RESPONSE) for _ in range(2))
-    assert first.acquire(MIB).called
+    assert first.acquire(POOL // 2).called
     granted = second.acquire(MIB)
     assert not granted.called
     first.release()

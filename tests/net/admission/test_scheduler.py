@@ -6,7 +6,6 @@ import weakref
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.net.admission.memory_ledger import BACKLOG_BYTES_MAX
 from kvd.net.admission.scheduler import QUANTUM_SECONDS, SHORT_BYTES, STEP_BYTES
 
 
@@ -171,31 +170,6 @@ def test_work_not_tied_to_a_connection_gets_one_time_slice_per_iteration(member)
     assert not member.scheduler.has_time_left()
     member.iterate()
     assert member.scheduler.has_time_left()
-
-
-def test_connection_starts_no_request_while_too_many_responses_are_unsent(member):
-    flow = member.flow("10.0.0.1")
-    unsent = member.reserve(flow, "unsent", BACKLOG_BYTES_MAX + 1, is_backlog=True)
-    member.scheduler.run_or_queue_request(flow, member.task("first"))
-    member.scheduler.run_or_queue_request(flow, member.task("second"))
-    member.queue(flow, "step", 1)
-    member.iterate(3)
-    assert member.ran == ["step"]
-    unsent.release()
-    member.iterate()
-    assert member.ran == ["step", "first", "second"]
-
-
-def test_limit_on_unsent_responses_is_checked_before_each_queued_request_starts(member):
-    flow = member.flow("10.0.0.1")
-
-    def respond():
-        member.reserve(flow, "unsent", BACKLOG_BYTES_MAX + 1, is_backlog=True)
-
-    member.scheduler.queue_request(flow, respond)
-    member.scheduler.queue_request(flow, member.task("second"))
-    member.iterate(3)
-    assert member.ran == []
 
 
 def test_canceling_a_wait_for_cpu_time_leaves_no_task_queued_for_the_connection(member):

@@ -7,11 +7,12 @@ import tracemalloc
 import pytest
 
 from kvd.config import Config
-from kvd.net.admission.memory_ledger import SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.store.v2.commands import Command, Op, encode_command
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 MIB = 1 << 20
+START = "value=".ljust(20_000, "x")  # enough of a body to request memory for the rest
 
 
 def head(size: int) -> str:
@@ -34,9 +35,9 @@ GET = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n"
 def test_large_request_bodies_wait_for_free_memory_and_small_ones_do_not(
     make_port, read
 ):
-    port, size = make_port(client_memory_bytes=50 * MIB), 8 * MIB
-    first = [port.connect().send(head(size) + "value=") for _ in range(3)]
-    waiting = port.connect().send(head(size) + "value=")
+    port, size = make_port(client_memory_bytes=200 * MIB), 8 * MIB
+    first = [port.connect().send(head(size) + START) for _ in range(3)]
+    waiting = port.connect().send(head(size) + START)
     assert all(client.wire.reading for client in first)
     assert not waiting.wire.reading
     assert waiting.protocol not in port.site.deadlines
@@ -48,54 +49,46 @@ def test_large_request_bodies_wait_for_free_memory_and_small_ones_do_not(
     first[0].lose()
     port.settle()
     assert waiting.wire.reading
-    waiting.send("x" * (size - 6))
+    waiting.send("x" * (size - len(START)))
     port.settle()
     assert read(waiting.output)[0].status == 200
 
 
-def test_100_continue_is_sent_once_memory_for_the_body_is_reserved(make_port):
-    port = make_port(client_memory_bytes=50 * MIB)
-    first = port.connect().send(head(10 * MIB))
-    other = port.connect().send(head(10 * MIB))
+def test_declared_length_of_a_body_reserves_no_memory(port):
     data = head(10 * MIB).replace("\r\n\r\n", "\r\nExpect: 100-continue\r\n\r\n")
-    waiting = port.connect().send(data)
-    assert waiting.output == b""
-    first.lose()
-    port.settle()
-    assert waiting.output == b"HTTP/1.1 100 Continue\r\n\r\n"
-    assert other.end == "open"
+    for _ in range(60):
+        assert port.connect().send(data).output == b"HTTP/1.1 100 Continue\r\n\r\n"
+    assert port.admission.ledger.used_bytes == 0
 
 
-def test_stalled_request_body_gets_408_once_other_requests_wait_for_memory(
-    make_port, read
-):
-    port, size = make_port(client_memory_bytes=50 * MIB), 10 * MIB
-    slow = [port.connect().send(head(size) + "value=") for _ in range(2)]
+def test_stalled_request_bodies_delay_the_next_one_only_briefly(make_port, read):
+    port, size = make_port(client_memory_bytes=200 * MIB), 10 * MIB
+    slow = [port.connect().send(head(size) + START) for _ in range(2)]
     port.clock.pump([1] * 30)
     assert all(client.end == "open" for client in slow)
-    honest = port.connect().send(head(size) + "value=")
+    honest = port.connect().send(head(size) + START)
     assert not honest.wire.reading
     port.clock.advance(1)
-    assert slow[0].output.startswith(b"HTTP/1.1 408 ")
+    assert all(client.end == "open" for client in slow)
     assert honest.wire.reading
-    honest.send("x" * (size - 6))
+    honest.send("x" * (size - len(START)))
     port.settle()
     assert read(honest.output)[0].status == 201
 
 
 def test_stalled_bodies_do_not_delay_the_body_of_another_client(make_port, read):
-    port, size = make_port(client_memory_bytes=50 * MIB), 10 * MIB
+    port, size = make_port(client_memory_bytes=200 * MIB), 10 * MIB
     for _ in range(9):
-        port.connect("slow").send(head(size) + "value=")
-    honest = port.connect("honest").send(head(size) + "value=")
+        port.connect("slow").send(head(size) + START)
+    honest = port.connect("honest").send(head(size) + START)
     assert honest.wire.reading
-    honest.send("x" * (size - 6))
+    honest.send("x" * (size - len(START)))
     port.settle()
     assert read(honest.output)[0].status == 201
 
 
 def test_reading_large_incomplete_headers_pauses_until_memory_is_available(make_port):
-    port = make_port(client_memory_bytes=63 * Config().header_bytes_max)
+    port = make_port(client_memory_bytes=4 * 63 * Config().header_bytes_max)
     started = "GET /version HTTP/1.1\r\nX: " + "y" * 20_000
     clients = [port.connect().send(started) for _ in range(32)]
     assert [client.wire.reading for client in clients] == [True] * 31 + [False]
@@ -167,21 +160,20 @@ def test_streaming_watch_with_a_stalled_client_is_aborted(make_port):
     assert port.v2.stats.watchers == 0
 
 
-def test_longest_stalled_clients_are_aborted_soon_when_memory_is_scarce(make_port):
-    port = make_port(client_memory_bytes=3_000_000)
-    store(port, "x" * 500_000)
-    clients = []
-    for _ in range(4):
-        client = port.connect()
+@pytest.mark.parametrize(("is_overwritten", "aborted"), [(False, 0), (True, 2)])
+def test_stalled_clients_are_aborted_only_if_their_distinct_values_exceed_the_budget(
+    make_port, is_overwritten, aborted
+):
+    port = make_port(client_memory_bytes=3_300_000)
+    clients = [port.connect() for _ in range(7)]
+    for client in clients:
+        if is_overwritten or client is clients[0]:
+            store(port, "x" * 500_000)
         client.wire.capacity = 1000
         client.send(GET)
         port.settle()
-        port.clock.advance(0.5)
-        clients.append(client)
-    port.clock.pump([1] * 2)
-    assert [client.end for client in clients] == ["open"] * 4
-    port.clock.pump([1] * int(2 * SCARCE_PROGRESS_SECONDS))
-    assert [client.end for client in clients] == ["aborted"] * 2 + ["open"] * 2
+    port.clock.pump([1] * int(2 * STALL_SECONDS))
+    assert [client.end for client in clients].count("aborted") == aborted
 
 
 @pytest.mark.parametrize(
@@ -209,7 +201,7 @@ def test_stalled_clients_reading_the_same_large_value_share_one_copy_of_it(
         held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert len(port.site._blocked) == 30
+    assert sum(connection.is_blocked for connection in port.site.connections) == 30
     assert held < 12 * MIB  # one for each would be 120
 
 
@@ -223,5 +215,7 @@ def test_closing_connection_does_not_wait_forever_for_its_client_to_read(make_po
 
 
 def test_default_memory_budget_admits_several_requests_of_the_maximum_size(port):
-    clients = [port.connect().send(head(Config().request_bytes_max)) for _ in range(3)]
+    clients = [
+        port.connect().send(head(Config().request_bytes_max) + START) for _ in range(3)
+    ]
     assert all(client.wire.reading for client in clients)

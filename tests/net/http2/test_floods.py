@@ -7,7 +7,7 @@ import gc
 import pytest
 
 from kvd.frontend.v3.calls import ChunkedMessage
-from kvd.net.admission.memory_ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.connection import WAITING_FRAMES_MAX
@@ -169,27 +169,6 @@ def test_watch_opened_during_shutdown_does_not_delay_closing_the_connection():
     assert client.end != "open"
 
 
-def test_no_request_starts_while_client_leaves_responses_unread():
-    port = GrpcPort()
-    port.put_result = b"x" * (1 << 20)
-    client = RawClient(port)
-    client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
-    started = BACKLOG_BYTES_MAX // MIB
-    count = 2 * started
-    for stream_id in range(1, 2 * count, 2):
-        body = frame(frames.DATA, frames.END_STREAM, stream_id, bytes(5))
-        client.send(headers(stream_id, CALL, flags=END_HEADERS) + body)
-    assert len(port.requests) == started
-    client.send(frames.rst_stream(2 * count - 1, frames.CANCEL))
-    # Each response that the client reads lets another request start.
-    client.send(window_update(0, 1 << 30))
-    client.send(window_update(1, 1 << 24))
-    assert len(port.requests) == started + 1
-    output = client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))
-    assert len(port.requests) == count - 1
-    assert frames.RST_STREAM not in {item.kind for item in output}
-
-
 def test_unread_responses_of_all_clients_share_a_memory_budget():
     port = GrpcPort()
     port.put_result = b"x" * MIB  # shared, so it uses little real memory
@@ -198,15 +177,8 @@ def test_unread_responses_of_all_clients_share_a_memory_budget():
     clients = [RawClient(port) for _ in range(100)]
     for client in clients:
         client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}), *sent)
-    # Once half of the budget is used, each further client gets one response at a time.
-    full = port.admission.ledger.budget_bytes // 2 // BACKLOG_BYTES_MAX
-    assert len(port.requests) == full * 8 + 100 - full
-    started = len(port.requests)
-    for client in clients[:-1]:
-        client.client.lose()
-    port.settle()
-    clients[-1].send(frames.rst_stream(1, frames.CANCEL))
-    assert len(port.requests) == started + 8
+        assert port.admission.ledger.used_bytes <= port.admission.ledger.budget_bytes
+    assert port.admission.events["shed"]
 
 
 def reset_stream_ids(client: RawClient) -> list[int]:
@@ -214,17 +186,17 @@ def reset_stream_ids(client: RawClient) -> list[int]:
     return [item.stream_id for item in client.output if item.kind == frames.RST_STREAM]
 
 
-def test_unread_response_is_reset_early_while_memory_is_scarce():
+def test_unread_response_is_not_reset_early_while_it_fits_in_the_budget():
     port = GrpcPort(client_memory_bytes=16 * MIB)
-    port.range_result = ChunkedMessage(1 << 30, iter([b"x" * 9 * MIB]))
+    port.range_result = ChunkedMessage(1 << 30, iter([b"x" * 9 * MIB]), 9 * MIB)
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1000}))
     call = [*CALL[:2], (":path", RANGE), CALL[3]]
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
     client.send(headers(1, call, flags=END_HEADERS) + body)
-    port.clock.pump([1] * int(SCARCE_PROGRESS_SECONDS + 1))
-    assert reset_stream_ids(client) == [1]
-    assert port.admission.ledger.used_bytes == 0
+    port.clock.pump([1] * int(STALL_SECONDS + 1))
+    assert reset_stream_ids(client) == []
+    assert port.admission.ledger.used_bytes == 9 * MIB
 
 
 def test_large_response_is_reset_if_the_client_reads_it_too_slowly():
@@ -303,13 +275,12 @@ def streams_in_memory() -> int:
     return sum(isinstance(item, Stream) for item in gc.get_objects())
 
 
-@pytest.mark.parametrize("held", [0, BACKLOG_BYTES_MAX + 1], ids=["responded", "held"])
-def test_streams_reset_while_their_response_is_queued_do_not_leak_memory(held):
+def test_streams_reset_while_their_response_is_queued_do_not_leak_memory():
     port = GrpcPort()
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
-    port.put_result = b"x" * (65_535 - 5 + held)
+    port.put_result = b"x" * (65_535 - 5)
     # fills the connection window
     client.send(headers(1, CALL, flags=END_HEADERS) + body)
     port.put_result = b"x" * 10
@@ -339,20 +310,17 @@ def test_ending_many_streams_is_spread_over_several_reactor_iterations(end):
     assert all(item.notified == ["stop"] for item in port.watches)
 
 
-def test_full_send_buffer_blocks_all_streams_of_a_connection_until_the_client_reads():
+def test_unsent_data_blocks_only_its_own_stream_until_the_client_reads():
     port = GrpcPort()
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
     client.send(*[headers(2 * i + 1, watch, flags=END_HEADERS) for i in range(300)])
     event = b"x" * 60_000
-    blocked = []
-    for item in port.watches:
-        if item.outlet.is_blocked:
-            blocked.append(item)
-        else:
-            item.outlet.send(event)
-    assert len(blocked) == 300 - BACKLOG_BYTES_MAX // len(event) - 1
+    blocked = port.watches[:-1]
+    for item in blocked:
+        item.outlet.send(event)
+    assert [item for item in port.watches if item.outlet.is_blocked] == blocked
     client.send(window_update(0, 1 << 30))
     assert not any(item.notified for item in port.watches)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))

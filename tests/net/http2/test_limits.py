@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from kvd.net.admission.memory_ledger import SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
+from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES as WINDOW
 from kvd.net.http2.request_headers import STREAM_BYTES, parse_request_headers
 from kvd.net.http2.stream import Stream, StreamReceiver
 from tests.client_port import Client
@@ -19,7 +20,7 @@ CALL = [
     ("content-type", "application/grpc"),
 ]
 MIB = 1 << 20
-BUDGET_MIB = 32
+POOL_MIB = 32
 
 
 def start_rpc(client: RawClient, stream_id: int, size: int, sent: int) -> list:
@@ -43,18 +44,22 @@ def window_growth(output: list, stream_id: int) -> int:
 
 def test_receive_window_grows_at_once_to_fit_a_large_grpc_message():
     client = RawClient(GrpcPort())
-    assert window_growth(start_rpc(client, 1, 2 * MIB, 5), 1) == 2 * MIB - 65_535 + 5
+    assert (
+        window_growth(start_rpc(client, 1, 2 * MIB, WINDOW), 1) == 2 * MIB - WINDOW + 5
+    )
     assert window_growth(start_rpc(client, 3, 60_000, 5), 3) == 0
 
 
 def test_large_messages_of_all_clients_share_a_memory_budget():
-    port = GrpcPort(client_memory_bytes=BUDGET_MIB * MIB)
-    clients = [RawClient(port) for _ in range(BUDGET_MIB)]
-    granted = [window_growth(start_rpc(item, 1, MIB, 5), 1) > 0 for item in clients]
-    assert BUDGET_MIB // 4 < sum(granted) <= BUDGET_MIB // 2
+    port = GrpcPort(client_memory_bytes=4 * POOL_MIB * MIB)
+    clients = [RawClient(port) for _ in range(POOL_MIB)]
+    granted = [
+        window_growth(start_rpc(item, 1, MIB, WINDOW), 1) > 0 for item in clients
+    ]
+    assert POOL_MIB // 4 < sum(granted) <= POOL_MIB // 2
     # The other requests wait, and continue when memory is released.
     waiting = clients[granted.index(False)]
-    assert window_growth(start_rpc(waiting, 3, MIB, 5), 3) == 0
+    assert window_growth(start_rpc(waiting, 3, MIB, WINDOW), 3) == 0
     for client, was_granted in zip(clients, granted, strict=True):
         if was_granted:
             client.send(frames.rst_stream(1, frames.CANCEL))
@@ -72,13 +77,13 @@ def test_many_partial_messages_count_against_the_memory_budget():
     assert 150 - 4 * MIB // 59_000 <= shed < 150 - 2 * MIB // 59_000
 
 
-def test_stalled_large_request_is_ended_when_other_requests_wait_for_memory():
-    port = GrpcPort(client_memory_bytes=BUDGET_MIB * MIB)
-    clients = [RawClient(port) for _ in range(BUDGET_MIB - 4)]
+def test_stalled_large_requests_delay_the_next_ones_only_briefly():
+    port = GrpcPort(client_memory_bytes=4 * POOL_MIB * MIB)
+    clients = [RawClient(port) for _ in range(POOL_MIB - 4)]
     for client in clients:
-        start_rpc(client, 1, MIB, 5)
-    port.clock.pump([1] * int(SCARCE_PROGRESS_SECONDS))
-    assert b"grpc-status" in clients[0].client.output
+        start_rpc(client, 1, MIB, WINDOW)
+    port.clock.pump([1] * int(STALL_SECONDS))
+    assert b"grpc-status" not in clients[0].client.output
     assert window_growth(clients[-1].output, 1) > 0
 
 
@@ -313,16 +318,15 @@ def test_shutdown_resets_incomplete_requests_with_the_refused_stream_error_code(
     assert client.end == "closed"
 
 
-def test_large_response_chunk_counts_against_memory_until_fully_sent():
+def test_lazy_response_counts_only_its_own_memory_until_fully_sent():
     head = parse_request_headers(
         [(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/")]
     )
     head.receiver = StreamReceiver()
     stream = Stream(None, 1, head, 0, 0)
-    stream.enqueue_data(iter([bytes(MIB), b"x"]), MIB + 1)
-    assert stream.buffered_bytes < MIB
+    stream.enqueue_data(iter([bytes(MIB), b"x"]), MIB + 1, 1000)
     stream.dequeue_data(1)
-    assert stream.buffered_bytes >= MIB
+    assert stream.buffered_bytes == 1000
     stream.dequeue_data(MIB - 1)
     stream.dequeue_data(1)
     assert stream.buffered_bytes == 0

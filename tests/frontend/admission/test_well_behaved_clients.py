@@ -1,0 +1,170 @@
+"""Clients that keep reading get no error, whatever other clients or streams do."""
+
+import json
+from base64 import b64decode
+from random import Random
+
+import pytest
+
+from kvd.net.admission.memory_ledger import STALL_SECONDS
+from kvd.store.mvcc import messages as pb
+from tests.client_port import Client
+from tests.frontend.admission.member import EVERYTHING, KIB, MIB, response_of
+from tests.frontend.v3.test_gateway import chunks
+from tests.fuzzer.runner import heap_bytes
+
+VALUE = Random(0).randbytes(MIB)
+PUT = pb.PutRequest(key=b"a/1", value=VALUE)
+CREATE = {"create_request": {"key": PUT.key}}
+WATCH = pb.WatchRequest(**CREATE)
+UPGRADE = (
+    "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+    "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
+)
+
+
+@pytest.mark.parametrize("method", ["Watch", "Observe", "Leader"])
+def test_paused_streams_share_a_large_value_and_then_all_receive_it(
+    start_member, method
+):
+    member = start_member(client_memory_bytes=4 * MIB)
+    revision = member.call("Put", PUT).header.revision
+    request = pb.LeaderRequest(name=b"a")
+    if method == "Watch":
+        create = pb.WatchCreateRequest(key=PUT.key, start_revision=revision)
+        request = pb.WatchRequest(create_request=create)
+    client = member.connect("client", window=20 * KIB)
+    before = heap_bytes()
+    calls = [client.start(method, request, is_reading=False) for _ in range(20)]
+    member.wait(2 * STALL_SECONDS)
+    assert heap_bytes() - before < 4 * MIB
+    for call in calls:
+        client.grant(call, 2 * MIB)
+    member.settle()
+    assert all(VALUE in call.data for call in calls)
+
+
+def test_paused_gateway_watches_share_an_event_and_get_it_as_one_http_chunk(
+    start_member,
+):
+    member = start_member(client_memory_bytes=4 * MIB)
+    clients = [member.post(f"10.0.0.{n}", "watch", CREATE) for n in range(20)]
+    member.settle()
+    for client in clients:
+        client.wire.capacity = 1000
+    before = heap_bytes()
+    member.call("Put", PUT)
+    member.wait(2 * STALL_SECONDS)
+    assert heap_bytes() - before < 12 * MIB
+    for client in clients:
+        client.wire.client_reads()
+        member.settle()
+        (event,) = json.loads(chunks(client.output)[1])["result"]["events"]
+        assert b64decode(event["kv"]["value"]) == VALUE
+
+
+def test_paused_watches_do_not_delay_other_calls_on_their_connection(start_member):
+    member = start_member()
+    member.call("LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=10))
+    client = member.connect("client")
+    for _ in range(12):
+        client.start("Watch", WATCH, is_reading=False)
+    member.call("Put", PUT)
+    renewal = client.start("LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=7))
+    read = client.start("Range", pb.RangeRequest(key=PUT.key))
+    member.settle()
+    assert (renewal.response.TTL, read.status) == (10, 0)
+
+
+@pytest.mark.parametrize("api", ["grpc", "gateway"])
+def test_anonymous_uploads_neither_delay_a_user_nor_end_a_paused_watch(
+    start_member, api
+):
+    member = start_member(client_memory_bytes=16 * MIB)
+    token = member.enable_auth()
+    watch = member.connect("user", token=token).start("Watch", WATCH, is_reading=False)
+    head = "POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nContent-Length: {}\r\n{}\r\n"
+    for number in range(60):
+        Client(member, f"10.0.0.{number}").send(head.format(2 * MIB, "") + " " * 20_000)
+    member.settle()
+    if api == "grpc":
+        member.connect("user", token=token).start("Put", PUT)
+    else:
+        body = json.dumps({"key": "YS8x", "value": "A" * MIB})
+        start = head.format(len(body), f"Authorization: {token}\r\n")
+        client = Client(member, "user").send(start + body[:20_000])
+        assert client.wire.reading
+        client.send(body[20_000:])
+    member.settle()
+    assert watch.size > 60 * KIB
+    member.wait(10 * STALL_SECONDS)
+    assert member.admission.events["shed"]
+    assert (watch.status, watch.reset) == (None, None)
+
+
+@pytest.mark.parametrize("random_bytes", [0, 40 * KIB])
+def test_compressed_puts_wait_for_the_memory_that_they_expand_to(
+    start_member, random_bytes
+):
+    member = start_member(client_memory_bytes=8 * MIB)
+    put = pb.PutRequest(key=b"a", value=VALUE[:random_bytes] + bytes(MIB // 2))
+    clients = [member.connect(f"10.0.0.{number}") for number in range(24)]
+    calls = [client.start("Put", put, is_gzipped=True) for client in clients]
+    member.settle()
+    assert {call.status for call in calls} == {0}
+    assert member.peak_bytes < 5 * MIB
+
+
+def test_request_does_not_time_out_while_it_waits_for_memory(start_member):
+    member = start_member(client_memory_bytes=8 * MIB, body_timeout=1000)
+    held = member.hoard("client", 0)
+    held.take(MIB)
+    call = member.connect("client").start("Put", PUT)
+    member.wait(STALL_SECONDS - 1)
+    assert call.status is None
+    held.close()
+    member.settle()
+    assert call.status == 0
+
+
+def test_stream_accepts_large_requests_in_a_row(start_member):
+    member = start_member()
+    requests = [
+        pb.WatchRequest(create_request={"key": bytes(size * KIB)})
+        for size in (3, 15, 100, 9, 200, 17)
+    ]
+    member.connect("client").start("Watch", *requests)
+    member.settle()
+    assert member.components.v3_api.watches.watcher_count == len(requests)
+
+
+def test_gateway_serves_a_large_transaction_response(start_member):
+    member = start_member()
+    member.call("Put", PUT)
+    client = member.post(
+        "app", "kv/txn", {"success": [{"request_range": EVERYTHING}] * 5}
+    )
+    member.settle()
+    assert len(json.loads(response_of(client).body)["responses"]) == 5
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        f"GET /v3/watch HTTP/1.1\r\nHost: k\r\n{UPGRADE}X: PAD\r\n\r\n",
+        f"GET /v3/watch?PAD HTTP/1.1\r\nHost: k\r\n{UPGRADE}\r\n",
+        "GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: k\r\nX: PAD\r\n\r\n",
+        "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\nX: PAD\r\nContent-Length: 9\r\n\r\n",
+    ],
+    ids=["websocket", "query", "v2 watch", "missing body"],
+)
+def test_large_headers_stay_charged_but_do_not_delay_other_requests(
+    start_member, template
+):
+    member = start_member()
+    Client(member, "client").send(template.replace("PAD", "a" * 500 * KIB))
+    member.settle()
+    assert member.ledger.used_bytes > 500 * KIB
+    call = member.connect("client").start("Put", PUT)
+    member.settle()
+    assert call.status == 0
