@@ -249,8 +249,9 @@ soak: $(TESTS) tools ## run three members under load and faults, alongside etcd;
 fuzz: $(TESTS) ## search for clients that stall or exhaust a member; MINUTES=60, SEED=N
 	@$(BIN)/python -m tests.fuzzer --minutes $(or $(MINUTES),60) $(SEED:%=--seed %)
 
-PLANTED := free-end-stream watcher-keeps-request limit-only-at-headers
-fuzz-planted: $(TESTS) ## check that the fuzzer finds three planted bugs; MINUTES=30, SEED=N
+PLANTED := free-end-stream watcher-keeps-request limit-only-at-headers \
+	event-charged-per-stream backlog-blocks-connection
+fuzz-planted: $(TESTS) ## check that the fuzzer finds five planted bugs; MINUTES=30, SEED=N
 	@$(BIN)/python -m tests.fuzzer $(PLANTED:%=--plant %) --minutes $(or $(MINUTES),30) \
 		$(SEED:%=--seed %)
 

@@ -56,6 +56,8 @@ def _describe(scores: dict[str, float]) -> str:
     def describe(name: str, value: float) -> str:
         if name in ("iteration", "latency"):
             return f"{name} {value * 1000:.1f} ms"
+        if name in ("failed", "unfinished"):
+            return f"{value} calls {name}"
         if name == "amplification":
             return f"{value:.0f} bytes retained per byte sent"
         return f"{name} {max(value, 0) / (1 << 20):.1f} MiB"
@@ -159,7 +161,7 @@ def _search_for_planted(member: Member, options: argparse.Namespace) -> int:
         kind, case = suspect.kind, suspect.case
         return (
             kind in missing
-            and measure(case, []).scores.get(kind, inf) < runner.LIMITS[kind] / 2
+            and measure(case, []).scores.get(kind, inf) <= runner.LIMITS[kind] / 2
             and kind in measure(case, [missing[kind]]).violations
         )
 

@@ -2,6 +2,7 @@
 Generates and mutates cases, and encodes their requests.
 
 A case is JSON: a number of connections, and a list of steps that each of them takes.
+It may also have a crowd of well-behaved clients, which arrives after the last step.
 The generator knows the API's schema, the HTTP frames and the keys in the store. It
 knows no attack: any request can be repeated, and interrupted at any stage, and sizes
 and counts range over orders of magnitude.
@@ -358,6 +359,41 @@ def _interrupt(random: Random, steps: list[dict], at: int) -> None:
     steps.insert(at + 1, sequel)
 
 
+CROWD_APIS = ("grpc", "gateway", "websocket", "v2")
+CROWD_ACTIONS = ("get", "put", "list", "watch")
+_CROWD_CHANCE = 0.1
+# As many as 3,000 with the default budget.
+_CROWD_CALLS_MAX = 192
+# A client that may do these things can make the requests of others fail by design.
+_DESTRUCTIVE = ("Compact", "Alarm", "AuthEnable", "DELETE")
+
+
+def generate_crowd(random: Random) -> dict:
+    """Return well-behaved clients that together transfer up to thrice the budget."""
+    action = random.choice(CROWD_ACTIONS)
+    size = random.choice((_scale(random, 1 << 20), 100 << 10, 1 << 20))
+    cost_bytes = {"list": 2 << 20, "put": 2 * size}.get(action, size)
+    calls = random.randint(1, min((48 << 20) // cost_bytes, _CROWD_CALLS_MAX))
+    streams, paused = _sometimes(random, 0.5, calls, 1), random.choice((0, 0, 1, 12))
+    return {
+        "api": random.choice(("grpc", *CROWD_APIS)),
+        "http2": random.random() < 0.3,
+        "action": action,
+        "size": size,
+        "connections": max(calls // (streams + paused), 1),
+        "addresses": random.choice((1, 256)),
+        "streams": streams,
+        "paused": paused,
+        "slow": random.random() < 0.2,
+    }
+
+
+def crowd_of(case: dict) -> dict | None:
+    """Return a case's crowd, unless its attacker has the right to make that fail."""
+    names = [step.get("method") or step.get("verb", "") for step in case["steps"]]
+    return None if any(it.endswith(_DESTRUCTIVE) for it in names) else case.get("crowd")
+
+
 def generate(random: Random) -> dict:
     """Return a short random case with at least one request."""
     steps = [_step(random) for _ in range(random.randrange(3))]
@@ -370,6 +406,7 @@ def generate(random: Random) -> dict:
         "addresses": random.choice((1, 1, 256)),
         "patience": 1,  # Only cases that show promise get more time.
         "steps": steps,
+        "crowd": generate_crowd(random) if random.random() < _CROWD_CHANCE else None,
     }
 
 
@@ -429,13 +466,14 @@ def mutate(random: Random, case: dict, other: dict) -> dict:
             case["addresses"] = random.choice((1, 256))
             case["patience"] = _scale(random, _PATIENCE_MAX)
     del steps[STEPS_MAX:]
+    case["crowd"] = generate_crowd(random) if random.random() < _CROWD_CHANCE else None
     return case
 
 
 def simplifications(case: dict) -> Iterator[dict]:
     """Yield the cases that lack one step of this one, or have one connection."""
     steps = case["steps"]
-    for at in reversed(range(len(steps) if len(steps) > 1 else 0)):
+    for at in reversed(range(len(steps) if len(steps) > 1 or crowd_of(case) else 0)):
         yield {**case, "steps": steps[:at] + steps[at + 1 :]}
     if case["connections"] > 1:
         yield {**case, "connections": 1}
@@ -450,4 +488,6 @@ def targets(case: dict) -> tuple[str, ...]:
         for step in case["steps"]
         if step["do"] in ("v2", "v3")
     }
+    if crowd := crowd_of(case):
+        names.add(f"crowd {crowd['api']} {crowd['action']}")
     return tuple(sorted(names))

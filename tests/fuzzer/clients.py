@@ -147,7 +147,10 @@ class Http2Client(_Client):
 
     :ivar streams: the streams whose responses are not complete.
     :ivar metadata: further headers for every request.
+    :ivar paused: the streams whose windows are not replenished.
     """
+
+    initial_window = frames.WINDOW_BYTES
 
     def __init__(self, socket: Socket) -> None:
         super().__init__(socket)
@@ -157,6 +160,7 @@ class Http2Client(_Client):
         self._send_window = frames.WINDOW_BYTES
         self._unread = b""
         self.metadata: dict[str, str] = {}
+        self.paused: set[int] = set()
 
     @property
     def is_sending(self) -> bool:
@@ -175,6 +179,7 @@ class Http2Client(_Client):
                 break
             stream_id = int.from_bytes(data[at + 5 : at + 9])
             at += 9 + size
+            self._on_frame(kind, flags, stream_id, data[at - size : at])
             if kind == frames.WINDOW_UPDATE:
                 self._window_opened(stream_id, int.from_bytes(data[at - 4 : at]))
             elif kind == frames.RST_STREAM or (kind <= frames.HEADERS and flags & 1):
@@ -184,8 +189,13 @@ class Http2Client(_Client):
                 used[stream_id] = used.get(stream_id, 0) + size
         self._unread = data[at:]
         for stream_id, size in used.items() if self.grants else ():
-            if not stream_id or stream_id in self.streams:
+            is_open = not stream_id or stream_id in self.streams
+            if is_open and stream_id not in self.paused:
                 self.socket.incoming += frames.window_update(stream_id, size)
+
+    def _on_frame(
+        self, kind: int, flags: int, stream_id: int, content: bytes
+    ) -> None: ...
 
     def _window_opened(self, stream_id: int, size: int) -> None:
         if not stream_id:
@@ -209,6 +219,7 @@ class Http2Client(_Client):
             if step["timeout"]:
                 fields["grpc-timeout"] = f"{step['timeout']}m"
             stream = _Stream(self._next_id, body, step, step["until"])
+            stream.window = self.initial_window
             self.streams[stream.id] = stream
             self._next_id += 2
             yield _headers(stream.id, fields)

@@ -130,6 +130,7 @@ class Socket:
 
     :ivar incoming: what the client has sent and the member has not read.
     :ivar outgoing: what the member has written and the client has not read.
+    :ivar final_output: what the kernel still delivers after a graceful close.
     """
 
     bufferSize = 16 << 10  # as set by ``shrink_transport_buffers``
@@ -141,6 +142,7 @@ class Socket:
         self.incoming = bytearray()
         self.outgoing: deque[bytes] = deque()
         self.outgoing_bytes = 0
+        self.final_output: list[bytes] | None = None  # None to discard it
         self.received_bytes = 0
         self.is_closed = self.is_hung_up = False
         self._is_reading = self._is_paused = False
@@ -228,7 +230,9 @@ class Socket:
     def loseWriteConnection(self) -> None: ...
 
     def loseConnection(self) -> None:
-        if self.outgoing_bytes <= KERNEL_BYTES:
+        if self.final_output is not None:
+            self.final_output.append(b"".join(self.outgoing))
+        if self.outgoing_bytes <= KERNEL_BYTES or self.final_output:
             self.abortConnection()
 
     def abortConnection(self) -> None:

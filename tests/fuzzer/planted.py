@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
 
 from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.grpc.unary import UnaryMethod
+from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.watches import _OpenWatcher
 from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
+from kvd.net.http2.stream import Stream
 
 
 def _after(owner: type, name: str, action) -> None:
@@ -48,25 +52,48 @@ def _watcher_keeps_request() -> None:
 
 
 def _limit_only_at_headers() -> None:
-    """The memory limit is checked when a request's headers arrive, and not again."""
+    """Responses are copied, and the limit is checked only when headers arrive."""
 
     def reject_if_over_budget(layer, stream_id, _flags, _block) -> None:
         ledger, stream = layer._ledger, layer.streams.get(stream_id)
         if stream is not None and ledger.used_bytes > ledger.budget_bytes // 2:
             layer.reset(stream, frames.REFUSED_STREAM)
 
-    def never_full(_ledger, reservation, _size) -> None:
-        reservation.flow.is_full = False
-
     _after(FrameLayer, "_read_header_block", reject_if_over_budget)
-    _after(MemoryLedger, "resize", never_full)
-    MemoryLedger._cancel_largest_memory_users = lambda _ledger: None
+    Keys._chunking_threshold_bytes = lambda _keys: 256 << 10
+    MemoryLedger._shed = lambda _ledger: None
+
+
+def _event_charged_per_stream() -> None:
+    """Each watch is charged for the whole of an event that all of them share."""
+    enqueue_data = Stream.enqueue_data
+
+    def charge_size(stream, data, size, held_bytes) -> None:
+        is_watch = stream.headers.path.endswith(b"/Watch")
+        enqueue_data(stream, data, size, size if is_watch else held_bytes)
+
+    Stream.enqueue_data = charge_size
+
+
+def _backlog_blocks_connection() -> None:
+    """A call does not start while its connection's watches have 8 MiB unsent."""
+    call = UnaryMethod.call
+
+    def call_unless_full(method, stream, body) -> None:
+        streams = islice(stream.layer.streams.values(), 100)
+        unsent = [it.unsent_bytes for it in streams if not it.is_response_complete]
+        if sum(unsent) <= 8 << 20:
+            call(method, stream, body)
+
+    UnaryMethod.call = call_unless_full
 
 
 BUGS = {
     "free-end-stream": (_free_end_stream, "iteration"),
     "watcher-keeps-request": (_watcher_keeps_request, "unaccounted"),
     "limit-only-at-headers": (_limit_only_at_headers, "retained"),
+    "event-charged-per-stream": (_event_charged_per_stream, "failed"),
+    "backlog-blocks-connection": (_backlog_blocks_connection, "unfinished"),
 }
 """For each bug, the function that plants it and the limit that it breaks."""
 

@@ -19,8 +19,9 @@ from twisted.logger import globalLogPublisher
 
 from kvd.base.process import host
 from kvd.base.process.gc_pauses import YOUNG_MAX
-from tests.fuzzer.cases import V2_PATHS, Encoder, request_step
+from tests.fuzzer.cases import V2_PATHS, Encoder, crowd_of, request_step
 from tests.fuzzer.clients import Http1Client, Http2Client, Requests
+from tests.fuzzer.crowd import Crowd
 from tests.fuzzer.member import BUDGET_BYTES, Member, Socket
 
 LIMITS = {
@@ -29,6 +30,8 @@ LIMITS = {
     "retained": 2 * BUDGET_BYTES,  # bytes that the attacker's connections kept in use
     "unaccounted": BUDGET_BYTES,  # the part of those that the ledger did not know of
     "leaked": BUDGET_BYTES,  # bytes that stayed in use afterward, other than the store
+    "failed": 0,  # calls of well-behaved clients that got an error
+    "unfinished": 0,  # their calls that never completed
 }
 """A case that exceeds one of these is a finding."""
 
@@ -50,6 +53,7 @@ _GROWTH_BYTES = 1 << 20
 _SAMPLE_SECONDS = 0.01
 _QUIET_SECONDS = 0.03  # longer than an fsync
 _HUNG_SECONDS = 60
+_STUCK_SECONDS = 20.0  # the member's time for which a crowd waits without any data
 _PROBE = b"PUT /v2/keys/probe?value=1 HTTP/1.1\r\nHost: kvd\r\n\r\n"
 
 
@@ -104,10 +108,12 @@ class Run:
 
     def __init__(self, member: Member, case: dict) -> None:
         self._member = member
-        self._case = case
+        # Many addresses count as many clients, which may rightly outweigh a crowd.
+        self._case = case | {"addresses": 1} if crowd_of(case) else case
+        self._crowd: Crowd | None = None
         self._ledger = member.parts.admission.ledger
         self._encoder = Encoder()
-        self._requests: list[Requests] = []  # kept, so that their memory cancels out
+        self._requests: list[object] = []  # kept, so that their memory cancels out
         self._clients: dict[tuple[int, bool, int], Http1Client | Http2Client] = {}
         self._http2_clients: list[Http2Client] = []  # including the replaced ones
         self._reading: dict[tuple[int, int], dict] = {}  # the latest ``read`` steps
@@ -131,6 +137,18 @@ class Run:
             if step["settle"]:
                 self._run(_QUIET_SECONDS)
         self._run(_QUIET_SECONDS)
+
+    def play_crowd(self) -> dict[str, int]:
+        """Serve the well-behaved clients while the attacker is still connected."""
+        genes, member = crowd_of(self._case), self._member
+        if genes is None:
+            return {"failed": 0, "unfinished": 0}
+        self._crowd = crowd = Crowd(member, genes)
+        while not crowd.is_done and member.now < crowd.moved_at + _STUCK_SECONDS:
+            self._run(1.0)
+        self._crowd = None
+        self._requests.append(crowd)
+        return {"failed": crowd.failed, "unfinished": crowd.unfinished}
 
     def disconnect(self) -> None:
         """Close the attacker's connections, and let the member finish its work."""
@@ -191,6 +209,7 @@ class Run:
         while self._seconds < until and time.thread_time() < give_up_at:
             may_send = self.sent_bytes < _SENT_BYTES_MAX
             moved = [client.pump() for client in self._clients.values() if may_send]
+            moved.append(self._crowd is not None and self._crowd.pump())
             if any(moved) or member.parts.admission.scheduler.root.queue:
                 self._busy_at = member.now
             self._check_probe(may_start=member.now == self._busy_at)
@@ -220,7 +239,7 @@ class Run:
     def _sample(self) -> None:
         self._sampled_at = self._seconds
         self._member.timeline.purge()
-        if self._wal_bytes() > _WAL_BYTES_MAX:
+        if self._wal_bytes() > _WAL_BYTES_MAX and self._crowd is None:
             self._hang_up()
         sockets = self._member.epoll.sockets.values()
         allowed = sum([item.kernel_bytes for item in sockets])
@@ -244,6 +263,7 @@ class Run:
         """
         before, stored = heap_bytes(), self._stored_bytes()
         self.play()
+        crowd_scores = self.play_crowd()
         self.disconnect()
         if self._ledger.used_bytes:  # Some connections close only after a timeout.
             gc.collect()
@@ -268,7 +288,7 @@ class Run:
             "ledger": max([used for _, used in self._samples]),
         }
         error = "the ledger is not empty" if self._ledger.used_bytes else ""
-        return Outcome(scores, error, self._seconds)
+        return Outcome(scores | crowd_scores, error, self._seconds)
 
     def _stored_bytes(self) -> int:
         """Return a generous bound for the memory of the stores, log and disk."""

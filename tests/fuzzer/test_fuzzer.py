@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.fuzzer.cases import request_step
+from tests.fuzzer.cases import CROWD_ACTIONS, CROWD_APIS, request_step
 from tests.fuzzer.planted import BUGS
 
 ROOT = Path(__file__).parents[2]
@@ -54,7 +54,8 @@ def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
     prepared = calls("KV/Txn", ranges, 700, until="body")
     complete = {"do": "continue", "every": 1, "reverse": False, "until": "end"}
     padded = [["create_request", 1, [["key", 1, text("a")]]], [99, 1, text("", 10**6)]]
-    opened = calls("KV/Range", [["key", 1, text("d")]], 1500, until="headers")
+    large = [["key", 1, text("c")], ["range_end", 1, text("d")], ["limit", 1, 1]]
+    opened = calls("KV/Range", large, 1500, until="headers")
     cases = {
         "iteration": [prepared, prepared | complete],
         "unaccounted": [calls("Watch/Watch", padded, 25)],
@@ -63,7 +64,47 @@ def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
     for limit, steps in cases.items():
         case = {"connections": 1, "addresses": 1, "patience": 4, "steps": steps}
         (tmp_path / limit).write_text(json.dumps(case))
-    planted = [f"--plant={bug}" for bug in BUGS]
+    planted = [f"--plant={bug}" for bug in BUGS if BUGS[bug][1] in cases]
     result = fuzz(*planted, "--replay", *[tmp_path / limit for limit in cases])
     for limit in cases:
         assert re.search(f"(?m)^{limit}: .*{limit}", result.stdout), result.stdout
+
+
+def save_crowd(path: Path, **genes) -> Path:
+    crowd = {"api": "grpc", "http2": False, "action": "watch", "size": 1 << 20}
+    crowd |= {"addresses": 256, "streams": 1, "paused": 0, "slow": False}
+    case = {"connections": 1, "addresses": 1, "steps": [], "crowd": crowd | genes}
+    path.write_text(json.dumps(case))
+    return path
+
+
+def test_well_behaved_clients_of_every_kind_are_served(tmp_path):
+    """All crowds but the lists together transfer more than the memory budget."""
+    paths = [
+        save_crowd(
+            tmp_path / f"{api}-{action}",
+            api=api,
+            action=action,
+            connections=2 if action == "list" else 20,
+            slow=action != "put",
+        )
+        for api in CROWD_APIS
+        for action in CROWD_ACTIONS
+    ]
+    paths += [
+        save_crowd(tmp_path / api, api=api, http2=True, connections=2, paused=12)
+        for api in ("grpc", "gateway", "v2")
+    ]
+    result = fuzz("--replay", *paths)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_fuzzer_detects_injected_bugs_that_harm_well_behaved_clients(tmp_path):
+    paths = {
+        "failed": save_crowd(tmp_path / "failed", connections=20, slow=True),
+        "unfinished": save_crowd(tmp_path / "unfinished", connections=1, paused=12),
+    }
+    planted = [f"--plant={bug}" for bug in BUGS if BUGS[bug][1] in paths]
+    result = fuzz(*planted, "--replay", *paths.values())
+    for limit in paths:
+        assert f"{limit}: {limit}\n" in result.stdout, result.stdout
