@@ -27,7 +27,6 @@ def follow_runbook(one: DocsRunner, two: DocsRunner, three: DocsRunner) -> None:
         [
             Line("kvctl put /app/limit 100", "OK\n"),
             Line("kvctl del /app/limit", "1\n"),
-            Line("unset KVCTL_API"),  # the runbook must not depend on it
         ]
     )
     one.do(put_back)
@@ -39,7 +38,7 @@ def follow_runbook(one: DocsRunner, two: DocsRunner, three: DocsRunner) -> None:
         host.type([Line(_LOSE_HOST)])
     one.do(save)
     rebuild()
-    one.type([Line("kvctl --api 3 put /app/limit 200", "OK\n")])
+    one.type([Line("kvctl put /app/limit 200", "OK\n")])
     for host in (one, two, three):
         host.do(aside)
     one.do(restore)
@@ -47,7 +46,7 @@ def follow_runbook(one: DocsRunner, two: DocsRunner, three: DocsRunner) -> None:
     three.type([Line("systemctl restart kvd")])
     one.type(
         [
-            Line("kvctl --api 3 get /app/limit --print-value-only", "100\n"),
+            Line("kvctl get /app/limit --print-value-only", "100\n"),
             Line("ls /var/lib/kvd-backups | wc -l", "1\n"),
         ]
     )

@@ -168,7 +168,7 @@ def test_install_guide_works_as_root(newcomer, root):
         hosts.write("127.0.0.1 kvd1\n")
     reader.start(f"{AS_KVD} /opt/kvd/bin/kvd --config /etc/kvd/kvd.yml")
     reader.wait_ready()
-    reader.type([Line("kvctl set /installed yes", "yes\n")])
+    reader.type([Line("kvctl --api 2 set /installed yes", "yes\n")])
     assert reader.stop() == [0]
     reader.type([Line("apt-get purge -y kvd", "...\n")])
     assert not (root / "opt/kvd").exists()
@@ -211,14 +211,14 @@ def test_package_downgrade_restores_the_previous_version(newcomer, machines):
     goes_on = [
         Line("test $(systemctl is-active kvd) != inactive"),
         Line("systemctl start kvd"),
-        Line("kvctl get /runs", "yes\n"),
+        Line("kvctl --api 2 get /runs", "yes\n"),
     ]
     newcomer("root", machines.enter(1)).type(
         [
             Line("rm -rf /var/lib/kvd"),
             Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
             Line("systemctl start kvd"),
-            Line("kvctl set /runs yes", "yes\n"),
+            Line("kvctl --api 2 set /runs yes", "yes\n"),
             Line(newer, "...\n"),
             Line("apt-get install -y ./newer.deb", "...\n"),
             *goes_on,

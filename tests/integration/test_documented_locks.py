@@ -53,7 +53,7 @@ with Client([sys.argv[1]]) as client, client.lock(sys.argv[2]):
 """
 
 PYTHON = shlex.quote(sys.executable)
-KVCTL = f"{PYTHON} -m kvd.cli.kvctl --endpoints $URL"
+KVCTL = f"{PYTHON} -m kvd.cli.kvctl --api 2 --endpoints $URL"
 CONTENDERS = {
     "etcdctl": "ETCDCTL_API=3 etcdctl --endpoints $URL lock $LOCK -- sh critical.sh",
     "v3 recipe": f"{PYTHON} v3.py $URL $LOCK",

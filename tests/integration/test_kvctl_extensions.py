@@ -75,9 +75,9 @@ def servers(request):
 
 def endpoint_flags(servers):
     """
-    Return endpoint flags. A lone member advertises an unreachable URL, so skip sync.
+    Return flags for v2. A lone member advertises an unreachable URL, so skip sync.
     """
-    flags = ["--endpoints", ",".join(server.url for server in servers)]
+    flags = ["--api", "2", "--endpoints", ",".join(server.url for server in servers)]
     return flags if len(servers) > 1 else [*flags, "--no-sync"]
 
 
@@ -553,6 +553,7 @@ def test_bash_completes_existing_keys(three, tmp_path):
     environ = {
         **os.environ,
         "PATH": f"{tmp_path}:{os.environ['PATH']}",
+        "KVCTL_API": "2",
         "KVCTL_ENDPOINTS": ",".join(server.url for server in three),
     }
 

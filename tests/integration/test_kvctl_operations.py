@@ -82,7 +82,7 @@ def enable_v3_auth(run, flags=""):
         "user grant-role anna root",
         "auth enable",
     ):
-        run(f"--api 3 {flags} {line}")
+        run(f"{flags} {line}")
 
 
 def test_kvctl_and_the_server_use_the_same_name_for_the_client_certificate_option():
@@ -95,19 +95,19 @@ def test_kvctl_operates_a_cluster_with_v2_disabled(start, tmp_path):
     enable_v3_auth(run)
     check_denied(run, "v3")
     check_denied(run, "v3", "--user root:wrong")
-    check_operations(run, "--api 3 --user root:secret")
+    check_operations(run, "--api 2 --user root:secret")
     check_operations(run, certificate="anna")
     assert "1 of 1 voting members are healthy" in run("check", "anna", status=None)
 
     # The certificate identifies the user, unless a user name is given.
-    run("--api 3 put /a 1", "anna")
-    assert "permission denied" in run("--api 3 get /a", "bert", status=1)
-    run("--api 3 --user root:wrong get /a", "anna", status=2)
+    run("put /a 1", "anna")
+    assert "permission denied" in run("get /a", "bert", status=1)
+    run("--user root:wrong get /a", "anna", status=2)
     for flags, certificate in (("", "anna"), ("--user root:secret", "bert")):
         as_root = partial(run, certificate=certificate)
-        as_root(f"--api 3 {flags} export {tmp_path}/keys --prefix /a")
-        as_root(f"--api 3 {flags} import {tmp_path}/keys --prefix /copy")
-    assert run("--api 3 get --prefix / --keys-only", "anna").split() == [
+        as_root(f"{flags} export {tmp_path}/keys --prefix /a")
+        as_root(f"{flags} import {tmp_path}/keys --prefix /copy")
+    assert run("get --prefix / --keys-only", "anna").split() == [
         "/a",
         "/copy",
     ]
@@ -116,7 +116,7 @@ def test_kvctl_operates_a_cluster_with_v2_disabled(start, tmp_path):
 def test_kvctl_operates_a_cluster_with_v2_users(start):
     run = start({})
     for line in ("user add root:two", "auth enable"):
-        run(line)
+        run(f"--api 2 {line}")
     check_denied(run, "v2")
     check_operations(run, "--user root:two")
     check_operations(run, certificate="root")

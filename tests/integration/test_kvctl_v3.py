@@ -315,6 +315,15 @@ def test_missing_key_hint_suggests_the_api_version_in_which_the_key_exists(membe
     assert kvctl(member, "export", "-", "--prefix", "/hint")[2].startswith(left_out)
 
 
+def test_script_that_relies_on_the_old_default_api_is_told_what_to_add(member):
+    assert member.fetch("/v2/keys/old/key", "PUT", "value=2")[0] == 201
+    flags = [*LONG_TIMEOUTS, "--endpoints", member.url]
+    for line in ("get /old/key", "ls /old/"):
+        assert run_kvctl(*flags, *line.split()).err.endswith(f"--api 2 {line}\n")
+        assert run_kvctl("--api", "3", *flags, *line.split()) == (0, "", "")
+    assert run_kvctl(*flags, "get", "/old/none") == (0, "", "")
+
+
 def test_shell_completion_offers_keys_of_the_selected_api(member):
     kvctl(member, "put", "/complete/me", "1")
     found = kvctl(member, "completion", "candidates", "--", "get", "/complete/")

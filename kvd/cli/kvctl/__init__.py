@@ -1,6 +1,6 @@
 """
-``kvctl``: the command-line client. It has etcdctl's v2 commands and, with ``--api 3``,
-etcdctl 3's commands for keys and leases.
+``kvctl``: the command-line client. It has etcdctl 3's commands for keys, leases and
+users and, with ``--api 2``, all of etcdctl's v2 commands.
 
 kvctl uses blocking I/O and must start quickly, because scripts call it in loops. Only
 the commands that need Twisted, treq, rich or attrs import them, so the modules that

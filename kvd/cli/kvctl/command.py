@@ -36,12 +36,14 @@ class ParsedCommand(NamedTuple):
     :ivar path: the names of the program, of any group, and of the command.
     :ivar args: the positional arguments that were given.
     :ivar values: the options' values, keyed by their first name without dashes.
+    :ivar uses_default_api: True if no option or variable selected the API version.
     """
 
     handler: CommandHandler
     path: tuple[str, ...]
     args: tuple[str, ...]
     values: Mapping[str, object]
+    uses_default_api: bool = False
 
 
 class HelpRequested(Exception):
@@ -193,7 +195,7 @@ class Context:
         environ: Mapping[str, str],
         connect: Callable[[Context, bool], Cluster],
     ) -> None:
-        self.handler, self.path, self.args, self._values = parsed
+        self.handler, self.path, self.args, self._values, self.uses_default_api = parsed
         self.streams = streams
         self.environ = environ
         self._connect = connect

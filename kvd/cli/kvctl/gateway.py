@@ -62,7 +62,7 @@ _AUTH_ERROR_HINTS: Final = {
     "authentication failed": "--user must name a v3 user; v2 users are separate",
     "permission denied": (
         "the v3 user, named by --user or the client certificate, lacks a role that "
-        "permits this; see kvctl --api 3 user get NAME"
+        "permits this; see kvctl user get NAME"
     ),
 }
 

@@ -18,17 +18,18 @@ from kvd.cli.kvctl.transport import Request
 
 def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
     """
-    If a key was not found but exists in the other API (v2 or v3), suggest how to read
-    it.
+    Say how to read a missing key or directory if the other API has it, or return "".
 
-    Return an empty string if it does not, or if standard error is not a terminal.
+    This costs a request. Scripts therefore get the hint only if they rely on the
+    default API version, which was v2 in kvctl 1.0, and send no password.
     """
-    if not context.streams.err.isatty() or not _count_keys(context, cluster, key):
+    may_be_outdated = context.uses_default_api and not cluster.transport.auth
+    is_wanted = may_be_outdated or context.streams.err.isatty()
+    if not is_wanted or not _count_keys(context, cluster, key):
         return ""
     api = _other_api_version(context)
-    return (
-        f"this key exists in the v{api} API: kvctl --api {api} get {shlex.quote(key)}"
-    )
+    command = shlex.join([context.path[-1] if api == "2" else "get", key])
+    return f"this key exists in the v{api} API: kvctl --api {api} {command}"
 
 
 def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) -> None:
@@ -58,6 +59,8 @@ def _count_keys(
             query = {"recursive": "true"} if below else None
             request = Request("GET", key_request_path(key, query))
             node = parse_response(cluster.send(request)).node
+            if not below:
+                return int(bool(node.key or node.nodes))
             return sum(not item.is_dir for item in (node, *walk(node)))
         name = as_bytes(key)
         end = prefix_range_end(name) if below else b""

@@ -158,19 +158,19 @@ class Program(Group):
     The top-level command, for one command line. ``--api`` determines its subcommands.
 
     :param forced_api: an API version that overrides the option and the environment.
-    :ivar api: the selected API version.
+    :ivar requested_api: the API version that the user has selected, if any.
     """
 
     def __init__(self, environ: Mapping[str, str], forced_api: str = "") -> None:
-        self.api = environ.get("KVCTL_API") or environ.get("ETCDCTL_API") or "2"
+        self.requested_api = environ.get("KVCTL_API") or environ.get("ETCDCTL_API")
         self._forced_api = forced_api
         api = click.Option(
             ["--api"],
             type=click.Choice(_COMMANDS),
-            default=self.api,
+            default=self.requested_api or None,
             is_eager=True,
             callback=self._select_api,
-            help="API version. The default is KVCTL_API, ETCDCTL_API, or 2.",
+            help="API version. The default is KVCTL_API, ETCDCTL_API, or 3.",
         )
         version = click.Option(
             ["--version", "-v"],
@@ -181,8 +181,14 @@ class Program(Group):
         summary = "Command-line client for kvd and etcd."
         super().__init__("kvctl", summary, options=(api, *GLOBAL_OPTIONS, version))
 
-    def _select_api(self, _ctx: click.Context, _: click.Parameter, api: str) -> str:
-        self.api = self._forced_api or api
+    @property
+    def api(self) -> str:
+        return self.requested_api or "3"
+
+    def _select_api(
+        self, _ctx: click.Context, _: click.Parameter, api: str | None
+    ) -> str:
+        self.requested_api = self._forced_api or api
         for command in (*table.COMMANDS, *_COMMANDS[self.api]):
             self.add_command(command)
         other = _OTHER_API[self.api]
@@ -207,7 +213,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ParsedCommand:
     """
     program = Program(environ)
     try:
-        return _invoke(program, "kvctl", argv)
+        parsed = _invoke(program, "kvctl", argv)
     except click.UsageError as error:
         status = V3_BAD_ARGUMENTS if program.api == "3" else BAD_ARGUMENTS
         if isinstance(error, click.NoSuchCommand):
@@ -215,6 +221,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ParsedCommand:
         advice = _suggest_alternative(error, argv, program.api)
         text = f"Error: {advice}" if advice else _format_usage_error(error)
         raise CommandError(text, status) from None
+    return parsed._replace(uses_default_api=not program.requested_api)
 
 
 def _invoke(command: click.Command, name: str, words: Sequence[str]) -> ParsedCommand:
@@ -257,7 +264,7 @@ def _suggest_alternative(error: click.UsageError, argv: Sequence[str], api: str)
         unknown = _unknown_name(second)
         if unknown == name or (unknown and name.startswith("-")):
             return ""
-    advice = f"put --api {other} before the command, or set KVCTL_API={other}"
+    advice = f"add --api {other} before the command, or set KVCTL_API={other}"
     if name in _NAMES_IN_V3:
         advice += f" (the v3 equivalent is {_NAMES_IN_V3[name]})"
     return f"{name} needs the v{other} API; {advice}"

@@ -57,8 +57,8 @@ def _check_authentication(observations: Sequence[Observation]) -> Iterator[Findi
 
 
 _ADVICE: Final = {
-    "v2": "create v2 users too (kvctl --username root user add root), or disable the "
-    "v2 API (enable-v2: false)",
+    "v2": "create v2 users too (kvctl --api 2 --user root user add root), or disable "
+    "the v2 API (enable-v2: false)",
     "v3": "create v3 users too (ETCDCTL_API=3 etcdctl --user root user add root)",
 }
 

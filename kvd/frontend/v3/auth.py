@@ -140,7 +140,7 @@ class Auth:
             if self._v2 is not None and not self._v2.enabled:
                 _log.info(
                     "only v3 root users can write through the v2 API until you enable "
-                    "v2 authentication too (kvctl --username root auth enable); to "
+                    "v2 authentication too (kvctl --api 2 --user root auth enable); to "
                     "disable the v2 API, set enable-v2: false"
                 )
             root = accounts.users.get(ROOT)

@@ -46,6 +46,6 @@ def _etcd_data_error(path: str) -> StorageError:
     return StorageError(
         "this is etcd data, which kvd cannot read and has left unchanged. Use a "
         "different directory for kvd, and migrate v3 keys with kvd restore, or v2 "
-        "keys with kvctl export and kvctl import",
+        "keys with kvctl export and kvctl import (with --api 2)",
         path=path,
     )

@@ -19,7 +19,7 @@ class Terminal(io.StringIO):
 
 def run_with_stderr(*words, err):
     streams = Streams(io.BytesIO(), io.StringIO(), err)
-    status = program.run(words, {}, streams)
+    status = program.run(words, {"KVCTL_API": "2"}, streams)
     return status, streams.err.getvalue()
 
 

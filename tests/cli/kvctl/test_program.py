@@ -13,20 +13,21 @@ from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
 from tests.certificates import make_certificates
 from tests.cli.kvctl.conftest import all_commands
 
-UNREACHABLE = ["--no-sync", "--endpoints", "unix:///nowhere"]
+UNREACHABLE = ["--api", "2", "--no-sync", "--endpoints", "unix:///nowhere"]
 
 
 def test_version_flag_prints_kvd_version_and_default_api(kvctl):
     for flag in ("--version", "-v"):
-        shown = f"kvctl version: {kvd.__version__}\nAPI version: 2\n"
+        shown = f"kvctl version: {kvd.__version__}\nAPI version: 3\n"
         assert kvctl(flag, "zz") == (0, shown, "")
 
 
 @pytest.mark.parametrize(
     ("flag", "environ", "api"),
     [
-        ([], {}, "2"),
-        ([], {"ETCDCTL_API": "3"}, "3"),
+        ([], {}, "3"),
+        ([], {"ETCDCTL_API": ""}, "3"),
+        ([], {"ETCDCTL_API": "2"}, "2"),
         ([], {"ETCDCTL_API": "3", "KVCTL_API": "2"}, "2"),
         (["--api", "2"], {"KVCTL_API": "3"}, "2"),
         (["--api=3"], {}, "3"),
@@ -68,7 +69,7 @@ def test_v3_endpoint_without_a_scheme_uses_https_only_if_tls_files_are_given(
 
 def test_commands_that_do_not_touch_keys_are_the_same_for_v2_and_v3(kvctl):
     for words in (["completion", "bash"], ["help", "check"]):
-        result = kvctl(*words, environ={"ETCDCTL_API": "3"})
+        result = kvctl(*words, environ={"ETCDCTL_API": "2"})
         assert (result.status, result.err) == (0, "")
         assert result == kvctl(*words)
 
@@ -85,7 +86,7 @@ def test_kvctl_environment_variables_override_etcdctl_environment_variables(kvct
 
 
 def test_missing_unix_socket_gives_the_same_exit_status_as_in_etcdctl(kvctl):
-    result = kvctl("--endpoints", "unix:///nowhere", "get", "/a")
+    result = kvctl("--api", "2", "--endpoints", "unix:///nowhere", "get", "/a")
     assert (result.status, result.out) == (2, "")
     text = "unix:///nowhere: no such file or directory"
     assert result.err.splitlines()[-2] == f"error #0: {text}"
@@ -151,7 +152,7 @@ def test_every_command_of_the_other_api_says_what_to_add(kvctl, api, other):
     for words in missing:
         result = kvctl("--api", api, *words)
         assert result.status == 3
-        assert f"put --api {other} before the command" in result.err
+        assert f"add --api {other} before the command" in result.err
 
 
 @pytest.mark.parametrize(
@@ -167,4 +168,4 @@ def test_every_command_of_the_other_api_says_what_to_add(kvctl, api, other):
     ],
 )
 def test_unknown_command_or_option_names_an_alternative_if_any(kvctl, line, message):
-    assert message in kvctl("--api", "3", *shlex.split(line)).err
+    assert message in kvctl(*shlex.split(line)).err

@@ -1,4 +1,4 @@
-"""``kvctl --api 3 user``, ``role`` and ``auth``: manage v3 users and roles."""
+"""``kvctl user``, ``role`` and ``auth``: manage v3 users and roles."""
 
 from __future__ import annotations
 

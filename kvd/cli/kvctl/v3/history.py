@@ -1,4 +1,4 @@
-"""``kvctl --api 3 history``: shows a key's past values, and who changed it and when."""
+"""``kvctl history``: shows a key's past values, and who changed it and when."""
 
 from __future__ import annotations
 

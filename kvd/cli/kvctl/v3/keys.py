@@ -18,6 +18,7 @@ from kvd.cli.kvctl.gateway import (
     prefix_range_end,
 )
 from kvd.cli.kvctl.keys import value_argument
+from kvd.cli.kvctl.other_api import missing_key_hint
 
 _BAD_LEASE: Final = "bad lease ID ({}), expecting ID in Hex"
 
@@ -75,9 +76,8 @@ def get(context: Context) -> None:
     lines = (decode_base64_text(kv.get(name, "")) for kv in kvs for name in names)
     print_response(context, response, lines)
     if not kvs and not message["range_end"]:
-        from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- lazy import
-
-        if hint := missing_key_hint(context, gateway.cluster, context.args[0]):
+        hint = missing_key_hint(context, gateway.cluster, context.args[0])
+        if hint:
             context.warn(f"hint: {hint}")
 
 

@@ -1,4 +1,4 @@
-"""The ``kvctl --api 3 lease`` commands."""
+"""The ``kvctl lease`` commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``kvctl --api 3 ls``: lists v3 keys, treating slashes as directory separators."""
+"""``kvctl ls``: lists v3 keys, treating slashes as directory separators."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from kvd.cli.kvctl.gateway import (
 )
 from kvd.cli.kvctl.keys import print_tree
 from kvd.cli.kvctl.node import Node
+from kvd.cli.kvctl.other_api import missing_key_hint
 from kvd.cli.kvctl.v3.keys import decode_base64_text
 
 DEPTH_MAX: Final = 100
@@ -83,6 +84,10 @@ def run(context: Context) -> None:
         if child != shown:
             context.print_lines(child)
             shown = child
+    if not shown and (
+        hint := missing_key_hint(context, gateway.cluster, directory or "/")
+    ):
+        context.warn(f"hint: {hint}")
 
 
 def _direct_child(key: str, directory: str) -> str:

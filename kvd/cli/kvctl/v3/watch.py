@@ -1,4 +1,4 @@
-"""``kvctl --api 3 watch``: prints key changes, and resumes after member failures."""
+"""``kvctl watch``: prints key changes, and resumes after member failures."""
 
 from __future__ import annotations
 

@@ -362,7 +362,7 @@ function EventFilters({ params, roots, held, waiting, turn }) {
 
 const terminal = ({ root, below }, index) =>
   root === "v2"
-    ? `kvctl watch --recursive --forever --after-index ${index} ${quoted(below)}`
+    ? `kvctl --api 2 watch --recursive --forever --after-index ${index} ${quoted(below)}`
     : `etcdctl watch --prefix --rev ${index + 1} ${quoted(below)}`;
 
 function Busiest({ root, busiest }) {

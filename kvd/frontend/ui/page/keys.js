@@ -197,7 +197,7 @@ export function Command({ text }) {
 function commands(root, path, dir) {
   if (root === "v3") return [`etcdctl get ${dir ? "--prefix --keys-only " : ""}${quoted(path)}`];
   const address = base + `v2/keys${link.keys(root, path).slice("#/keys".length)}`;
-  return [`kvctl ${dir ? "ls" : "get"} ${quoted(path)}`, `curl ${quoted(address)}`];
+  return [`kvctl --api 2 ${dir ? "ls" : "get"} ${quoted(path)}`, `curl ${quoted(address)}`];
 }
 
 function About({ root, path, entry, me, figures, reload }) {
@@ -309,7 +309,7 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
 const EmptyStore = ({ root }) => html`<div class="empty">
   <h2>No keys yet</h2>
   <p>Create one with this command:</p>
-  <${Command} text=${root === "v3" ? `kvctl --api 3 --endpoints ${base} put /hello world` : `curl -X PUT ${base}v2/keys/hello -d value=world`} />
+  <${Command} text=${root === "v3" ? `kvctl --endpoints ${base} put /hello world` : `curl -X PUT ${base}v2/keys/hello -d value=world`} />
 </div>`;
 
 function NameFilter({ tree, directory }) {

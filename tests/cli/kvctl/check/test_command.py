@@ -35,7 +35,7 @@ def run_check(*words):
     [
         (("--cert-file", "/none"), "KeyFile and CertFile must both be present"),
         (("--ca-file", "/none/such"), "open /none/such: no such file or directory"),
-        (("--endpoints", "127.0.0.1:2"), "expected scheme://host:port"),
+        (("--endpoints", "http://a b"), "://host:port"),
     ],
 )
 def test_invalid_flags_are_reported_along_with_other_findings(tmp_path, flags, message):
