@@ -102,6 +102,16 @@ def levels(findings, about):
     return {level for what, level, _ in findings if what == about}
 
 
+def test_status_reports_every_member(servers):
+    def query():
+        result = run_kvctl(*endpoint_flags(servers), "-o", "json", "status")
+        return result.status == 0 and json.loads(result.out)["members"]
+
+    members = until(query, "a healthy cluster")
+    assert len(members) == len(servers)
+    assert all(None not in member.values() for member in members)
+
+
 def cells(servers):
     out = run_ok(servers, "top", "--once", "--interval", "100ms").out
     members, _, _clients = out.partition("\n\n")

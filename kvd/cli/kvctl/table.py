@@ -122,6 +122,7 @@ COMMANDS: Final = (
     _BACKUP,
     _MEMBER,
     _MOVE,
+    Command("status", "status:run", "Show the members and the cluster's health."),
     Command(
         "cluster-health",
         "members:check_health",

@@ -96,7 +96,8 @@ def build_rows(
     return found
 
 
-def _state_cell(observed: Observation) -> str:
+def member_state(observed: Observation) -> str:
+    """Return a member's Raft role, or why it is not known."""
     if not observed.is_reachable:
         return "unreachable" if observed.member.has_started else "unstarted"
     if observed.metric("etcd_server_is_learner"):
@@ -146,7 +147,7 @@ def _number_cell(value: int | None) -> str:
 # are that member's status, all members' statuses, and that member's previous status.
 _COLUMNS: Final[dict[str, Callable[..., str]]] = {
     "MEMBER": lambda observed, *_: observed.member.display_name,
-    "STATE": lambda observed, *_: _state_cell(observed),
+    "STATE": lambda observed, *_: member_state(observed),
     "TERM": lambda observed, *_: _number_cell(observed.term),
     "APPLIED": lambda observed, *_: _number_cell(observed.applied),
     "LAG": lambda observed, now, _: _number_cell(replication_lag(observed, now)),
