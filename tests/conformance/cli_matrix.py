@@ -39,7 +39,7 @@ CONNECTION_ERROR = re.compile(
 # Each tool has its own messages for invalid flag values, URLs and JSON.
 BAD_SYNTAX = re.compile(
     r"invalid (?:boolean )?value [^\n]*|^(?:parse |URL must |URL address |URL "
-    r"scheme |endpoint |expected a peer URL "
+    r"scheme |invalid endpoint |expected a peer URL "
     r"|invalid character |unexpected end of JSON|the response is not valid JSON: "
     r")[^\n]*",
     re.MULTILINE,

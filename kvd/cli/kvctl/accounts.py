@@ -9,9 +9,8 @@ from kvd.base.gocompat import strings
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.endpoint import escape_path
 from kvd.cli.kvctl.errors import ClusterError, CommandError
-from kvd.cli.kvctl.node import encode_json
+from kvd.cli.kvctl.node import encode_json, escape_path
 from kvd.cli.kvctl.streams import prompt_password
 from kvd.cli.kvctl.transport import JSON, EndpointResponse, Request
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Callable, Sequence
 from http.client import responses
 from typing import Final
 
 from kvd.cli.kvctl import documents
-from kvd.cli.kvctl.endpoint import Endpoint, parse_endpoint
 from kvd.cli.kvctl.errors import (
     AllEndpointsFailed,
     EndpointFailed,
@@ -18,12 +18,19 @@ from kvd.cli.kvctl.errors import (
 )
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_members
 from kvd.cli.kvctl.transport import JSON, EndpointResponse, HttpTransport, Request
+from kvd.net.client_core import (
+    Endpoint,
+    Verdict,
+    backoff_seconds,
+    classify_response,
+    parse_endpoint,
+    parse_error,
+)
 
 ENDPOINTS_MAX: Final = 1024
 """Maximum number of endpoints, given or discovered."""
 # The paths that every v2 server has. /v2/import, for example, exists only in kvd.
 _V2_PATHS: Final = ("/v2/keys", "/v2/auth", MEMBERS_PATH)
-_LEARNER_ERROR: Final = "rpc not supported for learner"
 
 Shuffle = Callable[[Sequence[Endpoint]], Sequence[Endpoint]]
 
@@ -46,12 +53,14 @@ class Cluster:
         total_seconds: float,
         shuffle: Shuffle,
         clock: Callable[[], float] = time.monotonic,
+        pause: Callable[[float], object] = time.sleep,
     ) -> None:
         self._endpoints = tuple(shuffle(endpoints[:ENDPOINTS_MAX]))
         self.transport = transport
         self._total_seconds = total_seconds
         self._shuffle = shuffle
         self._clock = clock
+        self._pause = pause
         self._preferred_index = 0
 
     def reshuffle(self) -> None:
@@ -71,6 +80,7 @@ class Cluster:
             total_seconds=self._total_seconds,
             shuffle=self._shuffle,
             clock=self._clock,
+            pause=self._pause,
         )
 
     def deadline(self) -> float:
@@ -83,8 +93,9 @@ class Cluster:
         self, request: Request, *, once: bool = False, deadline: float | None = None
     ) -> EndpointResponse:
         """
-        Try each endpoint in order, and return the first response with a status below
-        500.
+        Try each endpoint in order, and return the first final response.
+
+        :mod:`kvd.net.client_core` decides whether a request is sent again.
 
         :param once: True if the request is not idempotent. It is not retried after an
             endpoint may have executed it, and that endpoint's (or the last endpoint's)
@@ -104,11 +115,12 @@ class Cluster:
         for attempt in range(self._preferred_index, self._preferred_index + count):
             endpoint = self._endpoints[attempt % count]
             try:
-                response = _check_server_error(
-                    endpoint, self.transport.send(endpoint, request, deadline)
+                response = self._send_with_backoff(
+                    endpoint, request, deadline, count - len(failures)
                 )
             except EndpointFailed as failure:
-                if once and (failure.sent or len(failures) == count - 1):
+                may_retry = failure.verdict.allows_retry(idempotent=not once)
+                if not may_retry or (once and len(failures) == count - 1):
                     self._preferred_index = (attempt + 1) % count
                     raise
                 failures.append(failure)
@@ -119,6 +131,33 @@ class Cluster:
                     raise V2Disabled
                 return response
         raise AllEndpointsFailed(failures)
+
+    def _send_with_backoff(
+        self, endpoint: Endpoint, request: Request, deadline: float | None, untried: int
+    ) -> EndpointResponse:
+        """
+        Send a request to one endpoint, and repeat it while the member is overloaded.
+
+        :param untried: the number of endpoints that share the remaining time.
+        :raises EndpointFailed: if there is no final response.
+        """
+        now = self._clock()
+        give_up = now + ((deadline or self.deadline()) - now) / untried
+        retries = 0
+        while True:
+            response = self.transport.send(endpoint, request, deadline)
+            retry_after = response.headers.get("retry-after", "")
+            verdict = classify_response(response.status, response.body, retry_after)
+            if verdict is Verdict.FINAL:
+                return response
+            delay = backoff_seconds(retries, retry_after) * random.uniform(1, 1.5)  # noqa: S311 -- jitter
+            if verdict is not Verdict.OVERLOADED or self._clock() + delay >= give_up:
+                text = _describe_failure(response)
+                raise EndpointFailed(
+                    endpoint.url, text, verdict=verdict, responded=True
+                )
+            self._pause(delay)
+            retries += 1
 
     def query_endpoint(
         self, url: str, target: str, body: bytes | None = None
@@ -168,25 +207,12 @@ class Cluster:
             self._preferred_index = 0
 
 
-def _check_server_error(
-    endpoint: Endpoint, response: EndpointResponse
-) -> EndpointResponse:
-    """
-    Return an endpoint's response, unless the request should fail over to the next.
-
-    :raises EndpointFailed: if the member is a learner that does not serve the request,
-        or if it, or a proxy in front of it, reports a server error.
-    """
-    if response.status >= 400 and _LEARNER_ERROR.encode() in response.body:
-        raise EndpointFailed(endpoint.url, _LEARNER_ERROR, sent=False, responded=True)
-    if response.status < 500:
-        return response
-    # A v3 error response is JSON with a code and a message.
-    if b'"code":' in response.body:
-        message = documents.text_field(documents.parse_object(response.body), "message")
-    elif response.status in {500, 503}:
-        message = f"client: etcd member {endpoint.url} has no leader"
-    else:
-        why = responses.get(response.status, "")
-        message = f"client: etcd member {endpoint.url} returns server error [{why}]"
-    raise EndpointFailed(endpoint.url, message, responded=True)
+def _describe_failure(response: EndpointResponse) -> str:
+    """Return the server's message, or etcdctl's for a server error of the v2 API."""
+    message, code = parse_error(response.body)
+    if code or response.status < 500:
+        return message
+    member = f"client: etcd member {response.endpoint}"
+    if response.status in {500, 503}:
+        return f"{member} has no leader"
+    return f"{member} returns server error [{responses.get(response.status, '')}]"

@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.endpoint import Endpoint, parse_endpoint
 from kvd.cli.kvctl.errors import (
     BAD_CONNECTION,
     SERVER_ERROR,
@@ -20,6 +19,7 @@ from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
 from kvd.cli.kvctl.streams import prompt_password
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transport import HttpTransport, TransportSettings
+from kvd.net.client_core import Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
@@ -132,18 +132,12 @@ def configured_endpoints(context: Context) -> list[Endpoint]:
     texts = _discover_endpoints(context)
     if not texts:
         texts = (_endpoints_setting(context) or DEFAULT_ENDPOINTS).split(",")
-    if (
-        context.string_flag("api") == "3"
-    ):  # With the v3 API, etcdctl also accepts endpoints without a scheme.
-        files = tls_files(context)
-        scheme = "https" if files.ca or files.certificate else "http"
-        texts = [text if "://" in text else f"{scheme}://{text}" for text in texts]
+    files = tls_files(context)
+    has_tls = bool(files.ca or files.certificate)
     try:
-        return [parse_endpoint(text) for text in texts]
+        return [parse_endpoint(text, has_tls=has_tls) for text in texts if text]
     except ValueError as error:
-        # The user may have given host:port, which etcdctl accepts only for v3.
-        hint = "v2 endpoints must be URLs, such as http://127.0.0.1:2379"
-        raise CommandError(str(error), hint=hint) from None
+        raise CommandError(str(error)) from None
 
 
 def are_endpoints_given(context: Context) -> bool:

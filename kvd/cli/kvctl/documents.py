@@ -16,6 +16,7 @@ from kvd.cli.kvctl.errors import (
     V2Disabled,
 )
 from kvd.cli.kvctl.transport import EndpointResponse
+from kvd.net.client_core import error_kind
 
 ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]
 T = TypeVar("T", str, list[Any], dict[str, Any])
@@ -87,11 +88,13 @@ class ErrorResponse(InvalidResponse):
     The server rejected the request.
 
     :ivar status: the HTTP status.
+    :ivar kind: the kind of error, if it is one that clients act on.
     """
 
-    def __init__(self, message: str, status: int) -> None:
+    def __init__(self, message: str, status: int, grpc_code: int = 0) -> None:
         super().__init__(message)
         self.status = status
+        self.kind = error_kind(message, grpc_code)
 
 
 def is_unknown_path(status: int, body: bytes) -> bool:

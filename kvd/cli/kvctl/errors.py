@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvd.errors import KvdError
+from kvd.net.client_core import Verdict
 
 BAD_ARGUMENTS: Final = 1
 BAD_CONNECTION: Final = 2
@@ -70,7 +71,7 @@ class EndpointFailed(ClusterError):
     A request to one endpoint failed.
 
     :ivar endpoint: the endpoint's URL.
-    :ivar sent: True if the endpoint may have executed the request anyway.
+    :ivar verdict: says whether the endpoint may have executed the request anyway.
     :ivar responded: True if the endpoint responded with an error.
     """
 
@@ -80,12 +81,12 @@ class EndpointFailed(ClusterError):
         text: str,
         *,
         connection: bool = False,
-        sent: bool = True,
+        verdict: Verdict = Verdict.UNKNOWN,
         responded: bool = False,
     ) -> None:
         super().__init__(text)
         self.responded = responded
-        self.sent = sent
+        self.verdict = verdict
         self.endpoint = endpoint
         self.connection = connection
 

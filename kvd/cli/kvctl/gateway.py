@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import re
-from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -27,6 +25,7 @@ from kvd.cli.kvctl.errors import (
     etcdctl_error,
 )
 from kvd.cli.kvctl.transport import JSON, Request
+from kvd.net.client_core import ErrorKind, encode_message, parse_error
 
 # Exit statuses of etcdctl 3.
 ERROR: Final = 1
@@ -43,11 +42,6 @@ JSON fields that stay strings even if their value consists of digits.
 In all other fields, such a string is the gateway's encoding of a 64-bit integer.
 """
 _INTEGER_PATTERN: Final = re.compile("-?[0-9]{1,20}")
-_TOKEN_ERRORS: Final = (
-    "invalid auth token",
-    "user name is empty",
-    "revision of auth store is old",
-)
 _CERTIFICATE_REJECTED: Final = b"CommonName of client sending a request against gateway"
 # Maps a fragment of each authentication or permission error to the hint to show.
 _AUTH_ERROR_HINTS: Final = {
@@ -145,22 +139,10 @@ class Gateway:
         except ErrorResponse as rejection:
             # If the auth token was rejected, log in again and retry. Members forget
             # their tokens on restart, and a rejected call was not executed.
-            if not self.auth or not str(rejection).endswith(_TOKEN_ERRORS):
+            if not self.auth or rejection.kind is not ErrorKind.INVALID_TOKEN:
                 raise
         self.authenticate()
         return send()
-
-    def encode(
-        self, method: str, message: Mapping[str, object], **options: bool
-    ) -> Request:
-        """
-        Build the HTTP request for a v3 method, with the current auth token.
-
-        :param options: further fields of :class:`Request`.
-        """
-        body = json.dumps(message, default=lambda data: b64encode(data).decode())
-        target = f"/v3/{method}"
-        return Request("POST", target, body.encode(), JSON, token=self.token, **options)
 
     def _post(
         self, method: str, message: Mapping[str, object], **options: bool
@@ -171,7 +153,8 @@ class Gateway:
         :raises ClusterError: on failure, or its subclass :class:`ErrorResponse` if the
             cluster rejected the call.
         """
-        request = self.encode(method, message, **options)
+        target, body = f"/v3/{method}", encode_message(message)
+        request = Request("POST", target, body, JSON, token=self.token, **options)
         # Writes are sent with ``long_poll`` set. They must not be retried on another
         # endpoint.
         once, deadline = request.long_poll, self._deadline or self.cluster.deadline()
@@ -196,7 +179,7 @@ class Gateway:
             found = self._post("auth/authenticate", message, anonymous=True)
             self.token = text_field(found, "token")
         except ErrorResponse as rejection:
-            if not str(rejection).endswith("authentication is not enabled"):
+            if rejection.kind is not ErrorKind.AUTH_DISABLED:
                 raise LoginFailed(str(rejection), rejection.status) from None
             self.auth = None
 
@@ -252,10 +235,9 @@ def _parse_response(body: bytes, status: int) -> Message:
     if is_unknown_path(status, body):
         raise InvalidResponse(f"unexpected status code {status}")
     document = parse_object(body, _convert_int64_strings)
-    error = document.get("error")
-    if status != 200 or error is not None:
-        reason = text_field(error if isinstance(error, dict) else document, "message")
-        raise ErrorResponse(reason or f"unexpected status code {status}", status)
+    if status != 200 or "error" in document:
+        reason, code = parse_error(body)
+        raise ErrorResponse(reason, status, code)
     response: Message = document.get("result", document)
     return response
 

@@ -50,9 +50,10 @@ def send_key_request(
     body = encode_form(fields).encode("ascii") if method in {"PUT", "POST"} else None
     content_type = "" if method == "GET" else FORM
     request = Request(method, key_request_path(key, query), body, content_type)
-    # Send a delete or create only once. If the first attempt succeeded, a retry on
-    # another endpoint would report a false error.
-    once = method == "DELETE" or query.get("prevExist") == "false"
+    # Only reads, updates and plain sets are idempotent. Repeating any other write that
+    # took effect would report a false error, or create a second in-order key.
+    overwrites = method == "PUT" and (not query or query.get("prevExist") == "true")
+    once = method != "GET" and not overwrites
     try:
         return parse_response(context.cluster.send(request, once=once))
     except (ClusterError, KeysApiError) as error:

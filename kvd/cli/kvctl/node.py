@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import urlencode
 
+from kvd.base.gocompat import strings
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.endpoint import escape_path
 from kvd.cli.kvctl.errors import EMPTY_BODY, NOT_JSON, InvalidResponse, KeysApiError
 
 if TYPE_CHECKING:
@@ -211,3 +211,10 @@ def key_request_path(key: str, query: Mapping[str, str] | None = None) -> str:
     """Return the v2 API URL path and query string for a key."""
     path = escape_path(f"{KEYS}{'' if key.startswith('/') or not key else '/'}{key}")
     return f"{path}?{encode_form(query)}" if query else path
+
+
+def escape_path(path: str) -> str:
+    """Return a URL path with empty and dot segments removed, percent-encoded."""
+    return strings.escape_path(
+        strings.clean_path(path.encode("utf-8", "surrogateescape"))
+    )

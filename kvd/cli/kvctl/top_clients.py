@@ -11,12 +11,12 @@ import attrs
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import align_columns
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import ClusterError
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import DiscoveredCluster
 from kvd.cli.kvctl.transport import Request
 from kvd.frontend.checks.observations import format_bytes
+from kvd.net.client_core import parse_endpoint
 
 _PATH: Final = "/debug/clients"
 _ROWS_MAX: Final = 10

@@ -8,7 +8,6 @@ endpoint. After the command's deadline, the command fails.
 from __future__ import annotations
 
 import base64
-import errno
 import select
 import socket
 import ssl
@@ -20,9 +19,9 @@ from math import inf
 from typing import Final, NamedTuple
 
 from kvd.base.gocompat.strings import quote
-from kvd.cli.kvctl.endpoint import Endpoint
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
 from kvd.cli.kvctl.tls import TlsFiles
+from kvd.net.client_core import Endpoint, Verdict
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
@@ -38,7 +37,6 @@ KEEPALIVE_SECONDS: Final = 30
 """
 Idle time before TCP keepalive probes start, so that a watch detects a dead member.
 """
-PORT_MAX: Final = 65_535
 
 _READ_BYTES: Final = 1 << 20
 _PASSWORD_METHODS: Final = ("/authenticate", "/auth/user/add", "/auth/user/changepw")
@@ -126,17 +124,10 @@ class Connection(HTTPConnection):
 
     def connect(self) -> None:
         endpoint = self._endpoint
-        if endpoint.scheme not in {"http", "https", "unix", "unixs"}:
-            raise OSError(f'unsupported protocol scheme "{endpoint.scheme}"')
         if endpoint.socket_path:
             self.sock = socket.socket(socket.AF_UNIX)
             self.sock.settimeout(self.timeout)
             self.sock.connect(endpoint.socket_path)
-        elif not endpoint.host:
-            raise OSError("the endpoint URL has no host")
-        # The OS would silently truncate a larger port number to 16 bits.
-        elif endpoint.port > PORT_MAX:
-            raise OSError(errno.EINVAL, f"invalid port {endpoint.port}")
         else:
             address = endpoint.host, endpoint.port
             self.sock = socket.create_connection(address, self.timeout)
@@ -200,7 +191,7 @@ class HttpTransport:
         self._tls: ssl.SSLContext | None = None
         self.auth = settings.auth
 
-    def credential_headers(self, request: Request) -> dict[str, str]:
+    def _credential_headers(self, request: Request) -> dict[str, str]:
         """
         Return the headers that identify the caller of a request.
 
@@ -249,7 +240,7 @@ class HttpTransport:
                 self._apply_deadline(connection, connect_deadline)
                 connection.connect()
             self._apply_deadline(connection, headers_deadline)
-            progress["sent"] = True
+            progress["verdict"] = Verdict.UNKNOWN
             response = self._send_request(connection, endpoint, request)
             if request.streamed and response.status == 200:
                 lines = self._stream_lines(endpoint, connection, response)
@@ -272,14 +263,14 @@ class HttpTransport:
     @contextmanager
     def _translate_errors(
         self, endpoint: Endpoint, connection: Connection, due: float
-    ) -> Iterator[dict[str, bool]]:
+    ) -> Iterator[dict[str, Verdict]]:
         """
         Convert connection errors to ``EndpointFailed`` or ``DeadlineExceeded``.
 
-        The caller sets ``sent`` in the yielded dict once the server may have executed
-        the request.
+        The caller sets ``verdict`` in the yielded dict once the server may have
+        executed the request.
         """
-        progress = {"sent": False}
+        progress = {"verdict": Verdict.NOT_APPLIED}
         try:
             yield progress
         except BaseException as error:
@@ -288,14 +279,16 @@ class HttpTransport:
                 if self._clock() >= due:
                     raise DeadlineExceeded from None
                 late = f"client: endpoint {endpoint.url} exceeded header timeout"
-                raise EndpointFailed(endpoint.url, late, **progress) from None
+                raise EndpointFailed(
+                    endpoint.url, late, verdict=progress["verdict"]
+                ) from None
             if isinstance(error, OSError | HTTPException):
                 unreached = isinstance(error, OSError) and error.errno is not None
                 raise EndpointFailed(
                     endpoint.url,
                     error_text(error),
                     connection=unreached and not isinstance(error, ssl.SSLError),
-                    **progress,
+                    verdict=progress["verdict"],
                 ) from None
             raise
 
@@ -333,9 +326,9 @@ class HttpTransport:
             if not select.select([idle.sock], [], [], 0)[0]:
                 return idle
             idle.close()
-        return self.new_connection(endpoint)
+        return self._new_connection(endpoint)
 
-    def new_connection(self, endpoint: Endpoint) -> Connection:
+    def _new_connection(self, endpoint: Endpoint) -> Connection:
         """
         Create a connection object that is not yet connected and is not part of the
         pool.
@@ -359,7 +352,7 @@ class HttpTransport:
     def _send_request(
         self, connection: Connection, endpoint: Endpoint, request: Request
     ) -> HTTPResponse:
-        headers = {"User-Agent": "kvctl", **self.credential_headers(request)}
+        headers = {"User-Agent": "kvctl", **self._credential_headers(request)}
         if request.content_type:
             headers["Content-Type"] = request.content_type
         target = endpoint.prefix + request.target

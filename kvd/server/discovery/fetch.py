@@ -145,8 +145,9 @@ class DiscoveryHttpClient:
             collected = collect_body(response, bytes_max=BYTES_MAX)
             body = await cancellable(collected, _classify_failure)
             if not redirects or response.code not in _REDIRECT_CODES:
+                retry_after = _header_value(response, b"retry-after")
                 return DiscoveryResponse(
-                    response.code, _parse_etcd_index(response), body
+                    response.code, _parse_etcd_index(response), body, retry_after
                 )
             url = urljoin(url, _header_value(response, b"location"))
             scheme, moved = urlsplit(url).scheme, f"discovery: redirected to {url}"

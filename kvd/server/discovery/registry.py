@@ -22,6 +22,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.base.gocompat.strings import printable
 from kvd.errors import ErrorCode
+from kvd.net.client_core import Verdict, classify_response
 from kvd.server.discovery.failures import (
     AlreadyRegistered,
     DiscoveryFailed,
@@ -69,11 +70,13 @@ class DiscoveryResponse:
     An HTTP response from the discovery service.
 
     :ivar index: the ``X-Etcd-Index`` header, or 0 if it is missing.
+    :ivar retry_after: the ``Retry-After`` header, if there is one.
     """
 
     status: int
     index: int
     body: bytes
+    retry_after: str = ""
 
 
 class RequestSender(Protocol):
@@ -191,7 +194,8 @@ def parse_size(text: str) -> int:
 
 def check_available(response: DiscoveryResponse) -> None:
     """Raise ``Unreachable`` if the service's response reports a temporary failure."""
-    if response.status >= 500:
+    verdict = classify_response(response.status, response.body, response.retry_after)
+    if verdict is not Verdict.FINAL:
         words = _sanitize_for_log(_error_text(response))
         raise Unreachable(f"the server returned HTTP status {response.status}: {words}")
 

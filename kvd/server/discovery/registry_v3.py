@@ -27,6 +27,7 @@ from zope.interface import implementer
 
 from kvd.base.reactor import Reactor
 from kvd.config import Config
+from kvd.net.client_core import ErrorKind, error_kind, parse_endpoint, parse_error
 from kvd.net.http_client import connection_pool
 from kvd.net.listeners.listeners import endpoint
 from kvd.net.listeners.tls import read_tls_file
@@ -64,15 +65,15 @@ class RegistryV3:
     def __init__(
         self, config: Config, fetch: DiscoveryHttpClient, clock: IReactorTime
     ) -> None:
-        has_tls = (
+        has_tls = bool(
             config.discovery_cert
             or config.discovery_cacert
             or config.discovery_insecure_skip_tls_verify
             or not config.discovery_insecure_transport
         )
-        scheme = "https://" if has_tls else "http://"
         self._urls: Final = deque(
-            url if "://" in url else scheme + url for url in config.discovery_endpoints
+            parse_endpoint(url, has_tls=has_tls).url
+            for url in config.discovery_endpoints
         )
         self._prefix: Final = posixpath.normpath(
             f"/_etcd/registry/{config.discovery_token}"
@@ -150,10 +151,11 @@ class RegistryV3:
             seconds=REQUEST_SECONDS,
         )
         check_available(response)
-        if response.status == 401 and self._auth_token:
-            raise Unreachable("the authentication token has expired")
         if response.status != 200:
-            if b"authentication is not enabled" in response.body:
+            error = error_kind(*parse_error(response.body))
+            if error is ErrorKind.INVALID_TOKEN and self._user:
+                raise Unreachable("the authentication token is no longer valid")
+            if error is ErrorKind.AUTH_DISABLED:
                 # As in etcd's client, ignore the credentials if the service has
                 # authentication disabled.
                 return kind()

@@ -7,6 +7,7 @@ import re
 from typing import Final
 from urllib.parse import urlsplit
 
+from kvd.net.client_core import parse_endpoint
 from kvd.server.options.option import Option
 from kvd.server.options.values import (
     Boolean,
@@ -155,8 +156,7 @@ class DiscoveryEndpoints(StringList):
     def parse(self, text: str) -> tuple[str, ...]:
         endpoints = super().parse(text)
         for endpoint in endpoints:
-            url = endpoint if "://" in endpoint else f"http://{endpoint}"
-            check_url(url, bind=False)
+            check_url(parse_endpoint(endpoint).url, bind=False)
         return endpoints
 
 

@@ -10,11 +10,11 @@ from typing import NamedTuple
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.documents import to_command_error
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.program import parse
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.transport import EndpointResponse
+from kvd.net.client_core import parse_endpoint
 
 URL = "http://m1:2379"
 

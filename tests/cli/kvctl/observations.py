@@ -6,12 +6,12 @@ import json
 from functools import partial
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.member_survey import MemberStatusCollector
 from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import Observation
+from kvd.net.client_core import parse_endpoint
 
 
 def make_member(name, *, port=1, host="10.0.0.1", **more):

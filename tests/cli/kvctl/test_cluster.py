@@ -7,7 +7,6 @@ import json
 import pytest
 
 from kvd.cli.kvctl.cluster import ENDPOINTS_MAX, Cluster
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import (
     AllEndpointsFailed,
     DeadlineExceeded,
@@ -16,6 +15,8 @@ from kvd.cli.kvctl.errors import (
     NoEndpoints,
 )
 from kvd.cli.kvctl.transport import EndpointResponse, Request
+from kvd.net.client_core import Verdict, parse_endpoint
+from tests.cli.kvctl.fake_transport import make_context, run_command
 
 TOTAL_SECONDS = 5.0
 A, B, C = (f"http://{name}:2379" for name in "abc")
@@ -115,9 +116,11 @@ def test_non_idempotent_request_is_not_retried_on_next_endpoint(transport):
 
 
 def test_non_idempotent_request_fails_over_if_it_was_never_sent(transport):
-    transport.responses = {A: EndpointFailed(A, "refused", sent=False)}
+    transport.responses = {A: EndpointFailed(A, "refused", verdict=Verdict.NOT_APPLIED)}
     assert cluster(transport, A, B).send(Request("PUT", "/x"), once=True).endpoint == B
-    transport.responses[B] = EndpointFailed(B, "refused, too", sent=False)
+    transport.responses[B] = EndpointFailed(
+        B, "refused, too", verdict=Verdict.NOT_APPLIED
+    )
     with pytest.raises(EndpointFailed, match="refused, too"):
         cluster(transport, A, B).send(Request("PUT", "/x"), once=True)
 
@@ -231,3 +234,69 @@ def test_query_aimed_at_one_specific_endpoint_is_sent_without_credentials(transp
     ]
     with pytest.raises(EndpointFailed):
         client.query_endpoint("http://a b", "/health")
+
+
+OVERLOADED = 429, {"code": 8, "message": "etcdserver: too many requests"}
+
+
+def cluster_with_pauses(transport, pauses, *urls):
+    endpoints = [parse_endpoint(url) for url in urls]
+    return Cluster(
+        endpoints,
+        transport,
+        total_seconds=TOTAL_SECONDS,
+        shuffle=list,
+        clock=lambda: sum(pauses),
+        pause=pauses.append,
+    )
+
+
+def test_write_to_an_overloaded_member_backs_off_and_then_fails_over(transport):
+    transport.responses[A], pauses = OVERLOADED, []
+    sender = cluster_with_pauses(transport, pauses, A, B)
+    assert sender.send(Request("POST", "/v3/kv/put"), once=True).endpoint == B
+    assert len(pauses) > 2
+    assert pauses == sorted(pauses)
+    assert sum(pauses) < TOTAL_SECONDS / 2
+
+
+def test_lasting_overload_is_reported_before_the_deadline(transport):
+    transport.responses[A], pauses = OVERLOADED, []
+    with pytest.raises(AllEndpointsFailed, match="too many requests"):
+        cluster_with_pauses(transport, pauses, A).send(Request("GET", "/"))
+    assert sum(pauses) < TOTAL_SECONDS
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        (429, {"code": 8, "message": "etcdserver: mvcc: database space exceeded"}),
+        (404, {"errorCode": 100, "cause": "/rpc not supported for learner"}),
+    ],
+)
+def test_permanent_error_is_not_retried(transport, response):
+    transport.responses[A] = response
+    assert cluster(transport, A, B).send(Request("GET", "/")).status == response[0]
+    assert transport.sent == [A]
+
+
+@pytest.mark.parametrize(
+    ("line", "attempts"),
+    [
+        ("get /a", 2),
+        ("set /a 1", 2),
+        ("update /a 1", 2),
+        ("mk --in-order /a 1", 1),
+        ("set /a 1 --swap-with-value 0", 1),
+        ("set /a 1 --swap-with-index 5", 1),
+        ("setdir /a", 1),
+    ],
+)
+def test_only_idempotent_v2_command_is_repeated_after_a_lost_response(
+    transport, line, attempts
+):
+    transport.responses[A] = EndpointFailed(A, "connection reset")
+    context = make_context(line)
+    context.cluster = cluster(transport, A, B)
+    run_command(context)
+    assert len(transport.sent) == attempts

@@ -1,10 +1,11 @@
-"""Tests that endpoint URLs are parsed as Go and etcdctl parse them."""
+"""Tests for kvctl's endpoint URLs and request paths."""
 
 from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.endpoint import escape_path, parse_endpoint
+from kvd.cli.kvctl.node import escape_path
+from kvd.net.client_core import parse_endpoint
 
 
 @pytest.mark.parametrize(
@@ -18,13 +19,10 @@ from kvd.cli.kvctl.endpoint import escape_path, parse_endpoint
             (url, url, ("http", "fe80::1%eth0", 5))
             for url in ("http://[fe80::1%25eth0]:5", "http://[fe80::1%eth0]:5")
         ),
-        ("http://m1.example.:5", "http://m1.example.:5", ("http", "m1.example", 5)),
+        ("http://m1.example.:5", "http://m1.example.:5", ("http", "m1.example.", 5)),
         ("//h:1", "http://h:1", ("http", "h", 1)),
         ("h", "http://h", ("http", "h", 80)),
-        ("", "http://", ("http", "", 80)),
-        ("http://", "http://", ("http", "", 80)),
-        ("h:1", "h:1", ("h", "", 0)),  # Go treats "h" as the scheme
-        ("ftp://h:1", "ftp://h:1", ("ftp", "h", 1)),
+        ("h:1", "http://h:1", ("http", "h", 1)),
     ],
 )
 def test_endpoint_is_parsed_into_scheme_host_and_port(text, url, place):
@@ -33,26 +31,25 @@ def test_endpoint_is_parsed_into_scheme_host_and_port(text, url, place):
     assert (endpoint.scheme, endpoint.host, endpoint.port) == place
 
 
-_USER = "an endpoint URL must not contain credentials; use --username"
-
-
 @pytest.mark.parametrize(
-    ("text", "problem"),
+    "text",
     [
-        ("127.0.0.1:2", "endpoint 127.0.0.1:2: expected scheme://host:port"),
-        (":1", "endpoint :1: expected scheme://host:port"),
-        ("http://h:x", "endpoint http://h:x: expected scheme://host:port"),
-        ("http://a b", "endpoint http://a b: expected scheme://host:port"),
-        ("http://u:p@h:1", _USER),
-        ("https://u:p@h:1/?q", _USER),
-        ("http://h:1?q", "endpoint http://h:1?q: expected scheme://host:port"),
-        ("http://ü:1", "endpoint http://ü:1: expected scheme://host:port"),
+        ":1",
+        "http://",
+        "ftp://h:1",
+        "http://h:x",
+        "http://h:65537",
+        "http://a b",
+        "http://h:1?q",
+        "http://u:sesame@h:1",
+        "https://u:sesame@h:1/?q",
     ],
 )
-def test_malformed_endpoint_is_rejected(text, problem):
-    with pytest.raises(ValueError) as caught:
-        parse_endpoint(text)
-    assert str(caught.value) == problem
+def test_malformed_endpoint_is_rejected(kvctl, text):
+    status, _, err = kvctl("--endpoints", text, "get", "a")
+    assert status == 1
+    assert "expected http[s]://host:port" in err
+    assert "sesame" not in err
 
 
 def test_endpoint_may_have_a_path_prefix():

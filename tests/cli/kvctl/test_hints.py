@@ -85,14 +85,6 @@ def test_kvd_only_command_explains_why_it_fails_against_etcd(
     assert advice in err
 
 
-def test_v2_endpoint_without_scheme_gets_a_hint():
-    status, err = run_with_stderr("--endpoints", "127.0.0.1:2379", "ls", err=Terminal())
-    assert status == 1
-    assert err.endswith(
-        "hint: v2 endpoints must be URLs, such as http://127.0.0.1:2379\n"
-    )
-
-
 def test_failure_to_reach_the_default_endpoints_suggests_the_endpoints_flag():
     failures = [
         EndpointFailed("http://127.0.0.1:2379", "connection refused"),

@@ -56,14 +56,15 @@ def test_etcdctl_3_flag_and_variable_names_are_accepted(kvctl):
         assert kvctl(*UNREACHABLE, "ls", environ={variable: "/none"}) == missing
 
 
-def test_v3_endpoint_without_a_scheme_uses_https_only_if_tls_files_are_given(
-    kvctl, tmp_path
+@pytest.mark.parametrize(("api", "status"), [("2", 2), ("3", 1)])
+def test_endpoint_without_a_scheme_uses_https_only_if_tls_files_are_given(
+    kvctl, tmp_path, api, status
 ):
     make_certificates([str(tmp_path)])
     ca = ("--cacert", str(tmp_path / "ca.pem"))
     for flags, url in (((), "http://127.0.0.1:1"), (ca, "https://127.0.0.1:1")):
-        result = kvctl("--api", "3", "--endpoints", "127.0.0.1:1", *flags, "get", "a")
-        assert result.status == 1
+        result = kvctl("--api", api, "--endpoints", "127.0.0.1:1", *flags, "get", "a")
+        assert result.status == status
         assert f"{url}: connection refused" in result.err
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
 from kvd.cli.kvctl.transport import (
     HttpTransport,
@@ -12,6 +11,7 @@ from kvd.cli.kvctl.transport import (
     TransportSettings,
     curl_command,
 )
+from kvd.net.client_core import parse_endpoint
 from tests.conformance.misbehaving import EVENT, misbehaving_server
 
 
@@ -43,14 +43,6 @@ def test_debug_output_shows_the_request_as_a_curl_command(body, shown):
     request = Request("PUT", "/v2/keys/a", body)
     line = f"cURL Command: curl -X PUT http://m1:1/v2/keys/a{shown}"
     assert curl_command(parse_endpoint("http://m1:1/"), request) == line
-
-
-def test_port_above_65535_is_rejected():
-    with pytest.raises(EndpointFailed, match="invalid port 65537") as caught:
-        make_transport().send(
-            parse_endpoint("http://127.0.0.1:65537"), Request("GET", "/"), None
-        )
-    assert caught.value.connection
 
 
 def test_debug_output_omits_login_password():

@@ -16,12 +16,12 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
 
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transport import error_text
 from kvd.frontend.checks.certificate_expiry import check_days_left
 from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
 from kvd.net.certificate_names import PARSE_ERRORS, certificate_hosts, display_name
+from kvd.net.client_core import parse_endpoint
 
 _, warning, problem = finding_factories_for_topic("certificates")
 _DAY_SECONDS: Final = 86_400
@@ -179,7 +179,7 @@ def https_urls(urls: Iterable[str]) -> list[str]:
     for url in urls:
         with suppress(ValueError):
             endpoint = parse_endpoint(url)
-            if endpoint.scheme == "https" and endpoint.host:
+            if endpoint.scheme == "https":
                 found[endpoint.url] = None
     return list(found)
 

@@ -15,13 +15,13 @@ from kvd.cli.kvctl.documents import (
     parse_object,
     text_field,
 )
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.gateway import Message
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.transport import Request
 from kvd.cli.kvctl.tree import TreeStyle, style_for_locale, truncate_value
 from kvd.cli.kvctl.v3.keys import print_response
+from kvd.net.client_core import parse_endpoint
 
 _HEADINGS: Final = ("REVISION", "TIME", "ACTION", "BY", "VALUE")
 _UNKNOWN: Final = "-"

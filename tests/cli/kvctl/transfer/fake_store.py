@@ -7,10 +7,10 @@ from threading import Lock
 from urllib.parse import unquote_to_bytes
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.transfer.records import Record
 from kvd.cli.kvctl.transfer.v2_store import encode_with_replacement
 from kvd.cli.kvctl.transport import EndpointResponse
+from kvd.net.client_core import parse_endpoint
 
 
 def v2_record(key, value=None, **others):

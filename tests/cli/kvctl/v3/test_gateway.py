@@ -7,9 +7,9 @@ import json
 import pytest
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
 from kvd.cli.kvctl.gateway import Gateway
+from kvd.net.client_core import parse_endpoint
 from tests.cli.kvctl.fake_transport import FakeTransport
 
 OLD = (401, {"message": "etcdserver: invalid auth token", "code": 16})
