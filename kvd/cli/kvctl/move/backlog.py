@@ -9,16 +9,18 @@ faster than the target responds (``docs/design/import.rst``).
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Any, Final, cast
+from typing import Any, Final, TypeAlias, cast
 
 from twisted.internet.defer import Deferred, DeferredQueue, DeferredSemaphore
 from twisted.python.failure import Failure
 
-from kvd.cli.kvctl.transfer.record_writer import Store
 from kvd.cli.kvctl.transfer.records import Record
+from kvd.cli.kvctl.transfer.v2_store import V2Store
+from kvd.cli.kvctl.transfer.v3_store import V3Store
 from kvd.client import Watch
 from kvd.client.v3 import Watch as V3Watch
 
+Store: TypeAlias = V2Store | V3Store
 _KEYS_MAX: Final = 10_000
 _BYTES_MAX: Final = 16 << 20
 

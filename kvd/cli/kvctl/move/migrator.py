@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 
 from kvd.base.timers import Timers
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
-from kvd.cli.kvctl.move.backlog import Backlog, BacklogReader
+from kvd.cli.kvctl.move.backlog import Backlog, BacklogReader, Store
 from kvd.cli.kvctl.move.comparison import (
     Comparison,
     ProblemKeys,
@@ -25,7 +25,6 @@ from kvd.cli.kvctl.move.comparison import (
 )
 from kvd.cli.kvctl.move.timeline import ReplayedWrite, WriteOrder
 from kvd.cli.kvctl.transfer.clients import run_concurrently
-from kvd.cli.kvctl.transfer.record_writer import Store
 from kvd.cli.kvctl.transfer.records import Record
 from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store
 from kvd.client import (

@@ -14,31 +14,20 @@ from kvd.client import Client, ClientError, RequestRejected, Unauthorized
 from kvd.client.retries import is_no_response_error
 from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import PermissionDenied
+from kvd.net.client_core import ErrorKind, error_kind
 
 P = ParamSpec("P")
 T = TypeVar("T")
 KeyFilter: TypeAlias = Sequence[bytes] | None
 """A sorted list of keys to read, or None to read all keys."""
-MARKER: Final = "kvctl-move"
-"""
-The key that marks a cluster as the target of an unfinished migration.
-
-Its value is the source's cluster ID. The marker allows an interrupted migration to
-resume, and its absence protects a live cluster from being overwritten.
-"""
 Reporter = Callable[[str], object]
 _REQUESTS_MAX: Final = 16
 _REPORT_INTERVAL_SECONDS: Final = 10.0
 # The error text with which kvd rejects an import request until all members have been
 # upgraded to support imports.
 _TOO_OLD: Final = "not capable"
-_TRANSIENT_ERRORS: Final = ("database space exceeded", "too many requests")
-"""
-Errors that are retried, because waiting or an operator can resolve them.
-
-They are matched by message, because the permanent error "request too large" has the
-same status.
-"""
+_TRANSIENT_ERRORS: Final = (ErrorKind.NO_SPACE, ErrorKind.OVERLOADED)
+"""Errors that are retried, because waiting or an operator can resolve them."""
 
 
 @attrs.define
@@ -74,7 +63,7 @@ class ClusterClients:
 
     def _should_retry(self, problem: ClientError) -> bool:
         message = problem.message if isinstance(problem, RequestRejected) else ""
-        is_transient = any(text in message for text in _TRANSIENT_ERRORS)
+        is_transient = error_kind(message) in _TRANSIENT_ERRORS
         if not is_transient and not is_no_response_error(problem):
             return False
         now = self.v3.clock.seconds()

@@ -6,41 +6,26 @@ import os
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import lru_cache
 from typing import TYPE_CHECKING, BinaryIO, Final
-
-import attrs
 
 from kvd.cli.kvctl.errors import (
     SERVER_ERROR,
     ClusterError,
     CommandError,
     InvalidResponse,
-    V2Disabled,
+    KeysApiError,
     etcdctl_error,
 )
-from kvd.cli.kvctl.gateway import ERROR, as_bytes
+from kvd.cli.kvctl.gateway import ERROR, connect_gateway, translate_errors
 from kvd.cli.kvctl.other_api import warn_about_unexported_keys
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transfer.blocking_clients import (
-    connect_cluster,
-    iterate_blocking,
-    make_blocking_clients,
-    run_blocking,
-)
-from kvd.cli.kvctl.transfer.clients import ClusterClients
+from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace, V3Keyspace
 from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
-from kvd.cli.kvctl.transfer.v2_store import V2Store
-from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.transport import error_text
-from kvd.client import ClientError
-from kvd.client.v3 import prefix as keys_of
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
-LEASES_MAX: Final = 100_000
-"""Maximum number of lease TTLs that an export caches to avoid repeated queries."""
 _PROGRESS_EVERY_RECORDS: Final = 1000
 
 Write = Callable[[bytes], object]
@@ -54,9 +39,9 @@ def run(context: Context) -> None:
         header, records = _read_export(context)
         with _open_output(context, path) as write:
             count, lossy = _write_records(context, write, header, records)
-    except (ClusterError, ClientError) as error:
-        is_invalid = isinstance(error, InvalidResponse)
-        if is_invalid and not is_v3 and not isinstance(error, V2Disabled):
+    except (ClusterError, KeysApiError) as error:
+        # Its subclasses stand for responses that could be read.
+        if type(error) is InvalidResponse and not is_v3:
             hint = "kvctl: try --piecewise, which reads one directory per request"
             raise CommandError(f"{error}\n{hint}", SERVER_ERROR) from None
         raise etcdctl_error(error, ERROR if is_v3 else SERVER_ERROR) from None
@@ -77,56 +62,20 @@ def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
     Return the export's header and a lazy iterator over the selected keys.
 
     :raises ClusterError: if no endpoint responds. The iterator may raise it too.
-    :raises ClientError: if the cluster rejects a request.
+    :raises KeysApiError: if the cluster rejects a request.
     """
-    api, prefix, piecewise = (
-        context.string_flag("api"),
-        context.string_flag("prefix"),
-        False,
-    )
-    cluster, auth = connect_cluster(context)
-    if api == "3":
-        clients, first = make_blocking_clients(cluster, auth), as_bytes(prefix)
-        # Get the current revision with a read inside the prefix, since the user may
-        # lack permission for other keys.
-        index = run_blocking(
-            clients.send(clients.v3.range, keys_of(first), limit=1)
-        ).revision
-        store = V3Store(clients, LeaseMirror(clients, clients), first, index)
-        records = with_lease_ttls(clients, iterate_blocking(store.records()))
+    prefix = context.string_flag("prefix")
+    if context.string_flag("api") == "3":
+        gateway = connect_gateway(context)
+        cluster = gateway.cluster
+        with translate_errors():
+            export = V3Keyspace(gateway).export(prefix)
     else:
-        prefix, piecewise = normalize_prefix(prefix), context.is_set("piecewise")
-        clients = make_blocking_clients(cluster, seconds=context.duration_flag("wait"))
-        request = clients.send(
-            clients.v2.get, prefix, recursive=not piecewise, quorum=True
-        )
-        found = run_blocking(request)
-        index, top = found.etcd_index, None if piecewise else found.node
-        tree = V2Store(clients, prefix, piecewise, implied=False, ages=False)
-        records = iterate_blocking(tree.records(top=top))
+        cluster, prefix = context.cluster, normalize_prefix(prefix)
+        keyspace = V2Keyspace(cluster, context.duration_flag("wait"))
+        export = keyspace.export(prefix, piecewise=context.is_set("piecewise"))
     warn_about_unexported_keys(context, cluster, prefix)
-    return Header(prefix=prefix, index=index, piecewise=piecewise, api=api), records
-
-
-def with_lease_ttls(
-    clients: ClusterClients, records: Iterator[Record]
-) -> Iterator[Record]:
-    """
-    Add the lease's remaining TTL to each key that has one, and skip keys whose lease
-    has expired.
-    """
-
-    @lru_cache(LEASES_MAX)
-    def remaining_ttl(lease_id: int) -> int:
-        """Return a lease's remaining seconds, or 0 or less if it has expired."""
-        request = clients.call("lease/timetolive", ID=lease_id)
-        return int(run_blocking(request).get("TTL", 0))
-
-    for record in records:
-        if not record.lease:
-            yield record
-        elif (ttl := remaining_ttl(record.lease)) > 0:
-            yield attrs.evolve(record, ttl=ttl)
+    return export
 
 
 def normalize_prefix(text: str) -> str:

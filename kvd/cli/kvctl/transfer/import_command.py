@@ -12,11 +12,8 @@ from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, CommandError, etcdctl_error
+from kvd.cli.kvctl.gateway import connect_gateway, translate_errors
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transfer.blocking_clients import (
-    connect_cluster,
-    make_blocking_clients,
-)
 from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from kvd.cli.kvctl.transfer.import_file import (
     InvalidExportFile,
@@ -25,10 +22,9 @@ from kvd.cli.kvctl.transfer.import_file import (
     validate_file,
 )
 from kvd.cli.kvctl.transfer.import_run import ImportRun, ImportStopped
-from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter, Store
+from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace, V3Keyspace
+from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, Keyspace, RecordWriter
 from kvd.cli.kvctl.transfer.records import Header
-from kvd.cli.kvctl.transfer.v2_store import V2Store
-from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.transport import error_text
 
 if TYPE_CHECKING:
@@ -98,24 +94,27 @@ def _make_writer(
 
     :raises CommandError: if the cluster is unreachable or the prefix is invalid.
     """
-    cluster, auth = connect_cluster(context)
+    gateway = None
+    if header.api == "3":
+        gateway = connect_gateway(context)
+        with translate_errors():
+            gateway.authenticate()
+    cluster = gateway.cluster if gateway else context.cluster
 
-    def connect_store() -> Store:
-        """
-        Create the cluster client for one thread, with its own random endpoint order.
-        """
-        own = copy(cluster)
-        own.reshuffle()
-        clients = make_blocking_clients(own, auth)
-        if header.api == "2":
-            return V2Store(clients)
-        return V3Store(clients, LeaseMirror(clients, clients))
+    def connect_keyspace() -> Keyspace:
+        """Create the client for one thread, with its own random endpoint order."""
+        own_cluster, own_gateway = copy(cluster), copy(gateway)
+        own_cluster.reshuffle()
+        if own_gateway is None:
+            return V2Keyspace(own_cluster)
+        own_gateway.cluster = own_cluster
+        return V3Keyspace(own_gateway)
 
     prefix = context.string_flag("prefix")
     if prefix and header.api == "2":
         prefix = normalize_prefix(prefix)
     return RecordWriter(
-        connect_store,
+        connect_keyspace,
         header,
         prefix or header.prefix,
         on_conflict,

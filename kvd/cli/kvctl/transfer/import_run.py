@@ -11,9 +11,10 @@ from typing import Final
 
 import attrs
 
+from kvd.cli.kvctl.documents import ErrorResponse
+from kvd.cli.kvctl.errors import KeysApiError
 from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Record
-from kvd.client import ClientError
 
 NOTES_MAX: Final = 20
 # The number of records per thread that are submitted to the thread pool at once.
@@ -103,7 +104,7 @@ class ImportRun:
             key = self._writer.target_key(record).decode(errors="surrogateescape")
             location = f"line {number}: {key}"
             error = CancelledError() if future.cancelled() else future.exception()
-            if isinstance(error, ClientError):
+            if isinstance(error, KeysApiError | ErrorResponse):
                 error = ImportStopped(f"{location}: {error}")
             elif error is None:
                 outcome = future.result()

@@ -10,14 +10,13 @@ from typing import TypeAlias
 
 import attrs
 
+from kvd.cli.kvctl.errors import KeysApiError
 from kvd.cli.kvctl.gateway import as_bytes
-from kvd.cli.kvctl.transfer.blocking_clients import run_blocking
-from kvd.cli.kvctl.transfer.records import Header, Record
-from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_with_replacement
-from kvd.cli.kvctl.transfer.v3_store import V3Store
-from kvd.client import NotADirectory, NotAFile
+from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace, V3Keyspace
+from kvd.cli.kvctl.transfer.records import Header, Record, encode_with_replacement
+from kvd.errors import ErrorCode
 
-Store: TypeAlias = V2Store | V3Store
+Keyspace: TypeAlias = V2Keyspace | V3Keyspace
 
 
 class ImportOutcome(Enum):
@@ -36,7 +35,7 @@ class RecordWriter:
     """
     Writes an export file's records to a cluster. It is thread-safe.
 
-    :param connect: creates the store for one thread.
+    :param connect: creates the keyspace for one thread.
     :param prefix: replaces the exported prefix in each key.
     :param otherwise: the outcome for a key that exists with other content:
         ``REPLACED``, ``SKIPPED`` or ``CONFLICT``.
@@ -44,7 +43,7 @@ class RecordWriter:
     :param dry: True to determine the outcomes without writing.
     """
 
-    _connect: Callable[[], Store]
+    _connect: Callable[[], Keyspace]
     _header: Header
     _prefix: str
     _otherwise: ImportOutcome
@@ -63,47 +62,48 @@ class RecordWriter:
         """
         Write one record.
 
-        :raises ClientError: if the cluster rejects it for a reason other than a
+        :raises KeysApiError: if the v2 API rejects it for a reason other than a
             conflict.
-        :raises ClusterError: if no endpoint responds.
+        :raises ClusterError: for any other rejection, or if no endpoint responds.
         """
         if record.lossy and not self._lossy:
             return ImportOutcome.LEFT_OUT
-        if not hasattr(self._thread_local, "store"):
-            self._thread_local.store = self._connect()
+        if not hasattr(self._thread_local, "keyspace"):
+            self._thread_local.keyspace = self._connect()
         moved = attrs.evolve(
             record, key=self.target_key(record), lease=self._target_lease_id(record)
         )
-        return run_blocking(self._put(self._thread_local.store, moved))
+        return self._put(self._thread_local.keyspace, moved)
 
-    async def _put(self, store: Store, record: Record) -> ImportOutcome:
+    def _put(self, keyspace: Keyspace, record: Record) -> ImportOutcome:
         try:
-            existing = await (
-                store.find(record.key) if self._dry else store.create(record)
+            existing = (
+                keyspace.find(record.key) if self._dry else keyspace.create(record)
             )
             if existing is None:
                 return ImportOutcome.CREATED
-            if await self._has_same_content(store, record, existing):
+            if self._has_same_content(keyspace, record, existing):
                 return ImportOutcome.UNCHANGED
             # Never delete a directory in order to write a key in its place.
             may_replace = existing.key != record.key + b"/"
             if self._otherwise is ImportOutcome.REPLACED and may_replace:
                 if not self._dry:
-                    await store.replace(record, existing)
+                    keyspace.replace(record, existing)
                 return ImportOutcome.REPLACED
         # These errors count as conflicts: a directory was just created at this key, or
         # a parent of the key is not a directory.
-        except (NotAFile, NotADirectory):
-            pass
+        except KeysApiError as error:
+            if error.code not in {ErrorCode.NOT_A_FILE, ErrorCode.NOT_A_DIRECTORY}:
+                raise
         is_skipped = self._otherwise is ImportOutcome.SKIPPED
         return ImportOutcome.SKIPPED if is_skipped else ImportOutcome.CONFLICT
 
-    async def _has_same_content(
-        self, store: Store, record: Record, existing: Record
+    def _has_same_content(
+        self, keyspace: Keyspace, record: Record, existing: Record
     ) -> bool:
         if (record.key, record.is_permanent) != (existing.key, existing.is_permanent):
             return False
-        if not existing.lossy or not isinstance(store, V2Store):
+        if not existing.lossy or not isinstance(keyspace, V2Keyspace):
             return record.value == existing.value
         value = record.value or b""
         if (
@@ -113,7 +113,7 @@ class RecordWriter:
             return False
         # The v2 API replaces invalid UTF-8 in its responses, so the value that was read
         # may be inexact. Let the server compare the stored bytes instead.
-        return self._dry or not value or await store.has_value(record)
+        return self._dry or not value or keyspace.has_value(record)
 
     def _target_lease_id(self, record: Record) -> int:
         """

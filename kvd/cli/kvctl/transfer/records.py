@@ -22,7 +22,7 @@ import base64
 import binascii
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -36,6 +36,15 @@ REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
 LINE_BYTES_MAX: Final = 64 << 20
 TTL_TOLERANCE_SECONDS: Final = 2
 """Remaining TTLs within this many seconds count as equal, to allow for latency."""
+MARKER: Final = "kvctl-move"
+"""
+The key that marks a cluster as the target of an unfinished migration.
+
+Its value is the source's cluster ID. The marker allows an interrupted migration to
+resume, and its absence protects a live cluster from being overwritten.
+"""
+_PAGE_KEYS_MAX: Final = 2000
+_PAGE_BYTES: Final = 1 << 20
 _TTL_MAX: Final = 2**63 - 1
 _INDEX = "index"
 _DIRECTORIES = "directory"
@@ -305,3 +314,26 @@ def _parse_number(document: Mapping[str, object], name: str) -> int:
     if type(number) is not int or not 0 <= number <= _TTL_MAX:
         raise MalformedLine(f'the "{name}" field must be a non-negative integer')
     return number
+
+
+def encode_with_replacement(text: str) -> bytes:
+    """
+    Encode text as the v2 API would return it, replacing lone surrogates with U+FFFD.
+    """
+    return re.sub("[\ud800-\udfff]", REPLACEMENT, text).encode()
+
+
+def record_of_v2_node(
+    name: str, text: str, is_dir: bool, ttl: int | None, revisions: Revisions
+) -> Record:
+    """Build the record of a key or directory that the v2 API has returned."""
+    key = encode_with_replacement(f"{name}/" if is_dir else name)
+    value = encode_with_replacement(text)
+    lossy = any(REPLACEMENT.encode() in data for data in (key, value))
+    return Record(key, value, ttl=ttl, lossy=lossy, revisions=revisions)
+
+
+def next_page_limit(page: Sequence[Record]) -> int:
+    """Return how many v3 keys to request next, for a response of about 1 MiB."""
+    size = sum(len(record.key) + len(record.value or b"") for record in page)
+    return max(1, min(_PAGE_KEYS_MAX, len(page) * _PAGE_BYTES // size))

@@ -1,29 +1,31 @@
-"""Reads and writes a v2 key tree for export, import and migration."""
+"""Reads and writes a v2 key tree for a migration."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import attrs
 
 from kvd.cli.kvctl.transfer.clients import (
-    MARKER,
     ClusterClients,
     KeyFilter,
     run_concurrently,
     try_import,
 )
-from kvd.cli.kvctl.transfer.records import REPLACEMENT, Record, Revisions
+from kvd.cli.kvctl.transfer.records import (
+    MARKER,
+    REPLACEMENT,
+    Record,
+    Revisions,
+    encode_with_replacement,
+    record_of_v2_node,
+)
 from kvd.client import (
     BadResponse,
-    CompareFailed,
     Event,
     EventIndexCleared,
-    KeyExists,
     KeyNotFound,
     Node,
     NotADirectory,
@@ -36,7 +38,6 @@ from kvd.client.keys import Text
 # The v2 key that marks a cluster as a migration's target. The leading underscore hides
 # it from listings.
 _MARKER = f"/_{MARKER}"
-_REPLACED: Final = REPLACEMENT.encode()
 _Write: TypeAlias = Callable[..., Awaitable[Response]]
 
 
@@ -47,10 +48,6 @@ class V2Store:
 
     :cvar history_length: number of events that a server keeps by default.
     :param top: the root, or another key without a trailing slash.
-    :param piecewise: True to read one directory per request.
-    :param implied: True to also yield directories that exist only because they contain
-        keys.
-    :param ages: True to reduce each TTL by the time since it was read from the server.
     :ivar size: number of keys that the current scan has found so far.
     """
 
@@ -59,9 +56,6 @@ class V2Store:
 
     _clients: ClusterClients
     _top: str = "/"
-    _piecewise: bool = False
-    _implied: bool = True
-    _ages: bool = True
     size: int = attrs.field(default=0, init=False)
 
     @property
@@ -122,9 +116,7 @@ class V2Store:
     async def count(self) -> int:
         return 0
 
-    async def records(
-        self, _: KeyFilter = None, top: Node | None = None
-    ) -> AsyncIterator[Record]:
+    async def records(self, _: KeyFilter = None) -> AsyncIterator[Record]:
         """
         Yield the tree's records, using as few requests as the response size limit
         allows.
@@ -132,17 +124,15 @@ class V2Store:
         Children are sorted by key, with a trailing slash for directories. This yields
         all keys in byte order, the same order as the v3 API. Expired nodes that the
         server has not deleted yet are skipped, with their descendants.
-
-        :param top: the store's top node, if it has already been read recursively.
         """
         self.size = 0
-        now = self._clients.v3.clock.seconds if self._ages else float
+        now = self._clients.v3.clock.seconds
         # A stack of (node, whether its descendants are loaded, time when it was read).
-        stack = [(top or Node(self._top, dir=True), top is not None, now())]
+        stack = [(Node(self._top, dir=True), False, now())]
         while stack:
             node, is_recursive, read = stack.pop()
             if node.dir and not is_recursive:
-                found = await self._read(node.key, is_recursive=not self._piecewise)
+                found = await self._read(node.key, is_recursive=True)
                 read = now()
                 if found is not None:
                     node, is_recursive = found
@@ -155,8 +145,7 @@ class V2Store:
             ttl = (node.ttl or 0) - int(now() - read) if node.expiration else None
             if ttl is not None and ttl <= 0:
                 continue
-            is_implied = bool(node.nodes) and not node.expiration
-            if node.key != "/" and (self._implied or not is_implied):
+            if node.key != "/":
                 yield attrs.evolve(_node_to_record(node), ttl=ttl)
             children = sorted(node.nodes, key=_key_bytes, reverse=True)
             stack.extend((child, is_recursive, read) for child in children)
@@ -254,14 +243,10 @@ class V2Store:
         if modified > created and not self.is_directory(record):
             # Try an update first, because unlike a set it keeps the key's createdIndex.
             with suppress(KeyNotFound):
-                await self._send_record(
-                    record, self._clients.v2.update, self._clients.v2.set_dir
-                )
+                await self._send_record(record, self._clients.v2.update)
                 return
         try:
-            await self._send_record(
-                record, self._clients.v2.set, self._clients.v2.set_dir
-            )
+            await self._send_record(record, self._clients.v2.set)
         except NotAFile:
             if not record.key.endswith(b"/"):
                 raise
@@ -271,61 +256,18 @@ class V2Store:
                 # let the next comparison recreate it.
                 await self._delete_key(record.key)
 
-    async def _send_record(
-        self, record: Record, to_key: _Write, to_directory: _Write
-    ) -> None:
-        """
-        Write a record to the cluster with the client method ``to_key``, or with
-        ``to_directory`` if the record is a directory.
-        """
+    async def _send_record(self, record: Record, to_key: _Write) -> None:
+        """Write a directory, or write a key with the client method ``to_key``."""
         # Use a TTL of at least 1 second, because 0 would mean no expiry.
         ttl = None if record.ttl is None else max(1, record.ttl)
         if record.key.endswith(b"/"):
-            await self._clients.send(to_directory, record.key, ttl=ttl)
+            await self._clients.send(self._clients.v2.set_dir, record.key, ttl=ttl)
         else:
             await self._clients.send(to_key, record.key, record.value, ttl=ttl)
 
     async def _delete_key(self, key: Text) -> None:
         with suppress(KeyNotFound):
             await self._clients.send(self._clients.v2.delete, key, recursive=True)
-
-    async def create(self, record: Record) -> Record | None:
-        """
-        Create a key and return None, or return the existing record if there is one.
-        """
-        client = self._clients.v2
-        try:
-            await self._send_record(record, client.create, client.mkdir)
-        # The create failed because the key exists, so return its record. If it was
-        # deleted meanwhile, retry the create.
-        except KeyExists:
-            return await self.find(record.key) or await self.create(record)
-        return None
-
-    async def replace(self, record: Record, existing: Record) -> None:
-        """
-        Overwrite an existing key. An existing directory keeps its contents.
-
-        :raises NotAFile: if a directory was created at that key in the meantime.
-        """
-        client = self._clients.v2
-        is_kept = existing.key == record.key
-        to_directory = client.update_dir if is_kept else client.set_dir
-        await self._send_record(record, client.set, to_directory)
-
-    async def has_value(self, record: Record) -> bool:
-        """
-        Return whether a key has exactly this value, by compare-and-swap to the same
-        value.
-
-        Unlike a read, this works for values that are not valid UTF-8.
-        """
-        swap = partial(self._clients.v2.compare_and_swap, prev_value=record.value)
-        try:
-            await self._send_record(record, swap, swap)
-        except CompareFailed:
-            return False
-        return True
 
 
 class V2AsV3Store(V2Store):
@@ -336,10 +278,8 @@ class V2AsV3Store(V2Store):
     deleted when its v2 key is deleted.
     """
 
-    async def records(
-        self, _: KeyFilter = None, top: Node | None = None
-    ) -> AsyncIterator[Record]:
-        async for record in super().records(top=top):
+    async def records(self, _: KeyFilter = None) -> AsyncIterator[Record]:
+        async for record in super().records():
             if not record.key.endswith(b"/"):
                 yield attrs.evolve(record, ttl=None)
 
@@ -359,21 +299,12 @@ class V2AsV3Store(V2Store):
         return index, tuple(attrs.evolve(record, ttl=None) for record in keys)
 
 
-def encode_with_replacement(text: str) -> bytes:
-    """
-    Encode text as the v2 API would return it, replacing lone surrogates with U+FFFD.
-    """
-    return re.sub("[\ud800-\udfff]", REPLACEMENT, text).encode()
-
-
 def _key_bytes(node: Node) -> bytes:
     """Return a node's key as bytes, with a trailing slash for a directory."""
     return encode_with_replacement(node.key) + (b"/" if node.dir else b"")
 
 
 def _node_to_record(node: Node) -> Record:
-    key, value = _key_bytes(node), encode_with_replacement(node.value or "")
     ttl = node.ttl if node.expiration else None
-    lossy = _REPLACED in key or _REPLACED in value
     revisions = Revisions(node.created_index, node.modified_index)
-    return Record(key, value, ttl=ttl, lossy=lossy, revisions=revisions)
+    return record_of_v2_node(node.key, node.value or "", node.dir, ttl, revisions)

@@ -1,23 +1,22 @@
-"""Reads and writes v3 keys and their leases for export, import and migration."""
+"""Reads and writes v3 keys and their leases for a migration."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.cli.kvctl.transfer.clients import (
-    MARKER,
     ClusterClients,
     KeyFilter,
     create_if_absent,
     run_concurrently,
     try_import,
 )
-from kvd.cli.kvctl.transfer.records import Record, Revisions
+from kvd.cli.kvctl.transfer.records import MARKER, Record, Revisions, next_page_limit
 from kvd.client import BadResponse
 from kvd.client.v3 import (
     Changes,
@@ -31,13 +30,10 @@ from kvd.client.v3 import (
     Put,
     TxnResult,
     Watch,
-    absent,
     prefix,
 )
 
 T = TypeVar("T")
-_PAGE_MAX: Final = 2000
-_PAGE_BYTES: Final = 1 << 20
 _KEYS_PER_TXN: Final = 20
 """
 How many keys to read in one transaction. It is small, because values can be large.
@@ -79,16 +75,15 @@ class LeaseMirror:
             [item for item in ids if not self.is_mirrored(item)], self.grant
         )
 
-    async def grant(self, lease_id: int, ttl: int | None = None) -> None:
+    async def grant(self, lease_id: int) -> None:
         """
         Grant a lease on the target, unless it is already mirrored.
 
-        :param ttl: defaults to the granted TTL on the source. Nothing is granted if the
-            lease has expired there.
+        Nothing is granted if the lease has expired on the source.
         """
         if self.is_mirrored(lease_id):
             return
-        if ttl is None and not (ttl := await self.source_ttl(lease_id)):
+        if not (ttl := await self.source_ttl(lease_id)):
             return
         is_new = await create_if_absent(
             self._target.call("lease/grant", ID=lease_id, TTL=ttl)
@@ -140,8 +135,6 @@ class V3Store:
         counted.
     :cvar history_length: number of revisions that :meth:`compact` cannot discard.
     :param leases: mirrors the keys' leases when this store is a target.
-    :param revision: the revision to read at. With 0, each page is read at the latest
-        revision, so that a compaction cannot abort the scan.
     :ivar size: total number of keys in the current scan.
     """
 
@@ -152,7 +145,6 @@ class V3Store:
     _clients: ClusterClients
     _leases: LeaseMirror
     _first: bytes = b""
-    _revision: int = 0
     size: int = attrs.field(default=0, init=False)
 
     @property
@@ -231,14 +223,14 @@ class V3Store:
         while True:
             page = await reading
             self.size = self.size or page.count
+            records = [_kv_to_record(kv) for kv in page.kvs]
             if page.more:  # Prefetch the next page of keys while this one is processed.
                 keys = Interval(page.kvs[-1].key + b"\0", keys.end)
-                size = sum(len(kv.key) + len(kv.value) for kv in page.kvs)
-                limit = max(1, min(_PAGE_MAX, len(page.kvs) * _PAGE_BYTES // size))
+                limit = next_page_limit(records)
                 reading = Deferred.fromCoroutine(self._read_page(keys, limit))
-            for kv in page.kvs:
-                if kv.key != self._marker_key:
-                    yield _kv_to_record(kv)
+            for record in records:
+                if record.key != self._marker_key:
+                    yield record
             if not page.more:
                 return
 
@@ -247,16 +239,12 @@ class V3Store:
         while True:
             try:
                 return await self._clients.send(
-                    self._clients.v3.range, keys, limit=limit, revision=self._revision
+                    self._clients.v3.range, keys, limit=limit
                 )
             except BadResponse:
                 if limit == 1:
                     raise
                 limit = max(1, limit // 8)
-
-    async def find(self, key: bytes) -> Record | None:
-        """Read one key, or return None if it does not exist."""
-        return await anext(self.records([key]), None)
 
     async def read_keys(self, keys: Sequence[bytes]) -> list[Record]:
         """Read the given keys, skipping those that do not exist."""
@@ -317,26 +305,8 @@ class V3Store:
         if kvs:
             await self._clients.call("kvd/import", kvs=kvs)
 
-    async def create(self, record: Record) -> Record | None:
-        """
-        Create a key and return None, or return the existing record if there is one.
-        """
-        when, otherwise = [absent(record.key)], [Get(record.key)]
-        done = await self._write((record,), when=when, otherwise=otherwise)
-        return None if done.succeeded else _kv_to_record(done.results[0].kvs[0])
-
-    async def replace(self, record: Record, _: Record) -> None:
-        """Overwrite an existing key."""
-        await self._write((record,))
-
-    async def _write(
-        self, records: tuple[Record, ...], **condition: Sequence[Any]
-    ) -> TxnResult:
-        """
-        Put or delete the records in one transaction.
-
-        :param condition: additional arguments for the transaction.
-        """
+    async def _write(self, records: tuple[Record, ...]) -> TxnResult:
+        """Put or delete the records in one transaction."""
 
         async def send(writable: Sequence[Record]) -> TxnResult:
             operations = [
@@ -346,7 +316,7 @@ class V3Store:
                 for item in writable
             ]
             return await self._clients.send(
-                self._clients.v3.txn, then=operations, idempotent=True, **condition
+                self._clients.v3.txn, then=operations, idempotent=True
             )
 
         return await self._write_with_leases(records, send)
@@ -361,12 +331,10 @@ class V3Store:
 
         Records whose lease has expired are left out.
         """
-        leased = {item.lease: item.ttl for item in records if item.value is not None}
+        leased = {item.lease for item in records if item.value is not None}
         tries = 0
         while True:
-            await run_concurrently(
-                leased.items(), lambda lease: self._leases.grant(*lease)
-            )
+            await run_concurrently(leased, self._leases.grant)
             writable = [
                 item for item in records if self._leases.is_mirrored(item.lease)
             ]

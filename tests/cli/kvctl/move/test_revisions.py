@@ -13,7 +13,8 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move import migration
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
-from kvd.cli.kvctl.transfer.clients import MARKER, try_import
+from kvd.cli.kvctl.transfer.clients import try_import
+from kvd.cli.kvctl.transfer.records import MARKER
 from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store, V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected

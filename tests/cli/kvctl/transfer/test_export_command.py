@@ -32,7 +32,7 @@ TREE = get_response(
     ],
 )
 NOT_FOUND = (404, {"errorCode": 100, "message": "Key not found", "index": 7})
-RECURSIVE = "recursive=true&quorum=true"
+RECURSIVE = "quorum=true&recursive=true"
 
 
 def keys(out):
@@ -70,10 +70,9 @@ def test_directory_by_directory_export_sends_no_recursive_requests():
         dir=True, nodes=[{"key": "/a", "dir": True}, {"key": "/g", "dir": True}]
     )
     inside = get_response(key="/a", dir=True, nodes=[{"key": "/a/b", "value": "1"}])
-    result = run("export - --piecewise", top, top, inside, NOT_FOUND)
+    result = run("export - --piecewise", top, inside, NOT_FOUND)
     assert [target for _, target, _ in result.sent] == [
-        "/v2/keys/?quorum=true",
-        "/v2/keys/?quorum=true",
+        "/v2/keys/?quorum=true&recursive=false",
         "/v2/keys/a?quorum=true",
         "/v2/keys/g?quorum=true",
     ]
@@ -96,7 +95,7 @@ def test_failed_export_leaves_old_file_unchanged(tmp_path):
     file.write_text("old")
     top = get_response(dir=True, nodes=[{"key": "/a", "dir": True}])
     gone = EndpointFailed("http://m1:2379", "connection refused")
-    result = run(f"export --piecewise {file}", top, top, gone)
+    result = run(f"export --piecewise {file}", top, gone)
     assert result.status == 4
     assert "connection refused" in result.err
     assert file.read_text() == "old"

@@ -6,9 +6,9 @@ from concurrent.futures import Executor, Future
 
 import pytest
 
+from kvd.cli.kvctl.documents import ErrorResponse
 from kvd.cli.kvctl.transfer.import_run import NOTES_MAX, ImportRun, ImportStopped
 from kvd.cli.kvctl.transfer.record_writer import ImportOutcome
-from kvd.client import RequestRejected
 from tests.cli.kvctl.transfer.fake_store import v2_record
 
 
@@ -132,7 +132,7 @@ def test_import_without_stop_at_conflict_counts_conflicts_and_lists_the_first_fe
 def test_rejected_record_stops_import_with_line_number():
     def put(record):
         if record.key == b"/3":
-            raise RequestRejected(413, "too large")
+            raise ErrorResponse("413: too large", 413)
         return ImportOutcome.CREATED
 
     import_run = make_import_run(put)

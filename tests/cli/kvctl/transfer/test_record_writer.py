@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.errors import InvalidResponse
-from kvd.cli.kvctl.transfer.blocking_clients import make_blocking_clients
+from kvd.cli.kvctl.documents import ErrorResponse
+from kvd.cli.kvctl.errors import InvalidResponse, KeysApiError
+from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace
 from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
-from kvd.cli.kvctl.transfer.records import Header
-from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_with_replacement
-from kvd.client import ClientError
+from kvd.cli.kvctl.transfer.records import Header, encode_with_replacement
 from tests.cli.kvctl.transfer.fake_store import (
     FakeStore,
     error_response,
@@ -31,7 +30,7 @@ def make_writer(
 ):
     header = Header(prefix=source, index=1)
     return RecordWriter(
-        lambda: V2Store(make_blocking_clients(store.cluster())),
+        lambda: V2Keyspace(store.cluster()),
         header,
         destination,
         otherwise,
@@ -174,15 +173,13 @@ def test_rejected_write_raises_an_error_with_the_message_from_the_server(
     store, response, words
 ):
     store.next = [response]
-    with pytest.raises(ClientError, match=words):
+    with pytest.raises((KeysApiError, ErrorResponse), match=words):
         make_writer(store).put(v2_record("/a", b"1"))
 
 
 def test_empty_http_response_to_an_import_write_raises_invalid_response(store):
     store.next = [make_response(200, b"")]
-    with pytest.raises(
-        InvalidResponse, match="probably not valid etcd cluster endpoint"
-    ):
+    with pytest.raises(InvalidResponse, match="response body is empty"):
         make_writer(store).put(v2_record("/a", b"1"))
 
 

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from kvd.cli.kvctl.transfer.blocking_clients import (
-    iterate_blocking,
-    make_blocking_clients,
-)
-from kvd.cli.kvctl.transfer.v2_store import V2Store
-from kvd.client import Node
+from kvd.cli.kvctl.node import Node
+from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace
 from tests.cli.kvctl import fake_transport
 from tests.cli.kvctl.transfer.fake_store import v2_record
 
@@ -15,31 +11,29 @@ NOT_FOUND = (404, {"errorCode": 100, "message": "Key not found", "index": 7})
 
 
 def leaf(key, value="v", *, ttl=None):
-    return Node(key, value, expiration=ttl and "2030", ttl=ttl)
+    return Node(key, False, value, None, expiration=ttl and "2030", ttl=ttl)
 
 
 def directory(key, *nodes, ttl=None):
     end = None if ttl is None else "2030"
-    return Node(key, dir=True, nodes=nodes, expiration=end, ttl=ttl)
+    return Node(key, True, "", nodes, expiration=end, ttl=ttl)
 
 
 def root(*nodes):
-    return directory("/", *nodes)
+    return directory("", *nodes)
 
 
-def make_store(*responses, **options):
+def make_store(*responses):
     """
     Return a store with scripted responses, and the list that records its requests.
     """
     context = fake_transport.make_context("export -", *responses)
-    return V2Store(
-        make_blocking_clients(context.cluster), implied=False, **options
-    ), context.transport.sent
+    return V2Keyspace(context.cluster), context.transport.sent
 
 
 def export_records(top):
     store, _ = make_store()
-    return list(iterate_blocking(store.records(top=top)))
+    return list(store.walk(top, piecewise=False))
 
 
 def read_piecewise(*responses):
@@ -50,8 +44,8 @@ def read_piecewise(*responses):
         item if isinstance(item, tuple) else {"action": "get", "node": item}
         for item in responses
     ]
-    store, requested = make_store(*nodes, piecewise=True)
-    records = list(iterate_blocking(store.records()))
+    store, requested = make_store(*nodes)
+    records = list(store.export("/", piecewise=True)[1])
     return records, [target.partition("?")[0] for _, target, _ in requested]
 
 
@@ -86,7 +80,7 @@ def test_empty_value_is_exported():
 
 def test_expired_nodes_and_their_descendants_are_skipped():
     tree = root(
-        Node("/late", "v", expiration="2030", ttl=0),
+        Node("/late", False, "v", None, expiration="2030", ttl=0),
         leaf("/later", ttl=-1),
         directory("/gone", leaf("/gone/x"), ttl=0),
         leaf("/here"),

@@ -7,9 +7,10 @@ import json
 
 import pytest
 
+from kvd.cli.kvctl.documents import ErrorResponse
 from kvd.cli.kvctl.errors import ClusterError, EndpointFailed
-from kvd.cli.kvctl.transfer import export_command
-from kvd.cli.kvctl.transfer.blocking_clients import make_blocking_clients
+from kvd.cli.kvctl.gateway import Gateway
+from kvd.cli.kvctl.transfer import keyspaces
 from kvd.cli.kvctl.transfer.import_file import InvalidExportFile, validate_file
 from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import (
@@ -20,8 +21,6 @@ from kvd.cli.kvctl.transfer.records import (
     decode,
     encode,
 )
-from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
-from kvd.client import RequestRejected
 from tests.cli.kvctl import fake_transport
 
 HEADER = Header(prefix="/a", index=7, api="3")
@@ -38,8 +37,7 @@ def make_writer(*responses):
     Return a writer that imports under ``/b``, and the list that records its requests.
     """
     context = fake_transport.make_context("import -", *responses)
-    side = make_blocking_clients(context.cluster)
-    store = V3Store(side, LeaseMirror(side, side))
+    store = keyspaces.V3Keyspace(Gateway(context.cluster, None))
     return RecordWriter(
         lambda: store, HEADER, "/b", ImportOutcome.CONFLICT
     ), context.transport.sent
@@ -74,25 +72,20 @@ def test_export_caches_lease_ttls_up_to_a_limit(monkeypatch):
     ]
     header = {"header": {"revision": "9"}}
     for leases_max, asked_for in ((2, [7, 8]), (1, [7, 8, 7])):
-        monkeypatch.setattr(export_command, "LEASES_MAX", leases_max)
+        monkeypatch.setattr(keyspaces, "LEASES_MAX", leases_max)
         responses = [{"TTL": "5"}, {"TTL": "-1"}, {"TTL": "4"}][: len(asked_for)]
         context = fake_transport.make_context(
             "export -", header | {"kvs": leased}, *responses
         )
-        side = make_blocking_clients(context.cluster)
-        store = V3Store(side, LeaseMirror(side, side), b"/a", 9)
-        records = export_command.with_lease_ttls(
-            side, export_command.iterate_blocking(store.records())
-        )
+        _, records = keyspaces.V3Keyspace(Gateway(context.cluster, None)).export("/a")
         assert {item.lease for item in records} == {7}
         bodies = [json.loads(body) for _, _, body in context.transport.sent]
-        assert bodies[0]["revision"] == 9
         assert [item["ID"] for item in bodies[1:]] == asked_for
 
 
 def test_rejection_or_connection_failure_stops_v3_import():
     record = Record(b"/a/1", b"")
-    with pytest.raises(RequestRejected, match="no space"):
+    with pytest.raises(ErrorResponse, match="no space"):
         make_writer(error_response("no space"))[0].put(record)
     with pytest.raises(ClusterError, match="refused"):
         make_writer(EndpointFailed("http://m1", "refused"))[0].put(record)
@@ -119,3 +112,15 @@ def test_importing_a_v2_export_as_v3_or_the_reverse_suggests_the_right_api_flag(
         file = io.BytesIO(encode(header) + encode(EndMarker(0)))
         with pytest.raises(InvalidExportFile, match=f"kvctl --api {other} import"):
             validate_file(file, api)
+
+
+def test_export_reads_all_pages_at_the_revision_of_the_first():
+    pages = [
+        {"header": {"revision": revision}, "kvs": [{"key": key}], "more": revision < 11}
+        for revision, key in ((9, "YQ=="), (10, "Yg=="), (11, "Yw=="))
+    ]
+    context = fake_transport.make_context("export -", *pages)
+    header, records = keyspaces.V3Keyspace(Gateway(context.cluster, None)).export("")
+    assert (header.index, [item.key for item in records]) == (9, [b"a", b"b", b"c"])
+    later = [json.loads(body) for _, _, body in context.transport.sent[1:]]
+    assert [(it["key"], it["revision"]) for it in later] == [("YQA=", 9), ("YgA=", 9)]
