@@ -17,10 +17,10 @@ from twisted.internet.task import deferLater
 from kvd.base.timers import Timers
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move.backlog import Store
+from kvd.cli.kvctl.move.clients import Reporter
 from kvd.cli.kvctl.move.migrator import PADDING_MAX, REVISION_MARGIN, StoreMigrator
+from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.progress import ProgressCallback
-from kvd.cli.kvctl.transfer.clients import Reporter
-from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 
 _TICK_SECONDS: Final = 0.5
 _REPORT_INTERVAL_SECONDS: Final = 5.0

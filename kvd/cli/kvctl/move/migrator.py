@@ -17,6 +17,7 @@ from twisted.internet.task import deferLater
 from kvd.base.timers import Timers
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
 from kvd.cli.kvctl.move.backlog import Backlog, BacklogReader, Store
+from kvd.cli.kvctl.move.clients import run_concurrently
 from kvd.cli.kvctl.move.comparison import (
     Comparison,
     ProblemKeys,
@@ -24,9 +25,8 @@ from kvd.cli.kvctl.move.comparison import (
     join_by_key,
 )
 from kvd.cli.kvctl.move.timeline import ReplayedWrite, WriteOrder
-from kvd.cli.kvctl.transfer.clients import run_concurrently
+from kvd.cli.kvctl.move.v2_store import V2AsV3Store
 from kvd.cli.kvctl.transfer.records import Record
-from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store
 from kvd.client import (
     ClientError,
     Closed,

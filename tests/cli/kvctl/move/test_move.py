@@ -11,11 +11,11 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.move.clients import ClusterClients
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
-from kvd.cli.kvctl.transfer.clients import ClusterClients
-from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store
-from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
+from kvd.cli.kvctl.move.v2_store import V2AsV3Store
+from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.client import Limits, RequestRejected
 from kvd.client.v3 import Delete, Put
 from kvd.testing.disk import SimulatedDisk

@@ -11,12 +11,12 @@ from twisted.internet.task import deferLater
 
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move import migration
+from kvd.cli.kvctl.move.clients import try_import
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
-from kvd.cli.kvctl.transfer.clients import try_import
+from kvd.cli.kvctl.move.v2_store import V2AsV3Store, V2Store
+from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.transfer.records import MARKER
-from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store, V2Store
-from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected
 from kvd.client.v3 import Compacted, Put, prefix
 from tests.cli.kvctl.move.test_move import slow_down_reads

@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.cli.kvctl.transfer.clients import (
+from kvd.cli.kvctl.move.clients import (
     ClusterClients,
     KeyFilter,
     create_if_absent,

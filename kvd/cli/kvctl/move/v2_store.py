@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 import attrs
 
-from kvd.cli.kvctl.transfer.clients import (
+from kvd.cli.kvctl.move.clients import (
     ClusterClients,
     KeyFilter,
     run_concurrently,
