@@ -237,7 +237,7 @@ def _parse_response(body: bytes, status: int) -> Message:
     document = parse_object(body, _convert_int64_strings)
     if status != 200 or "error" in document:
         reason, code = parse_error(body)
-        raise ErrorResponse(reason, status, code)
+        raise ErrorResponse(text_field(document, "message") or reason, status, code)
     response: Message = document.get("result", document)
     return response
 

@@ -22,6 +22,7 @@ from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.net.client_core import Endpoint, Verdict
+from kvd.net.keepalive import enable_keepalive
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
@@ -31,11 +32,6 @@ A ``Connection`` header option that tells the member to treat kvctl's TLS client
 certificate as the caller's identity, rather than a proxy's.
 
 This copies a constant in :mod:`kvd.net.http.headers`, which is slow to import.
-"""
-
-KEEPALIVE_SECONDS: Final = 30
-"""
-Idle time before TCP keepalive probes start, so that a watch detects a dead member.
 """
 
 _READ_BYTES: Final = 1 << 20
@@ -132,7 +128,7 @@ class Connection(HTTPConnection):
             address = endpoint.host, endpoint.port
             self.sock = socket.create_connection(address, self.timeout)
             self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._enable_keepalive()
+            enable_keepalive(self.sock)
         if self._tls is not None:
             self.sock = self._tls.wrap_socket(
                 self.sock, server_hostname=self._server_name
@@ -144,14 +140,6 @@ class Connection(HTTPConnection):
         self.timeout = seconds
         if self._connected is not None:
             self._connected.settimeout(seconds)
-
-    def _enable_keepalive(self) -> None:
-        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
-            if hasattr(socket, name):
-                self.sock.setsockopt(
-                    socket.IPPROTO_TCP, getattr(socket, name), KEEPALIVE_SECONDS
-                )
 
 
 def error_text(error: Exception) -> str:

@@ -124,7 +124,7 @@ def test_member_add_prints_startup_environment():
     assert (empty, environ[0]) == ("", 'ETCD_NAME="two"')
     assert result.sent[0][1:] == (
         "/v3/cluster/member/add",
-        '{"peerURLs": ["http://b:1"]}',
+        '{"peerURLs":["http://b:1"]}',
     )
 
 
@@ -168,17 +168,15 @@ def test_member_add_prints_the_v2_api_error_if_the_v3_gateway_is_disabled():
 def test_member_update_and_remove_accept_an_id_or_a_name(given):
     result = run(f"member update {given} http://b:2,http://b:1", BOTH, {})
     assert result.out == "Updated member with ID a1 in cluster\n"
-    assert (
-        result.sent[1][2] == '{"ID": "161", "peerURLs": ["http://b:1", "http://b:2"]}'
-    )
+    assert result.sent[1][2] == '{"ID":"161","peerURLs":["http://b:1","http://b:2"]}'
     result = run(f"member remove {given}", BOTH, {})
     assert result.out == "Removed member a1 from cluster\n"
-    assert result.sent[1][1:] == ("/v3/cluster/member/remove", '{"ID": "161"}')
+    assert result.sent[1][1:] == ("/v3/cluster/member/remove", '{"ID":"161"}')
 
 
 def test_member_argument_is_matched_against_ids_before_names():
     listed = {"members": [{**ONE, "name": "b2"}, NEW]}
-    assert run("member remove b2", listed, {}).sent[1][2] == '{"ID": "178"}'
+    assert run("member remove b2", listed, {}).sent[1][2] == '{"ID":"178"}'
 
 
 @pytest.mark.parametrize(

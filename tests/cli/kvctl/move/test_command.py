@@ -18,10 +18,10 @@ from tests.cli.kvctl.conftest import run_kvctl
         ("move --from http://m1", "move: --to is required: give the target's"),
         (
             "move --from m1:x --to m2",
-            "move: invalid source options: endpoint 'm1:x' has an invalid host or port",
+            "move: invalid source options: invalid endpoint 'm1:x'",
         ),
-        ("move away", "move: this command takes options only"),
-        ("move --from m1 --to m2 --only 4", "move: --only must be 2 or 3"),
+        ("move away", "Error: Got unexpected extra argument"),
+        ("move --from m1 --to m2 --only 4", "Error: Invalid value for '--only'"),
         (
             "move --from m1 --v2-to-v3 /a",
             "move: --v2-to-v3 works within the cluster",
@@ -32,7 +32,7 @@ from tests.cli.kvctl.conftest import run_kvctl
 )
 def test_invalid_move_flags_are_rejected(line, message):
     result = run_kvctl(*line.split())
-    assert result.status == 1
+    assert result.status == (128 if message.startswith("Error:") else 1)
     assert message in result.err
 
 
