@@ -4,7 +4,8 @@ A daily job that runs on only one host, although every host has it in its cronta
     0 3 * * *  python cron_job.py http://kvd-1:2379 http://kvd-2:2379 http://kvd-3:2379
 
 The lock keeps two runs from overlapping. The date of the last run stops a host whose
-cron starts late, after the lock was released again.
+cron starts late, after the lock was released again. If the cluster is unreachable, the
+job fails with NoResponse, so that cron reports it.
 """
 
 import sys

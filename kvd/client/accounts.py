@@ -19,11 +19,13 @@ from kvd.client.parsers import (
     parse_user,
     parse_users,
 )
+from kvd.client.validation import checked
 from kvd.client.values import Role, User
 
 _AUTH_ENABLE_PATH = "/v2/auth/enable"
 
 
+@checked
 class Auth:
     """
     Manages v2 users, roles and authentication. Available as ``client.auth``.

@@ -15,6 +15,7 @@ import logging
 import os
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable
 from functools import cache
 from typing import Any, Final, Generic, TypeVar, cast
@@ -41,6 +42,9 @@ from kvd.client.retries import Retries
 T = TypeVar("T")
 
 _LOG_LEVELS: Final = {"info": logging.INFO, "warn": logging.WARNING}
+# Start at most this many calls in one reactor iteration, so that a burst of thousands
+# does not delay renewals.
+_BATCH_MAX: Final = 50
 
 
 class ReactorThread:
@@ -58,6 +62,8 @@ class ReactorThread:
         self._pid = os.getpid()
         self._thread = threading.Thread(target=self._run, name="kvd", daemon=True)
         self._unstarted = threading.Lock()
+        self._submitted: deque[Callable[[], object]] = deque()
+        self._is_batch_scheduled = False
 
     @property
     def is_inherited(self) -> bool:
@@ -77,9 +83,27 @@ class ReactorThread:
         """
         if self.is_inherited or sys.is_finalizing():
             return
-        self.reactor.callFromThread(function)
+        self._submitted.append(function)
+        if not self._is_batch_scheduled:
+            self.reactor.callFromThread(self._on_submitted)
         if self._unstarted.acquire(blocking=False):
             self._thread.start()
+
+    def _on_submitted(self) -> None:
+        if not self._is_batch_scheduled:
+            self._run_batch()
+
+    def _run_batch(self) -> None:
+        # Only this thread writes the flag. It does so before it looks at the queue, so
+        # a caller that saw the flag set has its function noticed here.
+        self._is_batch_scheduled = False
+        try:
+            for _ in range(min(len(self._submitted), _BATCH_MAX)):
+                self._submitted.popleft()()
+        finally:
+            if self._submitted:
+                self._is_batch_scheduled = True
+                self.reactor.callLater(0, self._run_batch)
 
     def _run(self) -> None:
         globalLogPublisher.addObserver(cast(ILogObserver, self._forward_log))
@@ -183,8 +207,6 @@ class Call(Generic[T]):
 
         :raises RuntimeError: the caller would wait forever.
         """
-        if self._timeout is not None and not self._timeout >= 0:
-            raise ValueError(f"timeout must be None or at least 0, not {self._timeout}")
         if sys.is_finalizing():
             raise Closed("the interpreter is exiting")
         if self._session.thread.is_current:

@@ -21,6 +21,7 @@ from kvd.client.keys import (
     build_get_request,
     build_import_request,
     build_write_request,
+    key_url_path,
 )
 from kvd.client.parsers import (
     expect_success,
@@ -32,6 +33,7 @@ from kvd.client.parsers import (
     parse_version,
 )
 from kvd.client.retries import Backoff
+from kvd.client.validation import checked
 from kvd.client.values import Member, Node, Response, Version
 from kvd.client.watch import Watch
 
@@ -40,6 +42,7 @@ T = TypeVar("T")
 _MEMBERS_PATH: Final = "/v2/members"
 
 
+@checked
 class Client(ClusterClient):
     """
     A client for the v2 API of a kvd or etcd cluster.
@@ -324,6 +327,7 @@ class Client(ClusterClient):
         :param relist: what to do if the watch falls behind the event history. If true,
             deliver a :class:`Relisted`. If false, fail with :class:`EventIndexCleared`.
         """
+        key_url_path(key)  # Reject an invalid key now.
         return Watch(
             failover=self._failover,
             clock=self.clock,
@@ -412,6 +416,7 @@ def _compare_condition_fields(
     return {"prevValue": prev_value, "prevIndex": prev_index}
 
 
+@checked
 class Members:
     """
     Manages the cluster's membership. Available as ``client.members``.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import copy
 from math import inf
-from typing import Any, ClassVar, Self, cast
+from typing import Any, ClassVar, Self
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -20,7 +20,9 @@ from kvd.client.http_transport import HttpClientLike, HttpTransport, Request
 from kvd.client.limits import Limits
 from kvd.client.renewal import renewal_options
 from kvd.client.retries import Retries
+from kvd.client.timeouts import Timeouts
 from kvd.client.tls import TLS
+from kvd.client.validation import checked
 from kvd.client.values import Member
 
 
@@ -28,6 +30,7 @@ def _limits_or_default(limits: Limits | None) -> Limits:
     return limits or Limits()
 
 
+@checked
 @attrs.define(eq=False, repr=False, slots=False)
 class ClusterClient:
     """
@@ -56,8 +59,12 @@ class ClusterClient:
     )
 
     def __attrs_post_init__(self) -> None:
-        if isinstance(cast(object, self._auth), str):
-            raise TypeError("auth must be a (user, password) tuple, not a string")
+        if not hasattr(self._reactor, "callLater"):
+            raise TypeError(
+                "reactor must be a Twisted reactor; see also kvd.client.sync"
+            )
+        if self._sends_password and self._auth and ":" in self._auth[0]:
+            raise ValueError("a v2 user name must not contain a colon (RFC 7617)")
         self.clock: IReactorTime = self._reactor
         self._transport = HttpTransport(
             reactor=self._reactor,
@@ -76,9 +83,14 @@ class ClusterClient:
             limits=self._limits,
             observe=self._observe,
         )
+        self.timeouts = Timeouts(self._failover, self.retries, self._limits)
         self._synced_seconds = -inf
         # Attributes for each ``Request``. They are typed as Any because they vary.
         self._request_options: dict[str, Any] = {}
+
+    def __repr__(self) -> str:
+        state = " closed" if self._failover.closed else ""
+        return f"<{type(self).__name__} {', '.join(self.endpoints)}{state}>"
 
     def for_renewal(self, ttl: int) -> Self:
         """
@@ -86,8 +98,16 @@ class ClusterClient:
 
         :meta private:
         """
+        return self.with_options(**renewal_options(ttl))
+
+    def with_options(self, **options: object) -> Self:
+        """
+        Return a view of this client whose requests have the given attributes.
+
+        :meta private:
+        """
         view = copy(self)
-        view._request_options, view._sync_seconds = renewal_options(ttl), None  # noqa: SLF001
+        view._request_options, view._sync_seconds = options, None  # noqa: SLF001
         return view
 
     @property

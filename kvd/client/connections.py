@@ -42,19 +42,12 @@ from kvd.client.private_reactor import PrivateReactor
 from kvd.client.tls import ClientTlsPolicy
 from kvd.net.client_core import Endpoint
 from kvd.net.http_client import BytesProducer, connection_pool
+from kvd.net.keepalive import enable_keepalive
 
 # The minimum connection timeout for each IP address of a host.
 _CONNECT_SECONDS_MIN: Final = 0.5
 # A connection that responded this recently survives the failure of another one.
 _TRUSTED_SECONDS: Final = 2.0
-# The kernel closes a dead connection after 19 seconds. macOS has TCP_KEEPALIVE in place
-# of TCP_KEEPIDLE.
-_KEEPALIVE_OPTIONS: Final = {
-    "TCP_KEEPIDLE": 10,
-    "TCP_KEEPALIVE": 10,
-    "TCP_KEEPINTVL": 3,
-    "TCP_KEEPCNT": 3,
-}
 
 
 @attrs.define(eq=False, repr=False)
@@ -188,16 +181,11 @@ class Connection:
         transport = cast(Any, protocol).transport
         self._transport = transport.transport if target.secure else transport
         if ISystemHandle.providedBy(self._transport):
-            _enable_keepalive(cast(socket.socket, self._transport.getHandle()))
+            handle = cast(socket.socket, self._transport.getHandle())
+            # The kernel closes a dead connection after 19 seconds.
+            with suppress(OSError):
+                enable_keepalive(handle, idle_seconds=10, interval_seconds=3, probes=3)
         return protocol
-
-
-def _enable_keepalive(handle: socket.socket) -> None:
-    with suppress(OSError):
-        handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in _KEEPALIVE_OPTIONS.items():
-            if hasattr(socket, name):
-                handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 @implementer(IResolutionReceiver)

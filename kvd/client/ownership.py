@@ -196,3 +196,7 @@ class Held(Ownership):
     @property
     def key(self) -> str:
         return self._renewal.key
+
+    def __repr__(self) -> str:
+        state = self.peek_loss() or "held"
+        return f"<{type(self).__name__} {self.key!r} token={self.token}: {state}>"

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import re
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -27,7 +28,8 @@ from typing import (
 )
 
 import attrs
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.python.failure import Failure
 
 from kvd.client import recipes, v3
 from kvd.client.background import Call, ClientSession, reactor_thread
@@ -37,6 +39,7 @@ from kvd.client.ownership import Ownership, Waiters, run_shielded
 from kvd.client.stream import Stream
 from kvd.client.tls import TLS
 from kvd.client.v3.messages import Keys
+from kvd.client.validation import check_timeout, checked
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -74,14 +77,25 @@ def copy_signature(
     """
     Give a wrapper the name and signature of the Twisted method or class that it wraps.
 
-    The wrapper's docstring links to the original.
+    The wrapper's docstring is the original's summary and fields, with a link to it.
 
     :param returns: the result type. By default, it is that of the method's Deferred.
     """
     package = "v3" if ".v3." in original.__module__ else "recipes"
     role = "class" if isinstance(original, type) else "meth"
     wrapper.__name__ = original.__name__
-    wrapper.__doc__ = f"See :{role}:`kvd.client.{package}.{original.__qualname__}`."
+    summary, *paragraphs = (inspect.getdoc(original) or "").split("\n\n")
+    summary = summary.replace("fire with", "return").replace("Fire with", "Return")
+    summary = summary.replace("Fire as soon as", "Wait until")
+    summary = summary.partition(" Cancel the Deferred")[0]
+    link = f"See :{role}:`kvd.client.{package}.{original.__qualname__}`."
+    fields = [text for text in paragraphs if text.startswith((":param", ":raises"))]
+    # Sphinx would look for the original's short names in the wrapper's module.
+    text = re.sub(r":\w+:`~?(.*?)`", r"``\1``", "\n\n".join([summary, *fields]))
+    text = re.sub(
+        r":raises (?!\w+Error)(\w+):", rf":raises kvd.client.{package}.\1:", text
+    )
+    wrapper.__doc__ = f"{text}\n\n{link}"
     twisted = inspect.signature(original)
     parameters = list(inspect.signature(wrapper).parameters.values())
     if parameters[-1].kind is inspect.Parameter.VAR_KEYWORD:
@@ -108,6 +122,9 @@ class Proxy(Generic[X]):
     def _twisted_object(self) -> X:
         raise NotImplementedError
 
+    def __repr__(self) -> str:
+        return repr(self._twisted_object)
+
     def _prepare_request(
         self, method: Callable[..., Deferred[T]], /, *args: object, **kwargs: object
     ) -> Call[T]:
@@ -117,9 +134,22 @@ class Proxy(Generic[X]):
         )
 
     def _prepare_wait(
+        self,
+        method: Callable[[X], Deferred[T]],
+        timeout: float | None,
+        *,
+        writes: bool = False,
+    ) -> Call[T]:
+        """Prepare a reactor-thread call that waits for the cluster or other clients."""
+        check_timeout(timeout)
+        session, start = self._session, partial(method, self._twisted_object)
+        limit = session.client.timeouts.limit_wait
+        return Call(session, lambda: limit(start, timeout, writes=writes), True)
+
+    def _prepare_notification(
         self, method: Callable[[X], Deferred[T]], timeout: float | None
     ) -> Call[T]:
-        """Prepare a reactor-thread call that may wait indefinitely, as for a lock."""
+        """Prepare a reactor-thread call that waits for an event, such as a loss."""
         return Call(self._session, partial(method, self._twisted_object), True, timeout)
 
     def _prepare_acquisition(
@@ -134,11 +164,14 @@ class Proxy(Generic[X]):
         session, target = self._session, self._twisted_object
 
         def start() -> Deferred[R]:
-            return method(target).addCallback(partial(kind, session))
+            limit = session.client.timeouts.limit_wait
+            pending = limit(partial(method, target), timeout, writes=False)
+            return pending.addCallback(partial(kind, session))
 
-        return Call(session, start, True, timeout, Resource._dispose_in_background)  # noqa: SLF001
+        return Call(session, start, True, None, Resource._dispose_in_background)  # noqa: SLF001
 
 
+@checked
 class BaseClient(Proxy[v3.Client]):
     """
     The base of the blocking and asyncio clients, with a Twisted client per process.
@@ -154,10 +187,9 @@ class BaseClient(Proxy[v3.Client]):
         limits: Limits | None = None,
         sync_seconds: float | None = None,
     ) -> None:
-        self._limits = limits or Limits()
         self._make_client = partial(
             v3.Client,
-            endpoints=endpoints,
+            endpoints=tuple(endpoints),
             tls=tls,
             auth=auth,
             namespace=namespace,
@@ -193,7 +225,7 @@ class BaseClient(Proxy[v3.Client]):
         return Call(session, lambda: run_shielded(session.close()))
 
     def _prepare_page_reads(
-        self, keys: Keys, page: int
+        self, keys: Keys, page: int, timeout: float | None
     ) -> Iterator[Call[v3.Listing | None]]:
         """
         Yield one reactor-thread call for each page of a range scan.
@@ -201,7 +233,7 @@ class BaseClient(Proxy[v3.Client]):
         The call after the last page returns None.
         """
         session = self._session
-        pages = session.client.pages(keys, page)
+        pages = session.client.pages(keys, page, timeout)
 
         async def read_next_page() -> v3.Listing | None:
             return await anext(pages, None)
@@ -220,19 +252,7 @@ class BaseClient(Proxy[v3.Client]):
         lock = recipes.Lock(
             self._twisted_object, path, ttl=ttl, margin_seconds=margin_seconds
         )
-        if timeout != 0:
-            return self._prepare_acquisition(kind, lambda _: lock.acquire(), timeout)
-
-        def require_acquired(held: recipes.Held | None) -> recipes.Held:
-            if held is None:
-                raise TimeoutError(f"another client holds the lock {path!r}")
-            return held
-
-        return self._prepare_acquisition(
-            kind,
-            lambda _: lock.try_acquire().addCallback(require_acquired),
-            self._limits.request_seconds,
-        )
+        return self._prepare_acquisition(kind, lambda _: lock.acquire(), timeout)
 
     def _prepare_config_watch(
         self,
@@ -253,14 +273,14 @@ class Recipe(Proxy[X]):
     """
     A proxy for a recipe, such as a queue, that keeps all its state in the cluster.
 
-    Each method call creates its own Twisted recipe object, so threads and forked
-    processes share none.
+    Each process has its own Twisted recipe object.
     """
 
     def __init__(self, client: BaseClient, make: Callable[[v3.Client], X]) -> None:
         self._client = client
         self._make = make
-        make(client._twisted_object)  # noqa: SLF001 -- This validates the arguments.
+        # Create the Twisted recipe now, so that invalid arguments raise here.
+        self._made = {self._session: make(self._session.client)}
 
     @property
     def _session(self) -> ClientSession:
@@ -268,7 +288,10 @@ class Recipe(Proxy[X]):
 
     @property
     def _twisted_object(self) -> X:
-        return self._make(self._session.client)
+        session = self._session
+        if session not in self._made:
+            self._made[session] = self._make(session.client)
+        return self._made[session]
 
 
 def recipe_factory(
@@ -293,15 +316,21 @@ class Resource(Proxy[X]):
         self._owner = session
         self._object = target
 
+    def __repr__(self) -> str:
+        return repr(self._object)
+
     @property
     def _session(self) -> ClientSession:
         return self._owner
 
     @property
     def _twisted_object(self) -> X:
+        self._require_same_process()
+        return self._object
+
+    def _require_same_process(self) -> None:
         if self._owner.thread.is_inherited:
             raise RuntimeError(f"cannot use this {type(self).__name__}: {_INHERITED}")
-        return self._object
 
     @staticmethod
     def _dispose(target: X) -> Deferred[None] | None:
@@ -388,11 +417,22 @@ class BaseHeldLock(BaseOwnership[Held]):
         self._is_released_on_purpose = True
         return method
 
+    def _confirm_acquired(self, *arguments: object) -> bool:
+        """Implement ``acquire()``, which users of other libraries call by habit."""
+        self._begin_with_block()
+        if arguments:
+            self._dispose_in_background()
+            raise TypeError(
+                "acquire() takes no arguments, because lock() does the waiting; "
+                "use client.lock(path, timeout=...)"
+            )
+        return True
+
     def _begin_with_block(self) -> None:
         # Allow only one ``with`` block per acquisition, because two blocks that shared
         # one would not exclude each other.
         if self._is_entered or self._is_released_on_purpose:
-            raise RuntimeError("acquire the lock again for each 'with' block")
+            raise RuntimeError("call lock() again for each 'with' block or acquire()")
         self._is_entered = True
         if (lost := self._error_if_lock_lost()) is not None:
             self._dispose_in_background()
@@ -437,20 +477,65 @@ class AutoClosingResource(Resource[X]):
         target.close()
 
 
+@attrs.define(eq=False, repr=False)
+class _StreamReader(Generic[T]):
+    """
+    Reads a stream in the reactor thread, for callers that may give up at any moment.
+
+    A read continues after its caller has timed out. Otherwise a caller that polls with
+    a short timeout could cancel every read before it completes.
+
+    :ivar unread: the results that no caller has taken yet.
+    """
+
+    _stream: Stream[T]
+    unread: deque[T | Failure] = attrs.field(factory=deque)
+    _waiters: Waiters[None] = attrs.field(factory=Waiters)
+    _is_reading: bool = False
+
+    async def next(self) -> T:
+        while not self.unread:
+            arrival = self._waiters.add()
+            if not self._is_reading:
+                self._is_reading = True
+                maybeDeferred(self._stream.next).addBoth(self._on_result)
+            await arrival
+        result = self.unread.popleft()
+        if isinstance(result, Failure):
+            result.raiseException()
+        return result
+
+    def _on_result(self, result: T | Failure) -> None:
+        self._is_reading = False
+        self.unread.append(result)
+        self._waiters.fire(None)
+
+
 class BaseStream(AutoClosingResource[Stream[T]]):
     def __init__(self, session: ClientSession, target: Stream[T]) -> None:
         super().__init__(session, target)
-        # Items that arrived just as their caller timed out or was canceled, kept for
-        # the next call. Only the reactor thread uses this queue.
-        self._unread: deque[T] = deque()
+        self._reader = _StreamReader(target)
+
+    @property
+    def is_stale(self) -> bool:
+        """True if items may be overdue; see :attr:`kvd.client.v3.Watch.is_stale`."""
+        return self._twisted_object.is_stale
 
     def _prepare_next_item(self, timeout: float | None) -> Call[T]:
-        stream, unread = self._twisted_object, self._unread
+        self._require_same_process()
+        reader = self._reader
 
         def start() -> Deferred[T]:
-            return succeed(unread.popleft()) if unread else stream.next()
+            return Deferred.fromCoroutine(reader.next())
 
-        return Call(self._session, start, True, timeout, unread.appendleft)
+        return Call(self._session, start, True, timeout, reader.unread.appendleft)
+
+
+def start_subscription(
+    subscription: recipes.Subscription,
+) -> Deferred[recipes.Subscription]:
+    """Start a subscription, so that it receives every message from now on."""
+    return subscription.start().addCallback(lambda _: subscription)
 
 
 @attrs.define(eq=False, repr=False)
@@ -461,6 +546,9 @@ class WatchedDirectory(Generic[Live]):
     changes: int = 0
     waiters: Waiters[None] = attrs.field(factory=Waiters)
     is_closed: bool = False
+
+    def __repr__(self) -> str:
+        return repr(self.directory)
 
     def on_change(self, *_: object) -> None:
         """
@@ -504,6 +592,10 @@ class _SnapshotStream(Stream[T]):
     _read: Callable[[], T]
     _seen: int = -1
 
+    @property
+    def is_stale(self) -> bool:
+        return bool(self._watched.directory.is_stale)
+
     def next(self) -> Deferred[T]:
         return self._until_closed(self._next_snapshot())
 
@@ -526,6 +618,11 @@ class BaseWatchedDirectory(AutoClosingResource[WatchedDirectory[Live]]):
         return self._twisted_object.directory.age_seconds
 
     @property
+    def is_stale(self) -> bool:
+        """True if the data may be old; see :attr:`kvd.client.v3.Watch.is_stale`."""
+        return self._twisted_object.directory.is_stale
+
+    @property
     def problem(self) -> ClientError | None:
         """The error that currently prevents updates from the cluster, or None."""
         return self._twisted_object.directory.problem
@@ -543,6 +640,17 @@ class BaseInstances(BaseWatchedDirectory[recipes.Instances]):
     def now(self) -> tuple[recipes.Instance, ...]:
         """The service's current instances, sorted by ID."""
         return self._twisted_object.directory.now
+
+    def __iter__(self) -> Iterator[recipes.Instance]:
+        return iter(self.now)
+
+    def pick(self) -> recipes.Instance:
+        """
+        Return the next instance in round-robin order, without sending a request.
+
+        :raises kvd.client.recipes.NoInstance: no instance is registered.
+        """
+        return self._twisted_object.directory.pick()
 
 
 class BaseConfig(BaseWatchedDirectory[recipes.ConfigWatcher[T]], Mapping[str, T]):

@@ -13,11 +13,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from kvd.client.errors import Closed
+from kvd.client.validation import checked
 
 Item = TypeVar("Item")
 T = TypeVar("T")
 
 
+@checked
 @attrs.define(eq=False, repr=False)
 class Stream(Generic[Item]):
     """
@@ -32,6 +34,14 @@ class Stream(Generic[Item]):
     # The Deferreds of the calls that are in progress, such as next(), so that close()
     # can cancel them. They are typed as Any because their results differ.
     _running: set[Deferred[Any]] = attrs.field(factory=set, init=False)
+
+    def __repr__(self) -> str:
+        return f"<{'closed' if self._is_closed() else 'open'} {self._noun}>"
+
+    @property
+    def is_stale(self) -> bool:
+        """True if items may be overdue; see :attr:`kvd.client.v3.Watch.is_stale`."""
+        raise NotImplementedError
 
     def next(self) -> Deferred[Item]:
         """

@@ -2,9 +2,12 @@
 A blocking client for the v3 API of kvd and etcd, for scripts and threaded programs.
 
 Conditions, operations and results are in :mod:`kvd.client.v3`, and the general errors
-are in :mod:`kvd.client`. A method with a ``timeout`` waits for at most that many
-seconds, and then raises :exc:`TimeoutError`. With None, it waits indefinitely, even
-while the cluster is unreachable.
+are in :mod:`kvd.client`.
+
+A ``timeout`` is in seconds. When it expires, :exc:`TimeoutError` means that the call
+was waiting for another client or an event. :exc:`~kvd.client.NoResponse` (for a write,
+:exc:`~kvd.client.OutcomeUnknown`) means that it was waiting for the cluster. Recipes
+try once with 0. With None they wait indefinitely, even through an outage.
 
 .. versionadded:: 1.1
 """
@@ -18,6 +21,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
+    Never,
     ParamSpec,
     Self,
     TypeVar,
@@ -32,6 +36,7 @@ from kvd.client.background import Call
 from kvd.client.errors import Closed
 from kvd.client.proxies import MethodWithTimeout, WatchOptions
 from kvd.client.v3.messages import Keys
+from kvd.client.validation import checked
 
 __all__ = [
     "Client",
@@ -49,6 +54,9 @@ __all__ = [
     "Registration",
     "Instances",
     "Config",
+    "Topic",
+    "Subscription",
+    "DurableSubscription",
 ]
 
 P = ParamSpec("P")
@@ -83,11 +91,15 @@ def _wrap_request(
     return proxies.copy_signature(send_request, method)
 
 
-def _wrap_with_timeout(method: Callable[[Any], Deferred[T]]) -> MethodWithTimeout[T]:
+def _wrap_with_timeout(
+    method: Callable[[Any], Deferred[T]], *, writes: bool = False
+) -> MethodWithTimeout[T]:
     """Wrap an argumentless Twisted client method as a blocking one with a timeout."""
 
     def call_with_timeout(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
-        return _run_in_reactor_thread(self._prepare_wait(method, timeout))
+        return _run_in_reactor_thread(
+            self._prepare_wait(method, timeout, writes=writes)
+        )
 
     return cast(MethodWithTimeout[T], proxies.copy_signature(call_with_timeout, method))
 
@@ -113,6 +125,7 @@ class _Resource(proxies.Resource[T]):
         async def __aexit__(self, *_: object) -> None: ...
 
 
+@checked
 class Stream(proxies.BaseStream[T], _Resource[Any]):
     """
     An iterator over changes, for one consumer. It ends when it or its client is closed.
@@ -138,18 +151,22 @@ class Stream(proxies.BaseStream[T], _Resource[Any]):
             raise StopIteration from None
 
 
+@checked
 class Lease(proxies.BaseLease, _Resource[v3.Lease]):
     """A lease that is renewed in the background. A ``with`` block releases it."""
 
     def wait_lost(self, timeout: float | None = None) -> str:
         """Wait until the lease is lost or released, and return the reason."""
-        return _run_in_reactor_thread(self._prepare_wait(v3.Lease.when_lost, timeout))
+        return _run_in_reactor_thread(
+            self._prepare_notification(v3.Lease.when_lost, timeout)
+        )
 
     def release(self) -> None:
         """Revoke the lease, which deletes its keys."""
         _run_in_reactor_thread(self._prepare_request(v3.Lease.release))
 
 
+@checked
 class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
     """
     A lock or leadership that is renewed in the background until it is released.
@@ -159,10 +176,19 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
     work should check :attr:`is_held`.
     """
 
+    def acquire(self, *args: Never, **kwargs: Never) -> bool:
+        """
+        Return True, because the lock is already held. Call :meth:`release` later.
+
+        :raises TypeError: arguments were given. The lock is released.
+        :raises RuntimeError: this acquisition has already been used.
+        """
+        return self._confirm_acquired(*args, *kwargs)
+
     def wait_lost(self, timeout: float | None = None) -> str:
         """Wait until the lock or leadership is lost or released, and return why."""
         return _run_in_reactor_thread(
-            self._prepare_wait(recipes.Held.when_lost, timeout)
+            self._prepare_notification(recipes.Held.when_lost, timeout)
         )
 
     def release(self) -> None:
@@ -207,6 +233,7 @@ class Claim(Held):
         )
 
 
+@checked
 class Entered(Held):
     """A client's participation in one round of a double barrier."""
 
@@ -219,11 +246,14 @@ class Entered(Held):
         """Leave the barrier, and wait until all participants have left or crashed."""
         _run_in_reactor_thread(
             self._prepare_wait(
-                self._mark_released_on_purpose(recipes.Entered.leave), timeout
+                self._mark_released_on_purpose(recipes.Entered.leave),
+                timeout,
+                writes=True,
             )
         )
 
 
+@checked
 class Election(proxies.Recipe[recipes.Election]):
     """A leader election. Create one with :meth:`Client.election`."""
 
@@ -242,6 +272,7 @@ class Election(proxies.Recipe[recipes.Election]):
         return Stream(self._session, self._twisted_object.observe())
 
 
+@checked
 class Queue(proxies.Recipe[recipes.Queue]):
     """An at-least-once work queue. Create one with :meth:`Client.queue`."""
 
@@ -267,12 +298,13 @@ class Counter(proxies.Recipe[recipes.Counter]):
 class Barrier(proxies.Recipe[recipes.Barrier]):
     """A barrier that processes wait at. Create one with :meth:`Client.barrier`."""
 
-    block = _wrap_with_timeout(recipes.Barrier.block)
-    release = _wrap_with_timeout(recipes.Barrier.release)
+    block = _wrap_with_timeout(recipes.Barrier.block, writes=True)
+    release = _wrap_with_timeout(recipes.Barrier.release, writes=True)
     is_blocked = _wrap_with_timeout(recipes.Barrier.is_blocked)
     wait = _wrap_with_timeout(recipes.Barrier.wait)
 
 
+@checked
 class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
     """A reusable double barrier. Create one with :meth:`Client.double_barrier`."""
 
@@ -283,12 +315,18 @@ class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
         )
 
 
+@checked
 class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
     """Keeps a service instance registered. Leaving a ``with`` block unregisters it."""
 
-    wait_lost = _wrap_with_timeout(recipes.Registration.when_lost)
     wait_registered = _wrap_with_timeout(recipes.Registration.when_registered)
     stop = _wrap_request(recipes.Registration.stop)
+
+    def wait_lost(self, timeout: float | None = None) -> str:
+        """Wait until the registration is lost or stopped, and return the reason."""
+        return _run_in_reactor_thread(
+            self._prepare_notification(recipes.Registration.when_lost, timeout)
+        )
 
 
 class Instances(proxies.BaseInstances, _Resource[Any]):
@@ -301,6 +339,7 @@ class Instances(proxies.BaseInstances, _Resource[Any]):
         return self._open_snapshot_stream(Stream, lambda instances: instances.now)
 
 
+@checked
 class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
     """A service registry. Create one with :meth:`Client.registry`."""
 
@@ -343,6 +382,47 @@ class Config(proxies.BaseConfig[T], _Resource[Any]):
         return self._open_snapshot_stream(Stream, lambda config: config.settings)
 
 
+class Subscription(Stream[recipes.Delivery]):
+    """A stream of a topic's messages. Create one with :meth:`Topic.subscribe`."""
+
+
+class DurableSubscription(Subscription):
+    """A subscription with a saved position. Create one with :meth:`Topic.durable`."""
+
+    done = _wrap_request(recipes.DurableSubscription.done)
+
+
+@checked
+class Topic(proxies.Recipe[recipes.Topic]):
+    """A publish/subscribe topic. Create one with :meth:`Client.topic`."""
+
+    publish = _wrap_request(recipes.Topic.publish)
+    forget = _wrap_request(recipes.Topic.forget)
+
+    def subscribe(
+        self, *, after: int | None = None, timeout: float | None = None
+    ) -> Subscription:
+        """Start a subscription; see :meth:`kvd.client.recipes.Topic.subscribe`."""
+        made = self._twisted_object.subscribe(after=after)
+        return _run_in_reactor_thread(
+            self._prepare_acquisition(
+                Subscription, lambda _: proxies.start_subscription(made), timeout
+            )
+        )
+
+    def durable(
+        self, name: str, *, oldest: bool = False, timeout: float | None = None
+    ) -> DurableSubscription:
+        """Resume a named subscription; see :meth:`kvd.client.recipes.Topic.durable`."""
+        made = self._twisted_object.durable(name, oldest=oldest)
+        return _run_in_reactor_thread(
+            self._prepare_acquisition(
+                DurableSubscription, lambda _: proxies.start_subscription(made), timeout
+            )
+        )
+
+
+@checked
 class Client(proxies.BaseClient):
     """
     A blocking client, with the arguments and errors of :class:`kvd.client.v3.Client`.
@@ -365,19 +445,24 @@ class Client(proxies.BaseClient):
     counter = proxies.recipe_factory(Counter, recipes.Counter)
     barrier = proxies.recipe_factory(Barrier, recipes.Barrier)
     double_barrier = proxies.recipe_factory(DoubleBarrier, recipes.DoubleBarrier)
+    topic = proxies.recipe_factory(Topic, recipes.Topic)
     registry = proxies.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
 
-    def scan(self, keys: Keys, *, page: int = 1000) -> Iterator[v3.KeyValue]:
+    def scan(
+        self, keys: Keys, *, page: int = 1000, timeout: float | None = None
+    ) -> Iterator[v3.KeyValue]:
         """Iterate over a range of keys; see :meth:`kvd.client.v3.Client.scan`."""
-        for call in self._prepare_page_reads(keys, page):
+        for call in self._prepare_page_reads(keys, page, timeout):
             if (listing := _run_in_reactor_thread(call)) is None:
                 return
             yield from listing.kvs
 
-    def lease(self, ttl: int) -> Lease:
+    def lease(self, ttl: int, *, timeout: float | None = None) -> Lease:
         """Create a lease of ``ttl`` seconds, and renew it in the background."""
         return _run_in_reactor_thread(
-            self._prepare_acquisition(Lease, lambda client: client.lease(ttl), None)
+            self._prepare_acquisition(
+                Lease, lambda client: client.lease(ttl, timeout=timeout), None
+            )
         )
 
     def watch(
@@ -409,7 +494,9 @@ class Client(proxies.BaseClient):
 
         :param timeout: with 0, do not wait for another holder, but allow the cluster
             ``Limits.request_seconds`` to respond.
-        :raises TimeoutError: the lock was not acquired.
+        :param ttl: the whole seconds after which a crashed holder's lock is released.
+        :raises TimeoutError: the lock is busy.
+        :raises kvd.client.NoResponse: the cluster was unreachable until the timeout.
         """
         return _run_in_reactor_thread(
             self._prepare_lock_acquisition(Held, path, timeout, ttl, margin_seconds)

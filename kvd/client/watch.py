@@ -124,6 +124,9 @@ class Watch(Stream[Change]):
     def __attrs_post_init__(self) -> None:
         self._quorum_probe = QuorumProbe(self._failover, self._clock)
 
+    def __repr__(self) -> str:
+        return f"<Watch {self._key!r} index={self.index}>"
+
     @property
     def is_stale(self) -> bool:
         """

@@ -22,10 +22,10 @@ HEARTBEAT_SECONDS: Final = 4.0
 """The interval between heartbeats, which are empty lines in the response body."""
 
 _URL_PATTERN: Final = re.compile(
-    r"(?:(?P<scheme>[A-Za-z]+)://|//)?"
-    r"(?P<host>[\w.~-]*|\[[0-9a-fA-F:.]+(?:%[\w.~-]+)?\])"
+    r"(?:(?P<scheme>[A-Za-z]++)://|//)?"
+    r"(?P<host>[\w.~-]*+|\[[0-9a-fA-F:.]+(?:%[\w.~-]+)?\])"
     r"(?::(?P<port>[0-9]{0,10}))?"
-    r"(?P<path>/(?!/)[^?#]*)?"
+    r"(?P<path>/(?!/)[^?#]*+)?"
 )
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443, "unix": 80, "unixs": 443}
 _API_PATHS: Final = ("/v2", "/v2/keys", "/v3")

@@ -40,7 +40,7 @@ CASES = [
     (lambda c: c.ls(), "GET", "/v2/keys/?sorted=true", ""),
     (lambda c: c.set("/k", "a b&c"), "PUT", "/v2/keys/k", "value=a+b%26c"),
     (lambda c: c.set("/k", b"\xff", ttl=5), "PUT", "/v2/keys/k", "value=%FF&ttl=5"),
-    (lambda c: c.set("/k", "", ttl=0), "PUT", "/v2/keys/k", "value=&ttl=0"),
+    (lambda c: c.set("/k", "", ttl=1), "PUT", "/v2/keys/k", "value=&ttl=1"),
     (lambda c: c.create("/k", "v"), "PUT", "/v2/keys/k", "value=v&prevExist=false"),
     (lambda c: c.update("/k", "v"), "PUT", "/v2/keys/k", "value=v&prevExist=true"),
     (
@@ -115,9 +115,9 @@ def test_key_with_dot_path_components_is_rejected(cluster):
 def test_conditional_write_requires_a_condition(cluster):
     client = cluster.client()
     for compared in ({}, {"prev_index": 0}, {"prev_value": ""}):
-        with pytest.raises(ValueError, match="prev_value"):
+        with pytest.raises(ValueError, match=next(iter(compared), "prev_value")):
             client.compare_and_swap("/k", "v", **compared)
-        with pytest.raises(ValueError, match="prev_value"):
+        with pytest.raises(ValueError, match=next(iter(compared), "prev_value")):
             client.compare_and_delete("/k", **compared)
     assert not cluster.requests
 

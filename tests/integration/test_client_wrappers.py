@@ -14,14 +14,15 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
 import uvloop
 
-from kvd.client import Closed, CompareFailed, LockLost, NoResponse, aio, sync
+from kvd.client import Closed, CompareFailed, Limits, LockLost, NoResponse, aio, sync
+from kvd.client.recipes import Missed, NoInstance
 from kvd.client.v3 import Get, Put, absent, owned, prefix
 from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
@@ -251,6 +252,109 @@ def test_asyncio_client_supports_keys_watches_and_every_coordination_recipe(
                     break
 
     run(main, runner)
+
+
+def test_put_with_a_ttl_leaves_no_lease_behind_if_its_condition_fails(client):
+    def leases():
+        return {lease["ID"] for lease in client.call("lease/leases", {})["leases"]}
+
+    client.put("k", "v", ttl=FOREVER)
+    listing, before = client.range(prefix("k")), leases()
+    assert ([kv.text for kv in listing], len(listing), "k" in listing) == (
+        ["v"],
+        1,
+        True,
+    )
+    granted = client.call("lease/timetolive", {"ID": listing[0].lease})["grantedTTL"]
+    assert int(granted) == FOREVER
+    with pytest.raises(CompareFailed):
+        client.put("k", "v", ttl=FOREVER, when=[absent("k")])
+    assert leases() <= before
+
+
+def test_topic_delivers_resumes_and_reports_gaps(client, run):
+    topic = client.topic("topic", retain_max=2)
+    with topic.durable("billing") as billing:
+        offsets = [topic.publish(text) for text in "ab"]
+        billing.done(next(billing))
+
+    async def main(other):
+        async with other.topic("topic", retain_max=2).durable("billing") as billing:
+            message = await anext(billing)
+            assert (message.offset, message.text) == (offsets[1], "b")
+            await billing.done(message)
+
+    run(main)
+    client.compact([topic.publish(text) for text in "cde"][-1])
+    with topic.durable("billing") as billing:
+        assert isinstance(next(billing), Missed)
+        assert [next(billing).text for _ in range(2)] == ["d", "e"]
+    assert next(topic.subscribe(after=0)).text == "d"
+
+
+def test_instances_are_picked_in_rotation(client):
+    registry = client.registry()
+    with pytest.raises(NoInstance):
+        registry.instances("web").pick()
+    with registry.register("web", "1", "h:1"), registry.register("web", "2", "h:2"):
+        web = registry.instances("web")
+        assert sorted(web.pick().id for _ in range(4)) == ["1", "1", "2", "2"]
+
+
+def test_calling_acquire_on_a_lock_never_raises_and_keeps_it(client):
+    lock = client.lock("lock", ttl=FOREVER)
+    assert lock.acquire()
+    assert repr(lock) == f"<Held {lock.key!r} token={lock.token}: held>"
+    lock.release()
+    with pytest.raises(TypeError, match="timeout="):
+        client.lock("lock", ttl=FOREVER).acquire(blocking=False)
+    until(lambda: contenders(client) == 0)
+
+
+TRY_ONCE = {
+    "lock": lambda client: client.lock("lock", timeout=0),
+    "take": lambda client: client.queue("queue").take(0),
+    "campaign": lambda client: client.election("election").campaign("ann", 0),
+    "barrier": lambda client: client.barrier("barrier").wait(0),
+    "enter": lambda client: client.double_barrier("double", 1).enter(0),
+}
+
+
+@pytest.mark.parametrize("call", TRY_ONCE.values(), ids=TRY_ONCE)
+def test_timeout_zero_distinguishes_free_busy_and_unreachable(client, call):
+    client.queue("queue").put("item")
+    assert client.election("election").leader(0) is None
+    call(client)
+    client.barrier("barrier").block(0)
+    with pytest.raises(TimeoutError):
+        call(client)
+    dead = sync.Client(
+        [f"{HOST}:{free_ports(1)[0]}"],
+        limits=Limits(request_seconds=0.1, release_seconds=0),
+    )
+    with dead, pytest.raises(NoResponse):
+        call(dead)
+
+
+def test_polling_a_stream_with_timeout_zero_makes_progress(client):
+    def poll():
+        with suppress(TimeoutError):
+            return leaders.next(0)
+
+    with (
+        client.election("e").campaign("ann"),
+        client.election("e").observe() as leaders,
+    ):
+        assert until(poll).name == "ann"
+
+
+def test_lock_that_is_blocked_by_a_data_key_names_it(client, caplog):
+    with client.lock("order"), pytest.raises(TimeoutError, match="another client"):
+        client.lock("order", timeout=0)
+    client.put("order/status", "paid")
+    with pytest.raises(TimeoutError, match="'order/status', which never expires"):
+        client.lock("order", timeout=0)
+    assert "order/status" in caplog.text
 
 
 def test_one_asyncio_client_serves_several_event_loops(settings):
@@ -579,6 +683,18 @@ def test_leases_are_renewed_while_the_calling_thread_or_its_event_loop_is_blocke
                 assert client.get("k") and client.get(held.key)
 
     run(main)
+
+
+def test_burst_of_calls_does_not_keep_timers_from_running(client):
+    thread, order = client._session.thread, []
+    with stalled(client):
+        thread.submit(lambda: thread.reactor.callLater(0, order.append, "timer"))
+        for number in range(1000):
+            thread.submit(partial(order.append, number))
+    client.get("k")
+    assert order.index("timer") < 200
+    order.remove("timer")
+    assert order == list(range(1000))
 
 
 def test_blocking_client_notifies_the_holder_when_its_lock_is_lost(client):

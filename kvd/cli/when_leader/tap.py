@@ -139,12 +139,12 @@ class Options(usage.Options):
             auth=self._read_credentials(),
         )
         ClientTlsPolicy(settings.tls)
-        Endpoints(settings.endpoints, settings.limits, has_tls=settings.tls != TLS())
         if ttl != settings.ttl or not 0 < margin_seconds <= ttl / 2:
             raise usage.UsageError(
                 "--ttl must be a whole number of seconds, at least 1, and --margin "
                 "must be greater than 0 and at most half of --ttl"
             )
+        Endpoints(settings.endpoints, settings.limits, has_tls=settings.tls != TLS())
         return settings
 
     def _number_option(self, name: str) -> float:

@@ -8,7 +8,7 @@ This package may import ``net`` and the layers below it, but no server code.
 
 from kvd.base.deprecation import renamed_in_module
 from kvd.client.ownership import Held
-from kvd.client.recipes.agent import NoInstance, ServiceAgent
+from kvd.client.recipes.agent import ServiceAgent
 from kvd.client.recipes.balancing import (
     LeastRequests,
     Load,
@@ -26,6 +26,7 @@ from kvd.client.recipes.register import AmbiguousWrite
 from kvd.client.recipes.registry import (
     Instance,
     Instances,
+    NoInstance,
     Registration,
     Replaced,
     ServiceRegistry,

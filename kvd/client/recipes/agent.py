@@ -27,7 +27,8 @@ from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError, LimitExceeded
 from kvd.client.ownership import Waiters
 from kvd.client.recipes.balancing import Balancer, Load, Outliers, Picker, RoundRobin
-from kvd.client.recipes.registry import Instance, Instances, ServiceRegistry
+from kvd.client.recipes.registry import Instance, Instances, NoInstance, ServiceRegistry
+from kvd.client.validation import checked
 from kvd.net.http_client import cancellable, was_not_sent
 
 T = TypeVar("T")
@@ -36,20 +37,13 @@ DEFAULT_FAILURE_STATUSES: Final = frozenset({502, 503, 504})
 """HTTP statuses with which an instance says that it cannot serve requests."""
 
 
-class NoInstance(ClientError):
-    """
-    No instance of the service is known. The request was not sent.
-
-    .. versionadded:: 1.0
-    """
-
-
 @renamed(
     answer_seconds="response_seconds",
     failing="failure_statuses",
     tries_max="attempts_max",
 )
 @implementer(IAgent)
+@checked
 @attrs.define(eq=False, repr=False)
 class ServiceAgent:
     """

@@ -10,9 +10,11 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.deprecation import renamed
 from kvd.client.recipes.registry import Instance
+from kvd.client.validation import checked
 
 
 @renamed(first_seconds="ejection_seconds", most_seconds="ejection_seconds_max")
+@checked
 @attrs.frozen
 class Outliers:
     """

@@ -20,12 +20,15 @@ from kvd.client.recipes.register import (
     KeyState,
 )
 from kvd.client.recipes.renewed_key import KeyLost, random_unique_string
+from kvd.client.timeouts import report_contention
+from kvd.client.validation import checked
 from kvd.client.values import Node
 
 _BLOCKED = "blocked"
 _OPEN = "open"
 
 
+@checked
 @attrs.define(eq=False, repr=False)
 class Barrier:
     """
@@ -54,6 +57,9 @@ class Barrier:
     _key: str
     _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _register: CompareAndSwapRegister = attrs.field(init=False)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._key!r}>"
 
     def __attrs_post_init__(self) -> None:
         self._register = CompareAndSwapRegister(self._client, self._key)
@@ -100,6 +106,7 @@ class Barrier:
     async def _wait_until_open(self) -> None:
         seen = await self._register.read()
         if _value_means_blocked(seen.value):
+            report_contention(f"the barrier {self._key!r} is blocked")
             await wait_for_change(
                 self._client.watch(self._key, after_index=seen.etcd_index),
                 lambda change: (
@@ -145,6 +152,7 @@ class Entered(Held):
         await self._wait_all_left()
 
 
+@checked
 @attrs.define(eq=False, repr=False)
 class DoubleBarrier(WaitQueueRecipe):
     """
@@ -222,6 +230,8 @@ class DoubleBarrier(WaitQueueRecipe):
             is_complete = len(oldest) == self._size and waiter.name in oldest
             if is_complete and participants.isdisjoint(present):
                 await self._start_round(node, oldest)
+            else:
+                report_contention(f"{self._path!r} is waiting for other participants")
             await view.next_change()
 
     async def _start_round(self, node: Node | None, names: list[str]) -> None:
@@ -237,7 +247,8 @@ class DoubleBarrier(WaitQueueRecipe):
         await DirectoryView(self._client, self._path, deep=True).wait_for(
             lambda nodes: (
                 participants.isdisjoint(self._clients_at_barrier(nodes)) or None
-            )
+            ),
+            f"other participants have not left {self._path!r}",
         )
 
     def _clients_at_barrier(self, nodes: Mapping[str, Node]) -> list[str]:

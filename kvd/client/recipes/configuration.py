@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from kvd.base.deprecation import renamed
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import ClientOrTree
+from kvd.client.validation import checked
 from kvd.client.values import Event, LastEventOfTransaction, Node
 from kvd.client.watch import Change
 
@@ -59,6 +60,7 @@ class Settings(Generic[T]):
 
 
 @renamed(refused="rejected")
+@checked
 class ConfigWatcher(LiveDirectory, Mapping[str, T]):
     """
     A read-only mapping that tracks the values under a path.

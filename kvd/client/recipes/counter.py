@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -12,6 +13,7 @@ from kvd.client.errors import ClientError
 from kvd.client.recipes.keys import Tree, v2_style_key_api
 from kvd.client.recipes.register import AmbiguousWrite, CompareAndSwapRegister
 from kvd.client.recipes.renewed_key import random_unique_string
+from kvd.client.validation import checked
 
 
 class NotANumber(ClientError):
@@ -23,6 +25,7 @@ class NotANumber(ClientError):
 
 
 @renamed(patience_seconds="retry_seconds", remembered_max="history_max")
+@checked
 @attrs.define(eq=False, repr=False)
 class Counter:
     """
@@ -59,21 +62,33 @@ class Counter:
     _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _register: CompareAndSwapRegister = attrs.field(init=False)
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._key!r}>"
+
     def __attrs_post_init__(self) -> None:
         if self._history_max < 1:
             raise ValueError("history_max must be at least 1")
         self._register = CompareAndSwapRegister(self._client, self._key)
 
-    def value(self) -> Deferred[int]:
+    def value(self, *, timeout: float | None = None) -> Deferred[int]:
         """
         Get the current value with a linearizable read.
 
+        :param timeout: the seconds to wait for the cluster, or None for the default.
         :raises kvd.client.NoResponse: no member responded.
         :raises NotANumber: the key does not contain a counter.
         """
-        return Deferred.fromCoroutine(self._read_counter_value())
+        return self._client.timeouts.limit_request(
+            self._read_counter_value, timeout, writes=False
+        )
 
-    def add(self, amount: int = 1, *, operation: str | None = None) -> Deferred[int]:
+    def add(
+        self,
+        amount: int = 1,
+        *,
+        operation: str | None = None,
+        timeout: float | None = None,
+    ) -> Deferred[int]:
         """
         Add to the counter, and fire with the new value. A new counter starts at 0.
 
@@ -81,6 +96,7 @@ class Counter:
         :param operation: a unique ID without spaces, such as an order number. If a
             recent addition had this ID, nothing is added and the current value is
             returned.
+        :param timeout: the seconds to wait for the cluster, or None for the default.
         :raises kvd.client.NoResponse: nothing was added.
         :raises kvd.client.OutcomeUnknown: the amount may have been added.
         :raises NotANumber: the key does not contain a counter. Nothing was added.
@@ -90,9 +106,8 @@ class Counter:
             raise ValueError(
                 "the operation name must not be empty or contain whitespace"
             )
-        return Deferred.fromCoroutine(
-            self._add_exactly_once(amount, operation or self._unique())
-        )
+        start = partial(self._add_exactly_once, amount, operation or self._unique())
+        return self._client.timeouts.limit_request(start, timeout, writes=True)
 
     async def _read_counter_value(self) -> int:
         until = self._client.clock.seconds() + self._retry_seconds

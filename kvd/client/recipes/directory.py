@@ -21,6 +21,7 @@ from kvd.client.recipes.keys import (
     normalize_directory,
     v2_style_key_api,
 )
+from kvd.client.timeouts import report_contention
 from kvd.client.values import Event, LastEventOfTransaction, Node, Response
 from kvd.client.watch import Change, Relisted
 
@@ -120,17 +121,21 @@ class DirectoryView:
             raise RuntimeError("the directory watch has not been started")
         return self._watch.next().addCallback(self._apply_change)
 
-    async def wait_for(self, find: Callable[[dict[str, Node]], T | None]) -> T:
+    async def wait_for(
+        self, find: Callable[[dict[str, Node]], T | None], reason: str
+    ) -> T:
         """
         Watch the directory until ``find`` returns a result, then close the view.
 
         :param find: called with the nodes after each change. Returns None to keep
             waiting.
+        :param reason: why the caller is waiting, for the error if it times out.
         """
 
         async def watch_until_found() -> T:
             await self.load()
             while (result := find(self.nodes)) is None:
+                report_contention(reason)
                 await self.next_change()
             return result
 
@@ -226,6 +231,9 @@ class LiveDirectory:
     _running: Deferred[None] | None = attrs.field(default=None, init=False)
     _ready: Deferred[None] | None = attrs.field(default=None, init=False)
     _is_notifying: bool = attrs.field(default=False, init=False)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._path!r}>"
 
     def __attrs_post_init__(self) -> None:
         self._path = normalize_directory(self._client, self._path).rstrip("/")

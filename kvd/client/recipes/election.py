@@ -14,6 +14,7 @@ from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, list_keys, strip_owner_id
 from kvd.client.recipes.lock import FairLock
 from kvd.client.stream import Stream
+from kvd.client.validation import checked
 from kvd.client.values import Node
 
 T = TypeVar("T")
@@ -34,6 +35,7 @@ class Leader:
     token: int
 
 
+@checked
 class Election(FairLock):
     """
     A leader election, with the same parameters and guarantees as a :class:`Lock`.
@@ -134,6 +136,14 @@ class Observer(Stream[Leader | None]):
     _tree: Tree
     _view: DirectoryView
     _last_leader: list[Leader | None] = attrs.field(factory=list, init=False)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._last_leader!r}>"
+
+    @property
+    def is_stale(self) -> bool:
+        """True if items may be overdue; see :attr:`kvd.client.v3.Watch.is_stale`."""
+        return self._view.is_stale
 
     def next(self) -> Deferred[Leader | None]:
         """

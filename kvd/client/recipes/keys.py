@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
@@ -32,7 +34,17 @@ ClientOrTree: TypeAlias = "Tree | V3Client"
 
 def v2_style_key_api(client: ClientOrTree) -> Tree:
     """Return the key interface of a v2 or v3 client."""
+    if not hasattr(client, "tree"):
+        raise TypeError(
+            "client must be a Twisted client; the blocking and asyncio clients have "
+            "methods for the recipes, such as client.lock(path)"
+        )
     return client.tree
+
+
+def describe_process() -> str:
+    """Identify this process to an operator who wonders who holds a lock."""
+    return f"host={socket.gethostname()} pid={os.getpid()}"
 
 
 def normalize_directory(tree: Tree, path: str) -> str:

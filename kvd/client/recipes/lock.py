@@ -16,19 +16,23 @@ from typing import Any, TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.logger import Logger
 
 from kvd.client.errors import ClientError, KeyNotFound, NoResponse, Unacknowledged
 from kvd.client.ownership import Held, run_shielded
 from kvd.client.recipes.keys import (
+    describe_process,
     encode_value_with_owner_id,
     read_linearizable,
     wait_for_change,
 )
 from kvd.client.recipes.renewed_key import KeyLost, RecipeWithRenewedKeys, RenewedKey
+from kvd.client.timeouts import report_contention
 from kvd.client.values import Event, Node
 
 T = TypeVar("T")
 H = TypeVar("H", bound=Held)
+_log = Logger()
 
 
 class _LockBusy(ClientError):
@@ -100,6 +104,7 @@ class WaiterKey(RenewedKey):
             before = [node for node in nodes if node.created_index < self.token]
             if not before:
                 return
+            self._report_keys_ahead(before)
             if not waits:
                 raise _LockBusy
             last = max(before, key=lambda node: node.created_index)
@@ -111,6 +116,18 @@ class WaiterKey(RenewedKey):
                     not isinstance(it, Event) or it.removed or it.action == "set"
                 ),
             )
+
+    def _report_keys_ahead(self, nodes: list[Node]) -> None:
+        """Report what this waiter waits for, and warn if that will never expire."""
+        first = min(nodes, key=lambda node: (node.ttl is not None, node.created_index))
+        reason = f"another client holds the lock {self._directory!r} as {first.key!r}"
+        if first.ttl is None:
+            reason = (
+                f"the lock {self._directory!r} is blocked by the key {first.key!r}, "
+                "which never expires; use a path that has no other keys below it"
+            )
+            _log.warn("cannot acquire: {reason}", reason=reason)
+        report_contention(reason)
 
     async def _remove_with_retries(self) -> None:
         if not self.key:
@@ -231,7 +248,7 @@ class FairLock(WaitQueueRecipe):
     .. versionadded:: 1.0
     """
 
-    def _acquire(self, text: str = "", *, waits: bool = True) -> Deferred[Held]:
+    def _acquire(self, text: str, *, waits: bool = True) -> Deferred[Held]:
         """
         Wait for the lock, retrying through failures. Cancel to leave the queue.
 
@@ -269,9 +286,7 @@ class Lock(FairLock):
             ...  # held.token, held.when_lost()
 
     :param path: a path that is used only by this lock.
-    :param ttl: the TTL in seconds. The key is renewed every third of it. Use at least
-        twice the client's ``request_seconds``, or an unresponsive member can cause the
-        lock to be lost.
+    :param ttl: the TTL in seconds. The key is renewed every third of it.
     :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
     :param unique: generates unique strings.
     :raises ValueError: ``ttl`` is too short for the margin.
@@ -288,7 +303,7 @@ class Lock(FairLock):
         :raises kvd.client.ClientError: an error that cannot be retried, such as a
             denied permission or a closed client.
         """
-        return self._acquire()
+        return self._acquire(describe_process())
 
     def try_acquire(self) -> Deferred[Held | None]:
         """
@@ -300,7 +315,7 @@ class Lock(FairLock):
 
     async def _try_acquire(self) -> Held | None:
         try:
-            return await self._acquire(waits=False)
+            return await self._acquire(describe_process(), waits=False)
         except _LockBusy:
             return None
 

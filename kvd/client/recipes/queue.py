@@ -32,6 +32,8 @@ from kvd.client.recipes.register import (
 )
 from kvd.client.recipes.renewed_key import KeyLost, RecipeWithRenewedKeys, RenewedKey
 from kvd.client.retries import is_no_response_error
+from kvd.client.timeouts import report_contention
+from kvd.client.validation import checked
 from kvd.client.values import Node
 
 _ENTRY = re.compile(r"([0-9]{1,18}) ([0-9]{1,18}) (\S+) (.*)", re.DOTALL)
@@ -293,6 +295,7 @@ def _validate_limit(_: object, __: object, limit: int | None) -> None:
 
 
 @renamed(patience_seconds="retry_seconds")
+@checked
 @attrs.define(eq=False, repr=False)
 class Queue(RecipeWithRenewedKeys):
     """
@@ -338,17 +341,20 @@ class Queue(RecipeWithRenewedKeys):
     )
     _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
 
-    def put(self, text: str) -> Deferred[str]:
+    def put(self, text: str, *, timeout: float | None = None) -> Deferred[str]:
         """
         Append an item, and fire with its name.
 
+        :param timeout: the seconds to wait for the cluster, or None for the default.
         :raises Full: the queue has reached ``size_max``.
         :raises kvd.client.NoResponse: no member responded. The item was not added.
         :raises kvd.client.OutcomeUnknown: the item is not in the queue now, but it may
             be added later or may already have been processed. Retrying can create a
             duplicate.
         """
-        return Deferred.fromCoroutine(self._append_item(text))
+        return self._client.timeouts.limit_request(
+            partial(self._append_item, text), timeout, writes=True
+        )
 
     def take(self) -> Deferred[Claim]:
         """
@@ -367,14 +373,16 @@ class Queue(RecipeWithRenewedKeys):
         """List the items that failed by exceeding ``attempts_max``, oldest first."""
         return Deferred.fromCoroutine(self._list_items("failed"))
 
-    def discard(self, item: Item) -> Deferred[None]:
+    def discard(self, item: Item, *, timeout: float | None = None) -> Deferred[None]:
         """
         Delete an item from the queue's list of :meth:`failed` items.
 
         :raises kvd.client.OutcomeUnknown: the item may or may not have been deleted.
         """
         key = f"{self._subdirectory('failed')}/{item.name}"
-        return Deferred.fromCoroutine(delete_if_exists(self._client, key))
+        return self._client.timeouts.limit_request(
+            partial(delete_if_exists, self._client, key), timeout, writes=True
+        )
 
     async def _append_item(self, text: str) -> str:
         if self._size_max is not None and await self._count_items() >= self._size_max:
@@ -427,6 +435,7 @@ class Queue(RecipeWithRenewedKeys):
                 continue
             if isinstance(found, Claim):
                 return found
+            report_contention("other workers claimed the items first", must_wait=False)
             # Pause if the same item looks unclaimed but claiming it has failed twice,
             # to avoid a busy loop.
             if found == missed:
@@ -441,7 +450,10 @@ class Queue(RecipeWithRenewedKeys):
         again instead of trying the next item.
         """
         view = DirectoryView(self._client, self._path, deep=True)
-        node = await view.wait_for(self._oldest_unclaimed_item)
+        node = await view.wait_for(
+            self._oldest_unclaimed_item,
+            f"the queue {self._path!r} has no unclaimed item",
+        )
         client = self._client
         key = RenewedKey(client.retries, self._ttl_settings, client, self._unique())
         claiming = ClaimAttempt(client, self._path, node, key, self._attempts_max)

@@ -78,6 +78,10 @@ class CompareAndSwapRegister:
     _key: str
     unapplied_until_seconds: float = attrs.field(default=0.0, init=False)
 
+    def __attrs_post_init__(self) -> None:
+        if not self._key or (self._client.lease_name and self._key.endswith("/")):
+            raise ValueError("key must not be empty or end with a slash")
+
     async def read(self, until_seconds: float = math.inf) -> KeyState:
         """
         Read the key with a linearizable read, retrying until a member responds.

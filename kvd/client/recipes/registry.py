@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+import secrets
+from collections.abc import Callable, Iterator, Mapping
+from itertools import count
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
@@ -21,6 +23,7 @@ from kvd.client.recipes.keys import Tree
 from kvd.client.recipes.register import CompareAndSwapRegister
 from kvd.client.recipes.renewed_key import RecipeWithRenewedKeys, RenewedKey
 from kvd.client.renewal import TtlSettings
+from kvd.client.validation import checked
 from kvd.client.values import Node
 from kvd.client.watch import Change
 
@@ -124,6 +127,26 @@ class Instances(LiveDirectory):
     )
     now: tuple[Instance, ...] = attrs.field(default=(), init=False)
     index: int = attrs.field(default=0, init=False)
+    # Start anywhere, or short-lived processes would all pick the same instance.
+    _picks: Iterator[int] = attrs.field(
+        factory=lambda: count(secrets.randbits(32)), init=False
+    )
+
+    def __iter__(self) -> Iterator[Instance]:
+        return iter(self.now)
+
+    def pick(self) -> Instance:
+        """
+        Return the next instance in round-robin order, without sending a request.
+
+        :raises NoInstance: no instance is registered.
+
+        .. versionadded:: 2.0
+        """
+        instances = self.now
+        if not instances:
+            raise NoInstance(f"no instance is registered under {self._path}")
+        return instances[next(self._picks) % len(instances)]
 
     @property
     def unreadable(self) -> tuple[str, ...]:
@@ -145,6 +168,14 @@ class Instances(LiveDirectory):
         self.now = tuple(sorted(known, key=lambda instance: instance.id))
         if self._changed is not None and self.now != before_now:
             call_listener(self._changed, self.now)
+
+
+class NoInstance(ClientError):
+    """
+    No instance of the service is known. The request was not sent.
+
+    .. versionadded:: 1.0
+    """
 
 
 class Replaced(ClientError):
@@ -189,6 +220,9 @@ class Registration:
     _reregistration: Deferred[None] | None = attrs.field(default=None, init=False)
     _loss_waiters: Waiters[str] = attrs.field(factory=Waiters, init=False)
     _registration_waiters: Waiters[None] = attrs.field(factory=Waiters, init=False)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.instance!r}>"
 
     def __attrs_post_init__(self) -> None:
         self._renewed_key = self._new_instance_key()
@@ -311,6 +345,7 @@ class Registration:
         self._registration_waiters.fire(Failure(problem))
 
 
+@checked
 @attrs.define(eq=False, repr=False)
 class ServiceRegistry(RecipeWithRenewedKeys):
     """

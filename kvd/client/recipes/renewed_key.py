@@ -16,6 +16,7 @@ from kvd.client.recipes.register import (
     KeyState,
 )
 from kvd.client.renewal import KeyRenewal, TtlSettings
+from kvd.client.validation import checked
 
 
 def random_unique_string() -> str:
@@ -27,6 +28,7 @@ class KeyLost(ClientError):
     """A key that the client kept alive has expired, was deleted, or cannot be found."""
 
 
+@checked
 @attrs.define(eq=False, repr=False)
 class RecipeWithRenewedKeys:
     """
@@ -45,7 +47,12 @@ class RecipeWithRenewedKeys:
     _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _ttl_settings: TtlSettings = attrs.field(init=False)
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._path!r}>"
+
     def __attrs_post_init__(self) -> None:
+        if not self._path:
+            raise ValueError("path must not be empty")
         self._path = normalize_directory(self._client, self._path)
         self._ttl_settings = TtlSettings.from_ttl(self._ttl, self._margin_seconds)
 

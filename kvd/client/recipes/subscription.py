@@ -11,9 +11,8 @@ from collections.abc import Coroutine
 from typing import Any, Final, TypeAlias, TypeVar
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred
 
-from kvd.client.client import Client
 from kvd.client.errors import (
     ClientError,
     CompareFailed,
@@ -22,10 +21,12 @@ from kvd.client.errors import (
     NoResponse,
     Unacknowledged,
 )
-from kvd.client.recipes.keys import read_linearizable
+from kvd.client.ownership import Semaphore
+from kvd.client.recipes.keys import Tree, TreeWatch, read_linearizable
 from kvd.client.stream import Stream
-from kvd.client.values import Node
-from kvd.client.watch import Change, Relisted, Watch
+from kvd.client.validation import checked
+from kvd.client.values import LastEventOfTransaction, Node
+from kvd.client.watch import Change, Relisted
 
 SAFE_TTL_FRACTION: Final = 0.9
 """The fraction of a TTL during which a key cannot expire, even with clock skew."""
@@ -37,8 +38,8 @@ class Message:
     """
     A message in a topic.
 
-    :ivar offset: the etcd index at which it was published. Offsets increase but are not
-        consecutive.
+    :ivar offset: the v2 index or v3 revision at which it was published. Offsets
+        increase but are not consecutive.
     :ivar text: the content of the message.
 
     .. versionadded:: 1.0
@@ -160,13 +161,18 @@ def _is_message_far_from_expiry(node: Node, seconds: int) -> bool:
 
 
 def _message_nodes(directory: Node | None) -> list[Node]:
-    nodes = () if directory is None else directory.nodes
-    return [node for node in nodes if not node.dir]
+    if directory is None:
+        return []
+    path = directory.key.removesuffix("/")
+    return [node for node in directory.nodes if is_message(node, path)]
 
 
-async def read_node_and_etcd_index(
-    client: Client, path: str
-) -> tuple[Node | None, int]:
+def is_message(node: Node, path: str) -> bool:
+    """Return whether a key is a message of a topic, and not a subscriber's position."""
+    return not node.dir and (node.key.rpartition("/")[0] or "/") == (path or "/")
+
+
+async def read_node_and_etcd_index(client: Tree, path: str) -> tuple[Node | None, int]:
     """
     Read a key or directory (None if it is missing) and the current etcd index.
 
@@ -213,20 +219,28 @@ class Subscription(Stream[Delivery]):
 
     _noun = "subscription"
 
-    _client: Client
+    _client: Tree
     _path: str
     _retention: Retention
     _after: int | None = None
     _start_seconds: float | None = attrs.field(default=None, init=False)
-    _watch: Watch | None = attrs.field(default=None, init=False)
+    _watch: TreeWatch | None = attrs.field(default=None, init=False)
     _seen: int = attrs.field(default=0, init=False)
     _delivered: int = attrs.field(default=0, init=False)
     _ready: deque[Delivery] = attrs.field(factory=deque, init=False)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._path!r}>"
 
     @property
     def position(self) -> int:
         """The offset up to which every message was delivered or reported as missed."""
         return self._delivered if self._ready else self._seen
+
+    @property
+    def is_stale(self) -> bool:
+        """True if items may be overdue; see :attr:`kvd.client.v3.Watch.is_stale`."""
+        return self._watch is None or self._watch.is_stale
 
     def start(self) -> Deferred[int]:
         """
@@ -274,7 +288,7 @@ class Subscription(Stream[Delivery]):
             await self._open_watch()
         return self.position
 
-    async def _open_watch(self) -> Watch:
+    async def _open_watch(self) -> TreeWatch:
         """
         Determine the offset at which the subscription starts, and watch from there.
         """
@@ -283,7 +297,7 @@ class Subscription(Stream[Delivery]):
         start_seconds = self._client.clock.seconds()
         if position == 0:
             directory, position = await read_node_and_etcd_index(
-                self._client, self._path
+                self._client, f"{self._path}/"
             )
             self._ready.extend(decode_messages(directory))
             self._start_seconds = start_seconds
@@ -291,7 +305,7 @@ class Subscription(Stream[Delivery]):
             self._delivered = position
         self._seen = position
         self._watch = self._client.watch(
-            self._path, recursive=True, after_index=position
+            f"{self._path}/", recursive=True, after_index=position
         )
         self._watch.assume_start_index_reached()
         return self._watch
@@ -310,14 +324,17 @@ class Subscription(Stream[Delivery]):
     def _apply_change(self, change: Change) -> None:
         if isinstance(change, Relisted):
             self._catch_up_from_full_listing(change)
-        elif not change.removed:
-            node = change.node
-            is_here = node.key.rpartition("/")[0] == self._path.rstrip("/")
-            # Report only newly created keys. Publishers never modify a message, so an
-            # update is not a publication.
-            is_new = node.created_index == node.modified_index
-            if is_here and is_new and not node.dir:
-                self._ready.append(decode_message(node))
+        else:
+            earlier = (
+                change.earlier if isinstance(change, LastEventOfTransaction) else ()
+            )
+            for event in (*earlier, change):
+                node = event.node
+                # Report only newly created keys. Publishers never modify a message, so
+                # an update is not a publication.
+                is_new = not event.removed and node.created_index == node.modified_index
+                if is_new and is_message(node, self._path):
+                    self._ready.append(decode_message(node))
         self._seen = change.index
 
     def _catch_up_from_full_listing(self, relisted: Relisted) -> None:
@@ -339,6 +356,7 @@ class Subscription(Stream[Delivery]):
         self._ready.extend(new)
 
 
+@checked
 @attrs.define(eq=False, repr=False)
 class DurableSubscription(Subscription):
     """
@@ -359,9 +377,11 @@ class DurableSubscription(Subscription):
     _oldest: bool = attrs.field(kw_only=True)
     saved: int = attrs.field(default=0, init=False)
     """The offset saved in the cluster, up to which all messages were processed."""
-    _saving: DeferredLock = attrs.field(factory=DeferredLock, init=False)
+    # The offsets above ``saved`` whose writes got no response, and may be applied.
+    _unconfirmed: set[str] = attrs.field(factory=set, init=False)
+    _saving: Semaphore = attrs.field(factory=lambda: Semaphore(1), init=False)
 
-    def done(self, item: Delivery) -> Deferred[None]:
+    def done(self, item: Delivery, *, timeout: float | None = None) -> Deferred[None]:
         """
         Record that this message and all earlier ones have been processed.
 
@@ -372,10 +392,11 @@ class DurableSubscription(Subscription):
         :raises kvd.client.ClientError: an error that cannot be retried.
         """
 
-        def save_item_position() -> Deferred[None]:
-            return Deferred.fromCoroutine(self._save_position(item.position))
+        async def save() -> None:
+            async with self._saving:
+                await self._save_position(item.position)
 
-        return self._saving.run(save_item_position)
+        return self._client.timeouts.limit_request(save, timeout, writes=True)
 
     async def _initial_position(self) -> int:
         while True:
@@ -412,6 +433,7 @@ class DurableSubscription(Subscription):
 
     async def _save_position(self, position: int) -> None:
         while position > self.saved:
+            self._unconfirmed.add(str(position))
             try:
                 # The compare-and-swap is idempotent, so it is safe to retry.
                 await self._client.retries.until_response(
@@ -420,11 +442,12 @@ class DurableSubscription(Subscription):
                     )
                 )
             except (CompareFailed, KeyNotFound):
-                await self._verify_saved_position(position)
+                await self._verify_saved_position()
             else:
                 self.saved = position
+                self._unconfirmed.clear()
 
-    async def _verify_saved_position(self, position: int) -> None:
+    async def _verify_saved_position(self) -> None:
         """
         Find out why the compare-and-swap that saves the subscription's offset failed.
 
@@ -434,8 +457,8 @@ class DurableSubscription(Subscription):
         """
         node, _ = await read_node_and_etcd_index(self._client, self._key)
         found = None if node is None else node.value
-        if found == str(position):
-            self.saved = position
+        if found in self._unconfirmed:
+            self.saved = _parse_position(found)
         elif found != str(self.saved):
             raise PositionLost(
                 f"the position saved in {self._key} is {found}, expected "

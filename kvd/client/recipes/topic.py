@@ -4,14 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred
 
 from kvd.client.client import Client
 from kvd.client.errors import ClientError, Unacknowledged
-from kvd.client.recipes.keys import delete_if_exists, list_keys, normalize_directory
+from kvd.client.ownership import Semaphore
+from kvd.client.recipes.keys import (
+    Tree,
+    delete_if_exists,
+    list_keys,
+    normalize_directory,
+    v2_style_key_api,
+)
 from kvd.client.recipes.registry import validate_name
 from kvd.client.recipes.renewed_key import random_unique_string
 from kvd.client.recipes.subscription import (
@@ -19,14 +27,17 @@ from kvd.client.recipes.subscription import (
     Retention,
     Subscription,
     encode_message,
+    is_message,
     read_node_and_etcd_index,
 )
+from kvd.client.validation import checked
 
 
+@checked
 @attrs.define(eq=False, repr=False)
 class Topic:
     """
-    An ordered log of messages for publish and subscribe. Requires a v2 client.
+    An ordered log of messages for publish and subscribe.
 
     Guarantees:
 
@@ -62,43 +73,43 @@ class Topic:
         ``retain_seconds`` applies.
     :param unique: generates unique strings.
     :raises ValueError: neither retention setting is given.
-    :raises TypeError: the client uses the v3 API.
 
     .. versionadded:: 1.0
     """
 
-    _client: Client
+    _client: Tree = attrs.field(converter=v2_style_key_api)
     _path: str
     _retain_seconds: int | None = attrs.field(default=3600, kw_only=True)
     _retain_max: int | None = attrs.field(default=None, kw_only=True)
     _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _retention: Retention = attrs.field(init=False)
-    _trimming: DeferredLock = attrs.field(factory=DeferredLock, init=False)
+    _trimming: Semaphore = attrs.field(factory=lambda: Semaphore(1), init=False)
     _untrimmed: float = attrs.field(default=inf, init=False)
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._path!r}>"
+
     def __attrs_post_init__(self) -> None:
-        if self._client.tree.lease_name:
-            raise TypeError(
-                "Topic requires a v2 client; with the v3 API, use "
-                "client.watch(prefix(...), after=revision) instead"
-            )
         self._path = normalize_directory(self._client, self._path)
         self._retention = Retention(self._retain_seconds, self._retain_max)
 
-    def publish(self, text: str) -> Deferred[int]:
+    def publish(self, text: str, *, timeout: float | None = None) -> Deferred[int]:
         """
         Publish a message, and fire with its offset.
 
         To preserve the order of several messages, wait for each call before making the
         next. If the call also has to delete old messages, it fires after that.
 
+        :param timeout: the seconds to wait for the cluster, or None for the default.
         :raises kvd.client.NoResponse: the message was not published.
         :raises kvd.client.OutcomeUnknown: the message may still appear. Retrying can
             create a duplicate.
         :raises kvd.client.ClientError: the server rejected the request, or a limit was
             reached.
         """
-        return Deferred.fromCoroutine(self._publish(text))
+        return self._client.timeouts.limit_request(
+            partial(self._publish, text), timeout, writes=True
+        )
 
     def subscribe(self, *, after: int | None = None) -> Subscription:
         """
@@ -108,8 +119,6 @@ class Topic:
             for new messages only.
         :raises ValueError: the offset is negative.
         """
-        if after is not None and after < 0:
-            raise ValueError("the offset passed as 'after' must not be negative")
         return Subscription(self._client, self._path, self._retention, after)
 
     def durable(self, name: str, *, oldest: bool = False) -> DurableSubscription:
@@ -131,14 +140,15 @@ class Topic:
             oldest=oldest,
         )
 
-    def forget(self, name: str) -> Deferred[None]:
+    def forget(self, name: str, *, timeout: float | None = None) -> Deferred[None]:
         """
         Delete the saved position of a durable subscription, if there is one.
 
         :raises kvd.client.ClientError: the deletion failed.
         """
-        return Deferred.fromCoroutine(
-            delete_if_exists(self._client, self._subscriber_position_key(name))
+        key = self._subscriber_position_key(name)
+        return self._client.timeouts.limit_request(
+            partial(delete_if_exists, self._client, key), timeout, writes=True
         )
 
     def _subscriber_position_key(self, name: str) -> str:
@@ -147,22 +157,27 @@ class Topic:
     async def _publish(self, text: str) -> int:
         value = encode_message(text, self._unique())
         try:
-            response = await self._client.create_in_order(
-                self._path, value, ttl=self._retention.seconds
-            )
+            offset = await self._append(value)
         except Unacknowledged:
-            offset = await self._find_message_offset(value)
-            if offset is None:
+            if (found := await self._find_message_offset(value)) is None:
                 raise
-        else:
-            offset = response.node.created_index
+            offset = found
         await self._trim_old_messages_if_due()
         return offset
+
+    async def _append(self, value: str) -> int:
+        client, ttl = self._client, self._retention.seconds
+        if not isinstance(client, Client):
+            return await client.append(self._path, value, ttl)
+        response = await client.create_in_order(self._path, value, ttl=ttl)
+        return response.node.created_index
 
     async def _find_message_offset(self, value: str) -> int | None:
         """Return the offset of the message with this value, or None if not found."""
         try:
-            directory, _ = await read_node_and_etcd_index(self._client, self._path)
+            directory, _ = await read_node_and_etcd_index(
+                self._client, f"{self._path}/"
+            )
         except ClientError:
             # Treat the message as not found, so that the publish is reported as having
             # an unknown outcome. A failed read does not prove that it was not
@@ -193,7 +208,8 @@ class Topic:
                         self._untrimmed = 0
 
     async def _trim_old_messages(self, count: int) -> None:
-        messages = await list_keys(self._client, self._path)
+        nodes = await list_keys(self._client, self._path)
+        messages = [node for node in nodes if is_message(node, self._path)]
         for message in messages[:-count]:
             # Delete the oldest first and one at a time, so that the remaining messages
             # never have a gap.

@@ -1,8 +1,12 @@
 """The client for the v3 API."""
 
+# ruff: noqa: ASYNC109 -- asyncio's timeouts do not apply to Twisted
+
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 import attrs
@@ -13,7 +17,7 @@ from kvd.client.errors import CompareFailed
 from kvd.client.keys import Text
 from kvd.client.retries import Backoff
 from kvd.client.v3.gateway import Gateway, Message
-from kvd.client.v3.lease import Lease, grant_lease
+from kvd.client.v3.lease import Lease, grant_lease, put_with_ttl
 from kvd.client.v3.messages import (
     Compare,
     Delete,
@@ -29,16 +33,17 @@ from kvd.client.v3.messages import (
     Txn,
     TxnResult,
     range_start_key,
-    require_single_key,
 )
 from kvd.client.v3.streams import StreamHealthMonitor
 from kvd.client.v3.tree import V2StyleAdapter
 from kvd.client.v3.watch import Watch
+from kvd.client.validation import checked
 from kvd.client.values import Member
 
 T = TypeVar("T")
 
 
+@checked
 @attrs.define(eq=False, repr=False, slots=False)
 class Client(ClusterClient):
     """
@@ -51,6 +56,11 @@ class Client(ClusterClient):
     :class:`~kvd.client.RequestRejected` means that the server rejected the request, and
     :class:`~kvd.client.NoResponse` means that it had no effect.
     :class:`~kvd.client.OutcomeUnknown` means that a write may have been applied.
+
+    A method's ``timeout`` limits the whole call, including queuing and failover, to
+    that many seconds. A read then fails with ``NoResponse``, and a write with
+    ``OutcomeUnknown``. An invalid argument raises :exc:`TypeError` or :exc:`ValueError`
+    before anything is sent.
 
     Keys and values can be ``bytes`` or ``str``, which is encoded as UTF-8. Results
     contain bytes.
@@ -96,11 +106,16 @@ class Client(ClusterClient):
     # -- keys --------------------------------------------------------------------------
 
     def get(
-        self, key: Text, *, revision: int = 0, serializable: bool = False
+        self,
+        key: Text,
+        *,
+        revision: int = 0,
+        serializable: bool = False,
+        timeout: float | None = None,
     ) -> Deferred[KeyValue | None]:
         """Read one key, or fire with None if it does not exist. See :meth:`range`."""
         pending = self.range(
-            require_single_key(key), revision=revision, serializable=serializable
+            key, revision=revision, serializable=serializable, timeout=timeout
         )
         return pending.addCallback(
             lambda response: response.kvs[0] if response.kvs else None
@@ -114,6 +129,7 @@ class Client(ClusterClient):
         revision: int = 0,
         keys_only: bool = False,
         serializable: bool = False,
+        timeout: float | None = None,
     ) -> Deferred[Listing]:
         """
         Read a range of keys, sorted in byte order.
@@ -137,17 +153,21 @@ class Client(ClusterClient):
             "kv/range",
             message,
             lambda response: self._keyspace.parse_listing(response, revision),
+            timeout,
             idempotent=True,
         )
 
-    async def scan(self, keys: Keys, *, page: int = 1000) -> AsyncIterator[KeyValue]:
+    async def scan(
+        self, keys: Keys, *, page: int = 1000, timeout: float | None = None
+    ) -> AsyncIterator[KeyValue]:
         """
         Iterate over a range of keys in pages, all at the same revision.
 
         :param page: the number of keys to read in each request.
+        :param timeout: the timeout for each page, in seconds.
         :raises Compacted: the revision was compacted during the scan.
         """
-        async for listing in self.pages(keys, page):
+        async for listing in self.pages(keys, page, timeout):
             for kv in listing.kvs:
                 yield kv
 
@@ -156,27 +176,44 @@ class Client(ClusterClient):
         key: Text,
         value: Text,
         *,
-        lease: LeaseLike | None = None,
+        lease: LeaseLike | int | None = None,
+        ttl: int | None = None,
         when: Sequence[Compare] = (),
+        timeout: float | None = None,
     ) -> Deferred[int]:
         """
         Write a key, and fire with the new revision.
 
-        :param lease: a lease to attach the key to. If None, the key does not expire.
+        :param lease: a lease or lease ID to attach the key to.
+        :param ttl: the whole seconds after which the key expires; see :meth:`lease`.
+            The key gets a lease of its own, which is not renewed. Without ``lease`` and
+            ``ttl``, the key does not expire.
         :param when: conditions that must all be true.
         :raises kvd.client.CompareFailed: a condition is false. Nothing was changed.
         :raises LeaseNotFound: the lease has expired or was revoked.
         """
-        return self._put_or_delete(Put(key, value, lease=lease), key, when)
+        if ttl is None:
+            return self._put_or_delete(Put(key, value, lease=lease), key, when, timeout)
+        if lease is not None:
+            raise ValueError("pass either lease or ttl, not both")
+        self._keyspace.encode_range(key)  # Reject an empty key before the grant.
+        # The TTL is running by the time of the write, so it must not queue again.
+        put = partial(self.with_options(is_urgent=True).put, key, value, when=when)
+        start = partial(
+            put_with_ttl, self._gateway, ttl, lambda lease: put(lease=lease)
+        )
+        return self.timeouts.limit_request(start, timeout, writes=True)
 
-    def delete(self, keys: Keys, *, when: Sequence[Compare] = ()) -> Deferred[int]:
+    def delete(
+        self, keys: Keys, *, when: Sequence[Compare] = (), timeout: float | None = None
+    ) -> Deferred[int]:
         """
         Delete keys, and fire with the number that were deleted.
 
         :param when: conditions that must all be true.
         :raises kvd.client.CompareFailed: a condition is false. Nothing was changed.
         """
-        return self._put_or_delete(Delete(keys), keys, when)
+        return self._put_or_delete(Delete(keys), keys, when, timeout)
 
     def txn(
         self,
@@ -185,6 +222,7 @@ class Client(ClusterClient):
         then: Sequence[Operation] = (),
         otherwise: Sequence[Operation] = (),
         idempotent: bool = False,
+        timeout: float | None = None,
     ) -> Deferred[TxnResult]:
         """
         Atomically run ``then`` if all conditions are true, or else ``otherwise``.
@@ -198,11 +236,12 @@ class Client(ClusterClient):
             "kv/txn",
             self._keyspace.encode_txn(txn),
             lambda response: self._keyspace.parse_txn_result(txn, response),
+            timeout,
             idempotent=idempotent or reads,
             changes=not reads,
         )
 
-    def lease(self, ttl: int) -> Deferred[Lease]:
+    def lease(self, ttl: int, *, timeout: float | None = None) -> Deferred[Lease]:
         """
         Create a lease that the client renews automatically.
 
@@ -211,15 +250,18 @@ class Client(ClusterClient):
         :param ttl: the seconds until the lease expires if it is not renewed. The server
             enforces a minimum, which is 2 by default.
         """
-        return Deferred.fromCoroutine(grant_lease(self._gateway, self.retries, ttl))
+        start = partial(grant_lease, self._gateway, self.retries, ttl)
+        return self.timeouts.limit_request(start, timeout, writes=False)
 
-    def compact(self, revision: int) -> Deferred[None]:
+    def compact(self, revision: int, *, timeout: float | None = None) -> Deferred[None]:
         """
         Discard the history before a revision. This affects all clients.
 
         :raises Compacted: the revision has already been compacted.
         """
-        return self._call("kv/compaction", {"revision": revision}, lambda _: None)
+        return self._call(
+            "kv/compaction", {"revision": revision}, lambda _: None, timeout
+        )
 
     def watch(
         self,
@@ -242,6 +284,7 @@ class Client(ClusterClient):
         :param relist: what to do if the watch falls behind a compaction. If true,
             deliver a :class:`Relisted`. If false, fail with :class:`Compacted`.
         """
+        self._keyspace.encode_range(keys)  # Reject an empty key now.
         filters = {"NOPUT": puts, "NODELETE": deletes}
         excluded = [name for name, is_wanted in filters.items() if not is_wanted]
         return Watch(
@@ -260,9 +303,11 @@ class Client(ClusterClient):
 
     # -- the cluster -------------------------------------------------------------------
 
-    def members(self) -> Deferred[tuple[Member, ...]]:
+    def members(self, *, timeout: float | None = None) -> Deferred[tuple[Member, ...]]:
         """List the cluster's members."""
-        return self._call("cluster/member/list", {}, _parse_members, idempotent=True)
+        return self._call(
+            "cluster/member/list", {}, _parse_members, timeout, idempotent=True
+        )
 
     def call(
         self,
@@ -270,6 +315,7 @@ class Client(ClusterClient):
         message: Mapping[str, Any],
         *,
         reads: bool = False,
+        timeout: float | None = None,
         # Any, because the result is an arbitrary JSON object.
     ) -> Deferred[dict[str, Any]]:
         """
@@ -283,7 +329,9 @@ class Client(ClusterClient):
         :return: the decoded JSON response. 64-bit numbers are strings, bytes are
             base64-encoded, and fields that are zero, false or empty are omitted.
         """
-        return self._call(method, message, dict, idempotent=reads)
+        if not re.fullmatch("[A-Za-z-]+(/[A-Za-z-]+)*", method):
+            raise ValueError(f"method must be a path such as kv/range, not {method!r}")
+        return self._call(method, dict(message), dict, timeout, idempotent=reads)
 
     # -- Internals ---------------------------------------------------------------------
 
@@ -292,6 +340,7 @@ class Client(ClusterClient):
         method: str,
         message: Message,
         read: Callable[[Message], T],
+        timeout: float | None,
         **options: bool,
     ) -> Deferred[T]:
         """
@@ -306,10 +355,17 @@ class Client(ClusterClient):
                 method, message, read, **options, **self._request_options
             )
 
-        return Deferred.fromCoroutine(sync_endpoints_and_send())
+        writes = options.get("changes") or not options.get("idempotent")
+        return self.timeouts.limit_request(
+            sync_endpoints_and_send, timeout, writes=writes
+        )
 
     def _put_or_delete(
-        self, operation: Put | Delete, keys: Keys, when: Sequence[Compare]
+        self,
+        operation: Put | Delete,
+        keys: Keys,
+        when: Sequence[Compare],
+        timeout: float | None,
     ) -> Deferred[int]:
         def parse_write_result(done: TxnResult) -> int:
             if not done.succeeded:
@@ -319,9 +375,13 @@ class Client(ClusterClient):
             (number,) = done.results
             return int(number)
 
-        return self.txn(when=when, then=[operation]).addCallback(parse_write_result)
+        return self.txn(when=when, then=[operation], timeout=timeout).addCallback(
+            parse_write_result
+        )
 
-    async def pages(self, keys: Keys, page: int) -> AsyncIterator[Listing]:
+    async def pages(
+        self, keys: Keys, page: int, timeout: float | None = None
+    ) -> AsyncIterator[Listing]:
         """
         Read a range in pages of at most ``page`` keys, all at the same revision.
 
@@ -329,7 +389,9 @@ class Client(ClusterClient):
         """
         revision = 0
         while True:
-            listing = await self.range(keys, limit=page, revision=revision)
+            listing = await self.range(
+                keys, limit=page, revision=revision, timeout=timeout
+            )
             yield listing
             if not listing.more or not isinstance(keys, Interval):
                 return

@@ -101,10 +101,12 @@ class Gateway:
         """The highest store revision that any response has reported so far."""
         return self._failover.highest_revision
 
+    def record_seen_revision(self, revision: int) -> None:
+        """Record that the cluster has reached a revision."""
+        self._failover.record_seen_revision(revision)
+
     def _record_response_revision(self, document: Message) -> None:
-        self._failover.record_seen_revision(
-            int(document.get("header", {}).get("revision", 0))
-        )
+        self.record_seen_revision(int(document.get("header", {}).get("revision", 0)))
 
     async def call(
         self,

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import attrs
 from twisted.internet.defer import CancelledError
 
-from kvd.client.errors import RequestRejected
+from kvd.client.errors import ClientError, CompareFailed, RequestRejected
 from kvd.client.ownership import Ownership, run_shielded
 from kvd.client.renewal import (
     Renewal,
@@ -51,6 +53,9 @@ class Lease(Ownership):
     id: int
     ttl: int
 
+    def __repr__(self) -> str:
+        return f"<Lease {self.id:x} ttl={self.ttl}: {self.peek_loss() or 'held'}>"
+
 
 async def grant_lease(gateway: Gateway, retries: Retries, ttl: int) -> Lease:
     """
@@ -73,6 +78,25 @@ async def grant_lease(gateway: Gateway, retries: Retries, ttl: int) -> Lease:
     return Lease(renewal, lease_id, granted)
 
 
+async def put_with_ttl(
+    gateway: Gateway, ttl: int, put: Callable[[int], Awaitable[int]]
+) -> int:
+    """Grant a lease that is never renewed, and call ``put`` with its ID."""
+    lease_id = await gateway.call(
+        "lease/grant",
+        {"TTL": ttl},
+        lambda response: int(response["ID"]),
+        idempotent=True,
+    )
+    try:
+        return await put(lease_id)
+    except (CompareFailed, RequestRejected):
+        # A caller that polls with a condition must not accumulate leases.
+        with suppress(ClientError):
+            await revoke(gateway, lease_id)
+        raise
+
+
 def new_lease_id() -> int:
     """Generate a random positive lease ID."""
     return 1 + secrets.randbits(62)
@@ -83,12 +107,7 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
     Grant a lease with the given ID, and return its TTL. Safe to retry.
 
     :raises ClientError: the request failed.
-    :raises ValueError: the TTL is invalid.
     """
-    if not isinstance(ttl, int) or ttl < 1:
-        raise ValueError(
-            f"ttl must be a whole number of seconds, at least 1, not {ttl!r}"
-        )
     try:
         return await gateway.call(
             "lease/grant",

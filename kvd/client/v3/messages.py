@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
 import attrs
 
 from kvd.client.keys import Text
 from kvd.client.v3.gateway import Message
+from kvd.client.validation import checked
 
 
 class LeaseLike(Protocol):
@@ -55,18 +56,13 @@ class Interval:
     first: bytes = attrs.field(converter=_to_bytes)
     end: bytes = attrs.field(converter=_to_bytes)
 
+    def __attrs_post_init__(self) -> None:
+        if not self.end:
+            raise ValueError("end must not be empty; a zero byte means no upper bound")
+
 
 Keys: TypeAlias = Text | Interval
 """A single key, or an interval that selects all keys in it."""
-
-
-def require_single_key(key: Text) -> bytes:
-    """Convert a single key to bytes, and raise TypeError for an interval."""
-    if isinstance(key, Interval):
-        raise TypeError(
-            "expected a single key; use range() to read an interval or a prefix"
-        )
-    return _to_bytes(key)
 
 
 def range_start_key(keys: Keys) -> bytes:
@@ -121,7 +117,7 @@ class KeyValue:
 @attrs.frozen
 class Listing:
     """
-    The result of a range read.
+    The result of a range read. Iteration, indexing and ``len()`` apply to ``kvs``.
 
     :ivar kvs: the keys, in byte order.
     :ivar revision: the store's revision at the time of the read. Watch after this
@@ -136,6 +132,20 @@ class Listing:
     revision: int
     count: int
     more: bool
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        return iter(self.kvs)
+
+    def __len__(self) -> int:
+        return len(self.kvs)
+
+    def __getitem__(self, position: int) -> KeyValue:
+        return self.kvs[position]
+
+    def __contains__(self, key: KeyValue | Text) -> bool:
+        if isinstance(key, KeyValue):
+            return key in self.kvs
+        return _to_bytes(key) in (kv.key for kv in self.kvs)
 
 
 _COMPARE_TARGETS: Final = {
@@ -160,6 +170,7 @@ def _choice_validator(
     return validate_choice
 
 
+@checked
 @attrs.frozen
 class Compare:
     """
@@ -183,6 +194,11 @@ class Compare:
     )
     value: Text | int
 
+    def __attrs_post_init__(self) -> None:
+        if isinstance(self.value, int) == (self.field == "value"):
+            expected = "str or bytes" if self.field == "value" else "an int"
+            raise TypeError(f"a key's {self.field} must be compared with {expected}")
+
 
 def absent(keys: Keys) -> Compare:
     """
@@ -199,6 +215,8 @@ def unchanged(kv: KeyValue) -> Compare:
 
     .. versionadded:: 1.0
     """
+    if not isinstance(kv, KeyValue):
+        raise TypeError("kv must be a KeyValue; for a missing key, use absent(key)")
     return Compare(kv.key, "mod_revision", "=", kv.mod_revision)
 
 
@@ -213,9 +231,12 @@ def owned(held: HeldLockLike) -> Compare:
 
     .. versionadded:: 1.0
     """
+    if not (hasattr(held, "key") and hasattr(held, "token")):
+        raise TypeError("held must be an acquired lock, leadership or claim")
     return Compare(held.key, "create_revision", "=", held.token)
 
 
+@checked
 @attrs.frozen
 class Put:
     """
@@ -232,6 +253,7 @@ class Put:
     lease: LeaseLike | int | None = attrs.field(default=None, kw_only=True)
 
 
+@checked
 @attrs.frozen
 class Get:
     """
@@ -252,6 +274,7 @@ class Get:
     serializable: bool = attrs.field(default=False, kw_only=True)
 
 
+@checked
 @attrs.frozen
 class Delete:
     """
@@ -263,6 +286,7 @@ class Delete:
     keys: Keys
 
 
+@checked
 @attrs.frozen(kw_only=True)
 class Txn:
     """

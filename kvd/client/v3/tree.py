@@ -19,6 +19,7 @@ from kvd.client.errors import (
     NoResponse,
 )
 from kvd.client.retries import Retries
+from kvd.client.timeouts import Timeouts
 from kvd.client.v3.errors import LeaseNotFound
 from kvd.client.v3.gateway import Gateway
 from kvd.client.v3.lease import grant, keep_alive, new_lease_id, revoke
@@ -53,11 +54,16 @@ class _V3ClientLike(Protocol):
     def retries(self) -> Retries: ...
 
     @property
+    def timeouts(self) -> Timeouts: ...
+
+    @property
     def endpoints(self) -> Sequence[str]: ...
 
     def for_renewal(self, ttl: int) -> _V3ClientLike: ...
 
     def range(self, keys: Keys) -> Deferred[Listing]: ...
+
+    def put(self, key: str, value: str, *, ttl: int | None) -> Deferred[int]: ...
 
     def delete(self, keys: Keys) -> Deferred[int]: ...
 
@@ -110,6 +116,10 @@ class V2StyleAdapter:
     def retries(self) -> Retries:
         return self._client.retries
 
+    @property
+    def timeouts(self) -> Timeouts:
+        return self._client.timeouts
+
     def for_renewal(self, ttl: int) -> V2StyleAdapter:  # noqa: ARG002
         """Return this adapter, which already bounds all requests that have a TTL."""
         return self
@@ -142,10 +152,20 @@ class V2StyleAdapter:
         name = self.lease_name if ttl else f"{new_lease_id():x}"
         return await self.create(f"{directory}/{name}", value, ttl=ttl)
 
+    async def append(self, directory: str, value: str, ttl: int | None) -> int:
+        """Create a key with a unique name that is not renewed. Return its revision."""
+        return await self._client.put(f"{directory}/{new_lease_id():x}", value, ttl=ttl)
+
     async def compare_and_swap(
-        self, key: str, value: str, *, prev_index: int, ttl: int | None = None
+        self,
+        key: str,
+        value: str,
+        *,
+        prev_value: str | None = None,
+        prev_index: int | None = None,
+        ttl: int | None = None,
     ) -> Response:
-        condition = Compare(key, "mod_revision", "=", prev_index)
+        condition = _condition(key, prev_value, prev_index)
         return await self._put_with_optional_lease(
             condition, key, value, ttl, CompareFailed
         )
@@ -180,9 +200,7 @@ class V2StyleAdapter:
         if self._has_lease:
             await self._revoke_lease()
             return _to_v2_response(Node(key))
-        condition = Compare(key, "value", "=", prev_value or "")
-        if prev_index is not None:
-            condition = Compare(key, "mod_revision", "=", prev_index)
+        condition = _condition(key, prev_value, prev_index)
         return await self._conditional_write(condition, Delete(key), CompareFailed)
 
     async def delete(self, key: str) -> Response:
@@ -196,7 +214,9 @@ class V2StyleAdapter:
         # Ignore ``recursive``, because a v3 prefix watch always includes all
         # descendants.
         del recursive
-        return V2StyleWatch(self._client.watch(_key_range(key), after=after_index), key)
+        return V2StyleWatch(
+            self._client.watch(_key_range(key), after=after_index), key, self._gateway
+        )
 
     async def _put_with_optional_lease(
         self,
@@ -271,6 +291,7 @@ class V2StyleWatch:
 
     _watch: Watch
     _key: str
+    _gateway: Gateway
 
     @property
     def index(self) -> int | None:
@@ -283,6 +304,9 @@ class V2StyleWatch:
     @property
     def is_stale(self) -> bool:
         return self._watch.is_stale
+
+    def assume_start_index_reached(self) -> None:
+        self._gateway.record_seen_revision(self.index or 0)
 
     def next(self) -> Deferred[TreeChange]:
         return self._watch.next().addCallback(self._to_v2_change)
@@ -303,11 +327,19 @@ class V2StyleWatch:
         return LastEventOfTransaction(last.action, last.node, earlier=tuple(earlier))
 
 
+def _condition(key: str, prev_value: str | None, prev_index: int | None) -> Compare:
+    if prev_index is None:
+        return Compare(key, "value", "=", prev_value or "")
+    return Compare(key, "mod_revision", "=", prev_index)
+
+
 def _to_v2_node(kv: KeyValue) -> Node:
     return Node(
         # Preserve non-UTF-8 bytes, because a lock may have to watch this exact key.
         kv.key.decode(errors="surrogateescape"),
         kv.text,
+        # A lease's remaining time is unknown, so the key may expire at any moment.
+        ttl=0 if kv.lease else None,
         modified_index=kv.mod_revision,
         created_index=kv.create_revision,
     )

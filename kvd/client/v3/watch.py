@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from itertools import groupby
 from typing import Final, Never, TypeAlias, cast
 
@@ -59,6 +59,9 @@ class Changes:
 
     events: tuple[Event, ...]
     revision: int
+
+    def __iter__(self) -> Iterator[Event]:
+        return iter(self.events)
 
 
 @attrs.frozen
@@ -154,6 +157,9 @@ class Watch(Stream[Change]):
     @_delivered.default
     def _initial_revision(self) -> int | None:
         return self._received
+
+    def __repr__(self) -> str:
+        return f"<Watch {self._keys!r} revision={self.revision}>"
 
     @property
     def revision(self) -> int | None:

@@ -1,4 +1,4 @@
-"""Captures the warnings that recipes log."""
+"""Captures the warnings that recipes log, and makes their requests predictable."""
 
 import pytest
 from twisted.logger import LogLevel, globalLogPublisher
@@ -16,3 +16,9 @@ def logged_warnings():
     globalLogPublisher.addObserver(observe)
     yield warnings
     globalLogPublisher.removeObserver(observe)
+
+
+@pytest.fixture(autouse=True)
+def anonymous_process(monkeypatch):
+    """Keep the host name and PID out of the values that the tests compare."""
+    monkeypatch.setattr("kvd.client.recipes.lock.describe_process", lambda: "")

@@ -507,7 +507,7 @@ def test_abandoned_async_with_block_releases_the_lock_in_the_next_reactor_iterat
 
 def test_invalid_lock_ttl_or_safety_margin_is_rejected(cluster):
     for times in ({"ttl": 0}, {"ttl": 10, "margin_seconds": 6}, {"margin_seconds": -1}):
-        with pytest.raises(ValueError, match="ttl"):
+        with pytest.raises(ValueError, match=list(times)[-1]):
             Lock(cluster.client(), "/lock", **times)
 
 

@@ -334,7 +334,7 @@ def test_registration_ends_when_its_client_is_closed(cluster):
 def test_invalid_service_name_id_or_address_is_rejected(registry, wrong):
     with pytest.raises(ValueError, match=r"invalid (name|address)"):
         registry.register(*wrong)
-    with pytest.raises(ValueError, match="must be strings"):
+    with pytest.raises(TypeError, match="from str to str"):
         registry.register("web", "w1", "a:1", {"weight": 3})
 
 

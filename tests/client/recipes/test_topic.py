@@ -199,7 +199,7 @@ def test_trims_run_one_at_a_time_and_a_failed_trim_is_retried(cluster, client):
 )
 def test_topic_without_valid_retention_is_rejected(client, kept):
     seconds, count = kept
-    with pytest.raises(ValueError, match="topic needs retain_seconds"):
+    with pytest.raises(ValueError, match=r"topic needs retain_seconds|retain_\w+ must"):
         Topic(client, "/topic", retain_seconds=seconds, retain_max=count)
 
 
@@ -223,7 +223,7 @@ def test_subscription_starts_after_the_given_offset(cluster, topic):
     assert cluster.last.target.endswith("waitIndex=31&recursive=true")
     published(cluster, 33)
     assert result(first) == Message(33, "m33")
-    with pytest.raises(ValueError, match="offset"):
+    with pytest.raises(ValueError, match="after must"):
         topic.subscribe(after=-1)
 
 

@@ -177,7 +177,7 @@ def test_get_rejects_a_prefix_argument_and_suggests_the_range_method(gateway):
 
 @pytest.mark.parametrize("ttl", [0, 2.5])
 def test_invalid_lease_ttl_is_rejected_locally(gateway, ttl):
-    with pytest.raises(ValueError, match=f"number of seconds, at least 1, not {ttl}"):
+    with pytest.raises(TypeError if ttl else ValueError, match="ttl must be"):
         result(gateway.client().lease(ttl=ttl))
 
 
@@ -338,3 +338,14 @@ def test_compact_and_generic_rpc_methods_send_the_expected_requests(gateway):
     assert gateway.message["perm"] == {"permType": "READ", "key": b64("/a")}
     assert gateway.endpoints == [A, A]
     assert C in client.endpoints
+
+
+def test_per_call_timeout_reports_whether_the_call_may_take_effect(gateway):
+    client = gateway.client()
+    read, write = client.get("a", timeout=1), client.put("a", "b", timeout=1)
+    gateway.clock.advance(1)
+    with pytest.raises(NoResponse, match="within 1 s"):
+        result(read)
+    with pytest.raises(OutcomeUnknown, match="within 1 s"):
+        result(write)
+    assert client.endpoints[0] == B

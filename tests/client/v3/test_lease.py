@@ -179,7 +179,7 @@ def test_canceled_grant_revokes_the_lease(gateway):
 
 
 def test_rejected_grant_raises_request_rejected(gateway):
-    pending = gateway.client().lease(10**10)
+    pending = gateway.client().lease(10**9)
     gateway.refuse(400, 11, "etcdserver: too large lease TTL")
     with pytest.raises(RequestRejected, match="too large"):
         result(pending)

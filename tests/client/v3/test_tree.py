@@ -1,12 +1,14 @@
 """Tests recipes with the v3 client, where each renewed key has its own lease."""
 
+import os
+import socket
 from base64 import b64encode
 
 import pytest
 
-from kvd.client.recipes import ConfigWatcher, Lock, Topic
+from kvd.client.recipes import ConfigWatcher, Lock
 from tests.client.cluster import A, B, is_pending, result
-from tests.client.v3.gateway import b64, kv, line
+from tests.client.v3.gateway import PUT, b64, kv, line
 
 TTL = 30
 
@@ -26,7 +28,8 @@ def granted(gateway):
     gateway.respond(ID=str(number), TTL=str(TTL))
     put = gateway.message["success"][0]["request_put"]
     key = f"/lock/{number:x}"
-    assert put == {"key": b64(key), "value": "", "lease": number}
+    holder = f"host={socket.gethostname()} pid={os.getpid()}"
+    assert put == {"key": b64(key), "value": b64(holder), "lease": number}
     return kv(key, "", 7, lease=str(number))
 
 
@@ -118,6 +121,12 @@ def test_config_watcher_applies_a_transaction_atomically(gateway):
     config.close()
 
 
-def test_topic_recipe_rejects_a_v3_client_and_suggests_using_a_watch(gateway):
-    with pytest.raises(TypeError, match=r"watch.*after=revision"):
-        Topic(gateway.client(), "/topic")
+def test_every_step_of_a_lock_renewal_fails_over_within_the_ttl(gateway):
+    Lock(gateway.client(), "/lock", ttl=TTL).acquire()
+    own = granted(gateway)
+    gateway.respond_to_txn(PUT, {"response_range": {"kvs": [own]}})
+    gateway.respond(kvs=[own])
+    gateway.clock.advance(TTL / 3)
+    gateway.respond(TTL=str(TTL))
+    gateway.clock.advance(TTL / 6)
+    assert gateway.methods[-3:] == ["lease/keepalive", "kv/range", "kv/range"]

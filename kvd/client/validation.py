@@ -1,0 +1,206 @@
+"""
+Checks the arguments of the public API at run time, against their annotations.
+
+Without this, a plausible mistake can succeed with the wrong meaning: a generator is
+consumed twice, ``bytes`` are formatted with their ``b''``, or ``"no"`` counts as true.
+"""
+
+# ruff: noqa: ANN401 -- this module handles arbitrary annotations and values
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, wraps
+from types import SimpleNamespace, UnionType
+from typing import (
+    Any,
+    Final,
+    Literal,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+from zope.interface.interface import InterfaceClass
+
+C = TypeVar("C", bound=type)
+Predicate: TypeAlias = Callable[[Any], bool]
+
+_INTEGER_MAX: Final = (1 << 63) - 1
+_SECONDS_MAX: Final = 9_000_000_000  # the longest TTL of a lease
+# A name means the same throughout the API. Other numbers must not be negative.
+_SIGNED: Final = {"amount", "lease", "value"}
+_POSITIVE: Final = {
+    "body_bytes_max",
+    "changes_max",
+    "connect_seconds",
+    "page",
+    "pending_max",
+    "prev_index",
+    "request_seconds",
+    "ttl",
+    "watch_idle_seconds",
+}
+# Advice for common mistakes, by the parameter and the type that it was given.
+_HINTS: Final = {
+    ("auth", "str"): "; pass a (user, password) tuple",
+    ("key", "Interval"): "; use range() to read an interval or a prefix",
+}
+# A recipe's client has an annotation that only a type checker can resolve.
+_UNCHECKED: Final = {"self", "cls", "client", "return"}
+
+
+def checked(cls: C) -> C:
+    """
+    Make a class's constructor and its own public methods validate their arguments.
+
+    A wrong type raises :exc:`TypeError`, and a number that is out of range raises
+    :exc:`ValueError`. The messages never contain a key, value or password.
+    """
+    for name, member in tuple(vars(cls).items()):
+        function = member.__func__ if isinstance(member, classmethod) else member
+        is_public = name == "__init__" or not name.startswith("_")
+        if not is_public or not inspect.isfunction(function):
+            continue
+        if function.__annotations__.keys() - _UNCHECKED:
+            wrapper = _with_checks(cls, function)
+            setattr(cls, name, wrapper if function is member else classmethod(wrapper))
+    return cls
+
+
+def check_timeout(timeout: float | None) -> None:
+    """Validate a timeout, for a method that has no annotations of its own."""
+    if timeout is not None:
+        _check_argument("timeout", timeout, *_rule(float | None))
+
+
+def _with_checks(cls: type, function: Callable[..., Any]) -> Callable[..., Any]:
+    def check(args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        positional, rules = _rules(cls, function)
+        for name, value in (*zip(positional, args, strict=False), *kwargs.items()):
+            if name in rules:
+                _check_argument(name, value, *rules[name])
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        check(args, kwargs)
+        return function(*args, **kwargs)
+
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        return await call(*args, **kwargs)
+
+    return wraps(function)(
+        call_async if inspect.iscoroutinefunction(function) else call
+    )
+
+
+@cache
+def _rules(
+    cls: type, function: Callable[..., Any]
+) -> tuple[list[str], dict[str, tuple[Predicate, str]]]:
+    """Return the names of the positional parameters, and each parameter's rule."""
+    parameters = inspect.signature(function).parameters.values()
+    annotations = {
+        item.name: item.annotation
+        for item in parameters
+        if item.name not in _UNCHECKED
+        and item.kind not in {item.VAR_POSITIONAL, item.VAR_KEYWORD}
+    }
+    # A constructor that attrs generates has parameters from the modules of all bases.
+    names: dict[str, Any] = {}
+    for base in reversed(cls.__mro__):
+        names.update(vars(sys.modules[base.__module__]))
+    hints = get_type_hints(SimpleNamespace(__annotations__=annotations), names)
+    positional = [item.name for item in parameters if item.kind < item.VAR_POSITIONAL]
+    return positional, {name: _rule(hint) for name, hint in hints.items()}
+
+
+def _check_argument(name: str, value: Any, accepts: Predicate, expected: str) -> None:
+    if not accepts(value):
+        found = type(value).__name__
+        if isinstance(value, list | tuple) and value:
+            found += " of " + " and ".join(sorted({type(it).__name__ for it in value}))
+        elif isinstance(value, dict) and "mapping" in expected:
+            found += " with other types"
+        hint = _HINTS.get((name, found), "")
+        raise TypeError(f"{name} must be {expected}, not {found}{hint}")
+    if isinstance(value, int | float):
+        is_duration = name.endswith(("seconds", "timeout", "ttl"))
+        maximum = _SECONDS_MAX if is_duration else _INTEGER_MAX
+        minimum = -maximum - 1 if name in _SIGNED else 0
+        if name in _POSITIVE and not value > 0:
+            raise ValueError(f"{name} must be greater than 0, not {value}")
+        if not minimum <= value <= maximum:
+            raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value}")
+
+
+def _rule(hint: Any) -> tuple[Predicate, str]:
+    """Return a test for an annotation, and a description of what passes it."""
+    kind, arguments = get_origin(hint) or hint, get_args(hint)
+    if kind is Callable:
+        if any(word in str(arguments[1]) for word in ("Awaitable", "Coroutine")):
+            return callable, "a function"
+        return _is_plain_function, "a function that is not async"
+    if kind is Literal:
+        return _class_rule(type(arguments[0]))
+    if kind not in {Union, UnionType, Sequence, frozenset, tuple, Mapping}:
+        return _class_rule(kind)
+    tests, texts = zip(*map(_rule, arguments), strict=True)
+    if kind in {Union, UnionType}:
+        return lambda value: any(test(value) for test in tests), " or ".join(texts)
+    return _container_rule(kind, tests, texts)
+
+
+def _container_rule(
+    kind: type, tests: Sequence[Predicate], texts: Sequence[str]
+) -> tuple[Predicate, str]:
+    def is_mapping(value: Any) -> bool:
+        return isinstance(value, Mapping) and all(map(is_record, value.items()))
+
+    def is_record(value: Any) -> bool:
+        return (
+            isinstance(value, list | tuple)
+            and len(value) == len(tests)
+            and all(test(item) for test, item in zip(tests, value, strict=True))
+        )
+
+    def is_collection(value: Any) -> bool:
+        allowed = list | tuple if kind is Sequence else set | frozenset
+        return isinstance(value, allowed) and all(map(tests[0], value))
+
+    if kind is Mapping:
+        return is_mapping, f"a mapping from {' to '.join(texts)}"
+    if kind is tuple:
+        return is_record, f"a ({', '.join(texts)}) tuple"
+    return is_collection, f"a {'list' if kind is Sequence else 'set'} of {texts[0]}"
+
+
+def _class_rule(kind: Any) -> tuple[Predicate, str]:
+    if kind is Any or isinstance(kind, TypeVar):
+        return lambda _: True, "anything"
+    text = kind.__name__.removesuffix("Type").removesuffix("Like")
+    if kind in {int, float}:
+        return lambda it: isinstance(it, int | kind) and not isinstance(it, bool), text
+    if kind is str:
+        return _is_text, text
+    if isinstance(kind, InterfaceClass):
+        names = list(kind)
+    elif Protocol in kind.__bases__:
+        names = [name for name in vars(kind) if not name.startswith("_")]
+    else:
+        return lambda value: isinstance(value, kind), text
+    return lambda value: all(hasattr(value, name) for name in names), text
+
+
+def _is_text(value: object) -> bool:
+    # A member of ``class Name(str, Enum)`` is formatted as its name, not as its value.
+    return isinstance(value, str) and f"{value}" == value
+
+
+def _is_plain_function(value: object) -> bool:
+    return callable(value) and not inspect.iscoroutinefunction(value)
