@@ -223,9 +223,13 @@ bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DI
 bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
 	@$(BIN)/python bench/instructions.py --build '$(CURRENT)'
 
-.PHONY: bench-wrappers lock-contention
+.PHONY: bench-wrappers lock-contention bad-network
 bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio clients add
 	@$(BIN)/python bench/client_wrappers.py
+
+bad-network: $(TESTS) tools ## run every recipe behind one address while members fail; needs root and nft
+	@unshare --net --mount --pid --fork --kill-child --mount-proc \
+		$(PYTEST) -s tests/integration/bad_network.py
 
 lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and etcd, while leaders are killed
 	@$(PYTEST) tests/integration/contention/mixed_clients.py
