@@ -227,6 +227,10 @@ class Raft(State):
         """Record that messages to a member may have been lost."""
         replication.handle_unreachable(self, member_id)
 
+    def report_down(self, member_id: int) -> None:
+        """Record that a peer's process seems to have exited. This may be wrong."""
+        election.handle_member_down(self, member_id)
+
     def report_snapshot(self, member_id: int, ok: bool) -> None:
         """Record the outcome of a snapshot transfer to a member."""
         snapshots.on_transfer_finished(self, member_id, ok)

@@ -4,6 +4,10 @@ Leader election (Raft paper 5.2, 5.4.1), pre-vote and check-quorum (thesis 9.6, 
 A candidate sends vote requests and counts its own vote only after its term and vote are
 durable. Otherwise it could crash, forget the vote, and vote for another candidate in
 the same term.
+
+The first attempt after losing a leader is *ranked*: the followers start their pre-votes
+without a random delay, and yield to the one with the highest rank. Ranks affect only
+pre-votes, on which safety does not depend. See ``docs/design/failover.rst``.
 """
 
 from __future__ import annotations
@@ -27,8 +31,16 @@ def tick(state: State) -> None:
 
 
 def _tick_non_leader(state: State) -> None:
+    if state.election_elapsed >= state.config.election_ticks:
+        # The ranked attempt has failed. Its favorite may be unable to win.
+        state.favorite = None
     if state.role is Role.FOLLOWER and state.is_sole_voter and state.may_campaign:
         campaign(state)  # A sole voter need not wait for the election timeout.
+    elif state.leader != NOBODY and _tolerates_false_alarms(state):
+        # The first tick may directly follow the leader's last message, so a whole
+        # timeout has passed only after one more tick.
+        if state.election_elapsed > state.config.election_ticks:
+            _start_ranked_attempt(state)
     elif state.election_elapsed >= state.election_timeout:
         if not state.may_campaign:
             if state.leader != NOBODY:
@@ -72,6 +84,55 @@ def is_quorum_active(state: State) -> bool:
     return active >= majority(len(voters))
 
 
+# -- Losing the leader -----------------------------------------------------------------
+
+
+def handle_member_down(state: State, member_id: int) -> None:
+    """Start a pre-vote at once if the member that seems to be down is the leader."""
+    if member_id == state.leader and _tolerates_false_alarms(state):
+        state.record_event("leader_down", leader=f"{member_id:x}")
+        _start_ranked_attempt(state)
+
+
+def _tolerates_false_alarms(state: State) -> bool:
+    """True if a campaign cannot depose a leader that a majority still follows."""
+    return state.config.pre_vote and state.config.check_quorum
+
+
+def _start_ranked_attempt(state: State) -> None:
+    if state.may_campaign:
+        campaign(state)
+        state.favorite = (state.log.last_term, state.log.last, state.me)
+    else:
+        roles.become_follower(state, state.term, NOBODY)
+
+
+def _yield_to_higher_rank(state: State, message: RequestVote) -> bool:
+    """
+    Return whether the ranked attempt, if there is one, allows granting a pre-vote.
+
+    If so, this member withdraws its own pre-vote, which could split the vote.
+    """
+    if state.favorite is None:
+        return True
+    rank = (message.last_term, message.last_index, message.sender)
+    if rank < state.favorite:
+        return False
+    roles.become_follower(state, state.term, NOBODY)
+    state.favorite = rank
+    return True
+
+
+def _repeat_pre_vote_request(state: State, rival: int) -> None:
+    """
+    Request the pre-vote of a rival that this member outranks.
+
+    The rival ignored the first request if it still had a leader at that time.
+    """
+    if state.role is Role.PRE_CANDIDATE and rival in state.configuration.voters:
+        state.messages.append(_vote_request(state, rival, transfer=False))
+
+
 # -- Campaigning -----------------------------------------------------------------------
 
 
@@ -84,7 +145,7 @@ def campaign(state: State, *, transfer: bool = False) -> None:
     """
     if state.config.pre_vote and not transfer:
         roles.become_pre_candidate(state)
-        _request_votes(state, state.term + 1, pre=True, transfer=False)
+        state.messages += _vote_requests(state, transfer=False)
         _tally_votes(state)
     else:
         _start_election(state, transfer=transfer)
@@ -93,27 +154,26 @@ def campaign(state: State, *, transfer: bool = False) -> None:
 def _start_election(state: State, *, transfer: bool) -> None:
     roles.become_candidate(state)
     state.record_event("campaigning", term=state.term)
-    _request_votes(state, state.term, pre=False, transfer=transfer)
+    state.after_sync += _vote_requests(state, transfer=transfer)
 
 
-def _request_votes(state: State, term: int, *, pre: bool, transfer: bool) -> None:
-    log = state.log
-    outbox = state.messages if pre else state.after_sync
-    known = _commit_index_and_term(state)
-    for voter in sorted(state.configuration.voters):
-        if voter != state.me:
-            outbox.append(
-                RequestVote(
-                    voter,
-                    state.me,
-                    term,
-                    log.last,
-                    log.last_term,
-                    pre,
-                    transfer,
-                    *known,
-                )
-            )
+def _vote_requests(state: State, *, transfer: bool) -> list[RequestVote]:
+    voters = sorted(state.configuration.voters - {state.me})
+    return [_vote_request(state, voter, transfer=transfer) for voter in voters]
+
+
+def _vote_request(state: State, voter: int, *, transfer: bool) -> RequestVote:
+    pre = state.role is Role.PRE_CANDIDATE
+    return RequestVote(
+        voter,
+        state.me,
+        state.term + 1 if pre else state.term,
+        state.log.last,
+        state.log.last_term,
+        pre,
+        transfer,
+        *_commit_index_and_term(state),
+    )
 
 
 def is_own_vote_durable(state: State) -> bool:
@@ -169,6 +229,10 @@ def handle_request_vote(state: State, message: RequestVote) -> None:
     """Grant at most one vote per term, and only to an up-to-date candidate."""
     adopt_commit_index(state, message)
     granted = may_vote_for(state, message) and is_log_up_to_date(state, message)
+    if message.pre and message.term == state.term + 1:
+        granted = granted and _yield_to_higher_rank(state, message)
+        if not granted:
+            _repeat_pre_vote_request(state, message.sender)
     if granted and not message.pre:
         roles.cast_vote(state, message.sender)
     term = message.term if granted else state.term

@@ -420,8 +420,8 @@ class RaftConfig:
     """
     The settings of a Raft core.
 
-    :ivar election_ticks: the minimum election timeout n. Timeouts are drawn from [n,
-        2n).
+    :ivar election_ticks: the minimum election timeout n. A follower suspects a silent
+        leader after n + 1 ticks. Other timeouts are drawn from [n, 2n).
     :ivar inflight_messages_max: limit on unacknowledged appends per follower.
     :ivar append_bytes_max: payload limit per append. One entry is always allowed.
     :ivar committed_bytes_max: payload limit for one ``Ready.committed``.

@@ -24,6 +24,7 @@ def _change_role(state: State, role: Role, term: int, leader: int) -> None:
     invariants.check_term_advance(state, term)
     if term != state.term or leader != state.leader:
         reads.drop_pending_reads(state)
+        state.favorite = None
     if term != state.term:
         state.term = term
         state.vote = NOBODY

@@ -57,6 +57,8 @@ class State:
     """
     One member's Raft state. Only the modules of this package modify it.
 
+    :ivar favorite: during a ranked election attempt, the highest rank that this member
+        has seen, including its own. A rank is (last term, last index, member ID).
     :ivar leaving_at: index of the change that removes or demotes this leader, or 0.
     :ivar established: the index up to which a majority has recorded on disk that
         membership changes are committed. The leader computes and announces it.
@@ -119,6 +121,7 @@ class State:
         self.role = Role.FOLLOWER
         self.leader = NOBODY
         self.votes: dict[int, bool] = {}
+        self.favorite: tuple[int, int, int] | None = None
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.election_timeout = 0

@@ -196,6 +196,9 @@ class TransportEvents(Protocol):
     def peer_unreachable(self, member_id: int) -> None:
         """Report that messages to a peer were dropped or its connection was lost."""
 
+    def peer_down(self, member_id: int) -> None:
+        """Report that a peer has no connection left, and refuses a new one."""
+
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
         """Report whether sending a snapshot to a peer succeeded."""
 

@@ -713,6 +713,12 @@ class Node:
         self.driver.run_guarded(partial(self._raft.report_unreachable, member_id))
         self.driver.wake()
 
+    def peer_down(self, member_id: int) -> None:
+        """Notify the Raft core that a peer's process seems to have exited."""
+        if member_id == self._raft.leader:
+            self.driver.run_guarded(partial(self._raft.report_down, member_id))
+            self.driver.wake()
+
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
         """Notify the Raft core whether sending a snapshot to a peer succeeded."""
         self.driver.run_guarded(partial(self._raft.report_snapshot, member_id, ok))

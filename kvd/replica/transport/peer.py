@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
@@ -28,6 +29,9 @@ from kvd.replica.transport.outbound_connection import (
 from kvd.replica.transport.peer_counts import PeerTrafficCounters
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerSettings
+
+REDIAL_SECONDS = 0.001
+"""The time for an exiting peer to close its other sockets before it is dialed again."""
 
 QUIET_ROUNDS = 5
 """
@@ -58,6 +62,8 @@ class Peer:
     :param bootstrapped: called with the reason if the peer reports that this member
         once had a different data directory.
     :param unreachable: called when a message was dropped or the connection was lost.
+    :param refused: called when dialing each of the peer's URLs has failed within a ping
+        interval. Dialing a peer that is only slow times out instead.
     """
 
     _log = Logger()
@@ -71,6 +77,7 @@ class Peer:
     _deliver: Callable[[Message], None]
     _handle_rpc: Callable[[bytes, bytes], Deferred[bytes]]
     _unreachable: Callable[[int], None]
+    _refused: Callable[[int], None]
     _removed: Callable[[int, str], None]
     _bootstrapped: Callable[[str], None]
 
@@ -81,6 +88,9 @@ class Peer:
         self._attempt: Deferred[OutboundConnection] | None = None
         self._retry_call: IDelayedCall | None = None
         self._failures = 0
+        self._dialed_at = 0.0
+        self._prompt_failures = 0  # Consecutive attempts that failed without delay.
+        self._redialed_at = -inf  # When a lost connection was last redialed at once.
         self._logged_reason = ""
         self._running = False
         self.counts = PeerTrafficCounters()
@@ -160,6 +170,7 @@ class Peer:
 
     def _dial(self) -> None:
         self._retry_call = None
+        self._dialed_at = self._clock.seconds()
         if not self.urls:
             self._on_dial_failed(Failure(PeerError("the member has no peer URLs")))
             return
@@ -176,6 +187,7 @@ class Peer:
 
     def _on_connected(self, connection: OutboundConnection) -> None:
         self._attempt = None
+        self._prompt_failures = 0
         self._logged_reason = ""
         self._connected_since = self._clock.seconds()
         self.connection = connection
@@ -215,6 +227,12 @@ class Peer:
         has_next_url = self.urls and self._failures % len(self.urls)
         seconds = 0 if has_next_url else self._backoff_seconds()
         self._retry_call = self._clock.callLater(seconds, self._dial)
+        is_prompt = (
+            self._clock.seconds() - self._dialed_at < self._settings.ping_seconds
+        )
+        self._prompt_failures = self._prompt_failures + 1 if is_prompt else 0
+        if self._prompt_failures >= len(self.urls):
+            self._refused(self.member_id)
 
     def _backoff_seconds(self) -> float:
         """
@@ -264,4 +282,8 @@ class Peer:
             why=why,
         )
         self._unreachable(self.member_id)
-        self._retry_call = self._clock.callLater(self._backoff_seconds(), self._dial)
+        seconds = self._backoff_seconds()
+        if now - self._redialed_at >= self._settings.backoff_max_seconds:
+            # Find out at once whether the peer has crashed.
+            self._redialed_at, seconds = now, REDIAL_SECONDS
+        self._retry_call = self._clock.callLater(seconds, self._dial)

@@ -216,6 +216,7 @@ class AmpTransport:
                 deliver=self._deliver_message,
                 handle_rpc=self._handle_rpc,
                 unreachable=self._report_unreachable,
+                refused=self._report_down_unless_connected,
                 removed=self._report_member_removed,
                 bootstrapped=self._report_already_bootstrapped,
             )
@@ -270,6 +271,13 @@ class AmpTransport:
     def _report_unreachable(self, member_id: int) -> None:
         self._unreachable.add(member_id)
         self._schedule_flush()
+
+    def _report_down_unless_connected(self, member_id: int) -> None:
+        # If the peer's own connection is still open, only the path to its port is down,
+        # as when a proxy in front of it restarts.
+        is_connected = self._listener.inbound_connection(member_id) is not None
+        if self._running and self._events is not None and not is_connected:
+            self._events.peer_down(member_id)
 
     def _report_member_removed(self, member_id: int, reason: str) -> None:
         if self._running and self._events is not None:

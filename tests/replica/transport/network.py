@@ -190,12 +190,16 @@ class Events:
     def __init__(self):
         self.messages = []
         self.unreachable_ids = []
+        self.down_ids = []
         self.snapshots = []
         self.removals = []
         self.bootstrapped_reports = []
 
     def message_received(self, message):
         self.messages.append(message)
+
+    def peer_down(self, member_id):
+        self.down_ids.append(member_id)
 
     def peer_unreachable(self, member_id):
         self.unreachable_ids.append(member_id)
