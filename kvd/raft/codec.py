@@ -21,7 +21,8 @@ A message is a header and a body (``docs/design/peer-protocol.rst``)::
     HeartbeatResponse  round:8 settled:8 flags:1 (1 writable)
     InstallSnapshot    snapshot meta
     TimeoutNow
-    Propose            count:4, count x length:4, count x kind:1, all data
+    Propose            count:4, count x length:4, count x kind:1, all data,
+                       and a byte of value 1 unless the term is 0
     ReadIndexRequest   context:8
     ReadIndexResponse  index:8 context:8
     LeadershipTransferRequest
@@ -68,6 +69,10 @@ _REJECTION: Final = struct.Struct(">B")
 _APPEND: Final = struct.Struct(">QQQI")
 _SINGLE_ENTRY_HEADER: Final = struct.Struct(">QIB")
 _COUNT: Final = struct.Struct(">I")
+
+# Ends a Propose that is bound to a term. kvd 1.0 would ignore the term, but it rejects
+# a message with trailing bytes.
+_BOUND_MARKER: Final = b"\x01"
 
 _KINDS: Final = tuple(EntryKind)
 _CHANGES: Final = tuple(ConfigChangeKind)
@@ -320,7 +325,8 @@ def _encode_propose(message: m.Propose) -> bytes:
     count = len(proposals)
     lengths = struct.pack(f">I{count}I", count, *(len(data) for _, data in proposals))
     kinds = bytes([kind for kind, _ in proposals])
-    return b"".join((lengths, kinds, *(data for _, data in proposals)))
+    marker = _BOUND_MARKER if message.term else b""
+    return b"".join((lengths, kinds, *(data for _, data in proposals), marker))
 
 
 def _decode_propose(
@@ -342,6 +348,12 @@ def _decode_propose(
         )
         if kind is EntryKind.CHANGE:
             decode_config_change(body)
+    if term:
+        _require_valid(
+            bytes(data[offset : offset + 1]) == _BOUND_MARKER,
+            "a forwarded proposal has a term, but is not marked as bound to it",
+        )
+        offset += 1
     return m.Propose(to, sender, term, tuple(zip(kinds, payloads, strict=True))), offset
 
 

@@ -121,12 +121,14 @@ class Raft(State):
 
     # -- Requests ----------------------------------------------------------------------
 
-    def propose(self, proposals: Sequence[bytes]) -> bool:
+    def propose(self, proposals: Sequence[bytes], *, bound: bool = False) -> bool:
         """
         Append proposals to the Raft log, or on a follower forward them to the leader.
 
         Forwarded proposals are never retransmitted.
 
+        :param bound: guarantee that the proposals are appended in the current term or
+            not at all. A leader that runs kvd 1.0 rejects such a message.
         :returns: False if the proposals cannot be accepted now.
         """
         if not proposals:
@@ -136,11 +138,9 @@ class Raft(State):
         if self.leader == NOBODY or membership.is_leader_being_removed(self):
             return False
         normal = EntryKind.NORMAL
-        self.messages.append(
-            Propose(
-                self.leader, self.me, 0, tuple([(normal, data) for data in proposals])
-            )
-        )
+        forwarded = tuple([(normal, data) for data in proposals])
+        term = self.term if bound else 0
+        self.messages.append(Propose(self.leader, self.me, term, forwarded))
         return True
 
     def propose_config_change(

@@ -206,13 +206,20 @@ def _handle_propose(state: State, message: Propose) -> None:
     """
     Append proposals that a follower forwarded.
 
-    Dropped proposals get no response, so the client's request times out.
+    Dropped proposals get no response. The follower proposes them again if the term
+    changes, or else the client's request times out.
     """
     normal = [data for kind, data in message.proposals if kind is EntryKind.NORMAL]
-    if normal and (
-        state.role is not Role.LEADER or not replication.propose(state, normal)
-    ):
+    if normal and not _accept_forwarded(state, normal, message.term):
         state.record_event("proposals_dropped", sender=f"{message.sender:x}")
     for kind, data in message.proposals:
         if kind is EntryKind.CHANGE:
             membership.handle_forwarded_change(state, message.sender, data)
+
+
+def _accept_forwarded(state: State, proposals: list[bytes], term: int) -> bool:
+    if state.role is not Role.LEADER or term not in (0, state.term):
+        return False
+    if term and state.transferring_to != NOBODY:
+        return transfer.hold(state, proposals)
+    return replication.propose(state, proposals)

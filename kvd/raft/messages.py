@@ -110,7 +110,7 @@ class SnapshotMeta:
 
 # The messages that members exchange. The first three fields of each are the receiver's
 # ID, the sender's ID and the sender's term. The term is 0 in requests that a follower
-# forwards to the leader, and in their responses.
+# forwards to the leader, and in their responses, except as described in Propose.
 
 
 class RequestVote(NamedTuple):
@@ -236,7 +236,11 @@ class TimeoutNow(NamedTuple):
 
 
 class Propose(NamedTuple):
-    """Proposals that a follower forwards to the leader. They are never re-forwarded."""
+    """
+    Proposals that a follower forwards to the leader. They are never re-forwarded.
+
+    :ivar term: the only term in which they may be appended, or 0 for any term.
+    """
 
     to: int
     sender: int

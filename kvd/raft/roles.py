@@ -34,7 +34,7 @@ def _change_role(state: State, role: Role, term: int, leader: int) -> None:
         state.record_event("leader_changed", leader=f"{leader:x}", term=term)
     state.role = role
     state.votes = {}
-    state.transferring_to = NOBODY
+    state.end_transfer()
     state.leaving_at = 0
     state.progress = {}
 

@@ -59,6 +59,8 @@ class State:
 
     :ivar favorite: during a ranked election attempt, the highest rank that this member
         has seen, including its own. A rank is (last term, last index, member ID).
+    :ivar held: forwarded proposals that wait for the outcome of a leadership transfer.
+        They are bound to the current term.
     :ivar leaving_at: index of the change that removes or demotes this leader, or 0.
     :ivar established: the index up to which a majority has recorded on disk that
         membership changes are committed. The leader computes and announces it.
@@ -131,6 +133,8 @@ class State:
         self.round = 0
         self.transferring_to = NOBODY
         self.transfer_elapsed = 0
+        self.held: list[bytes] = []
+        self.held_bytes = 0
         self.leaving_at = 0
         self.established = 0
         self.reads = PendingReads(randbelow(1 << 62))
@@ -169,6 +173,12 @@ class State:
         """Pick a new random election timeout in [n, 2n) (Raft paper 5.2)."""
         ticks = self.config.election_ticks
         self.election_timeout = ticks + self.randbelow(ticks)
+
+    def end_transfer(self) -> None:
+        """Forget the leadership transfer, and the proposals that were held for it."""
+        self.transferring_to = NOBODY
+        self.held = []
+        self.held_bytes = 0
 
     def record_event(self, kind: str, **fields: object) -> None:
         """Record a Raft event, such as a leader change, for the node to log."""

@@ -8,7 +8,14 @@ proposals again.
 
 from __future__ import annotations
 
-from kvd.raft.messages import NOBODY, LeadershipTransferRequest, Role, TimeoutNow
+from kvd.raft.log import ENTRY_OVERHEAD_BYTES, make_entries
+from kvd.raft.messages import (
+    NOBODY,
+    EntryKind,
+    LeadershipTransferRequest,
+    Role,
+    TimeoutNow,
+)
 from kvd.raft.progress import Progress
 from kvd.raft.state import State
 
@@ -47,12 +54,33 @@ def handle_transfer_request(state: State, message: LeadershipTransferRequest) ->
         start(state, message.target)
 
 
+def hold(state: State, proposals: list[bytes]) -> bool:
+    """
+    Keep proposals that are bound to this term, to append them if the transfer aborts.
+
+    If the transfer succeeds, their sender proposes them again in the next term.
+
+    :returns: False if they exceed the limit on uncommitted entries.
+    """
+    size = sum(len(data) + ENTRY_OVERHEAD_BYTES for data in proposals)
+    uncommitted = state.log.bytes_between(state.commit, state.log.last)
+    if uncommitted + state.held_bytes + size > state.config.uncommitted_bytes_max:
+        return False
+    state.held += proposals
+    state.held_bytes += size
+    return True
+
+
 def abort(state: State, reason: str) -> None:
     """Abort the leadership transfer and remain the leader."""
     state.record_event(
         "transfer_aborted", target=f"{state.transferring_to:x}", reason=reason
     )
-    state.transferring_to = NOBODY
+    held, log = state.held, state.log
+    state.end_transfer()
+    if held:
+        log.append(make_entries(log.last + 1, state.term, EntryKind.NORMAL, held))
+        state.send_wanted = True
 
 
 def maybe_send_timeout_now(state: State, progress: Progress) -> None:

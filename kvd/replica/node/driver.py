@@ -62,6 +62,7 @@ from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.replica.node.snapshots import Snapshotter
+from kvd.store.membership.feature_level import BOUND_PROPOSALS
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import IncrementalApply, RestoreSteps
 
@@ -148,6 +149,7 @@ class Driver:
     ) -> None:
         self.raft: Final = context.raft
         self._applier: Final = context.applier
+        self._cluster: Final = context.cluster
         self._persistence: Final = context.persistence
         self._transport: Final = context.transport
         self._clock: Final = context.clock
@@ -318,9 +320,7 @@ class Driver:
         raft = self.raft
         for _ in range(READY_ROUNDS_MAX):
             if may_propose and self._proposals.has_queued_proposals:
-                batch = self._proposals.peek_batch()
-                if raft.propose(batch):
-                    self._proposals.dequeue_batch(len(batch))
+                self._propose_batch()
             if self._reads.has_queued_reads:
                 self._reads.start_read_index_round(now=self._clock.seconds())
             if not raft.has_ready():
@@ -337,6 +337,17 @@ class Driver:
                 break
         else:
             self._schedule_iteration()
+
+    def _propose_batch(self) -> None:
+        proposals, term = self._proposals, self.raft.term
+        if proposals.awaits_earlier_term(term):
+            return
+        batch = proposals.peek_batch()
+        bound = self._cluster.feature_level >= BOUND_PROPOSALS
+        if self.raft.propose(batch, bound=bound):
+            if bound:
+                proposals.retain_batch(len(batch), term)
+            proposals.dequeue_batch(len(batch))
 
     def _handle_ready(self, ready: Ready) -> None:
         for notice in ready.notices:
@@ -456,6 +467,7 @@ class Driver:
         resolve = self._proposals.deliver_result
         for request_id, applied, seconds in results:
             resolve(request_id, applied, seconds)
+        self._proposals.requeue_lost(applied_term=last.term)
         # Deliver at most one batch of watch events per reactor iteration. If there was
         # a backlog, that batch was already delivered at the start of this iteration.
         if not self._has_pending_events:
@@ -623,6 +635,8 @@ class Driver:
             "started a snapshot restore while another was in progress",
         )
         self._snapshots.on_leader_snapshot_installed(meta)
+        # The snapshot does not show which of this member's requests it includes.
+        self._proposals.forget_retained()
         # Discard any partly applied entry, since the snapshot replaces the whole state.
         self._unfinished = None
         self._restoring = Deferred.fromCoroutine(self._restore_snapshot(meta))

@@ -16,7 +16,6 @@ from kvd.raft.messages import (
 )
 from kvd.replica.apply import checksums
 from kvd.replica.apply.request import (
-    RequestId,
     decode_request,
     peek_request_id,
     split_request_id_from_change,
@@ -31,7 +30,8 @@ class ForwardedRequests:
     Filters the proposals that followers forward, dropping duplicates by request ID.
 
     A message that is delivered twice must not execute a request twice, or execute one
-    that was rejected the first time. The last ``SEEN_MAX`` IDs are remembered.
+    that was rejected the first time. The last ``SEEN_MAX`` IDs are remembered. A
+    request that is proposed again in a later term is not a duplicate.
 
     :param disk_space: tracks the free space on this member's disk.
     :param hold: queues requests until they can be passed to a leader.
@@ -48,7 +48,7 @@ class ForwardedRequests:
         self._disk_space = disk_space
         self._hold = hold
         self._send = send
-        self._seen: OrderedDict[RequestId, None] = OrderedDict()
+        self._seen: OrderedDict[tuple[int, int, int], None] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._seen)
@@ -63,6 +63,9 @@ class ForwardedRequests:
         If the disk is full, they are dropped silently, since the leader is about to
         step down. Membership changes are neither queued nor dropped: they are rejected,
         so that their clients can retry.
+
+        Requests that are bound to a term are never queued here, because only their
+        sender may pass them to another leader.
 
         :param in_doubt: this process was paused, so another leader may have been
             elected. Requests other than membership changes are then queued too.
@@ -85,6 +88,8 @@ class ForwardedRequests:
         if not kept:
             return None
         admitted = message._replace(proposals=tuple(kept))
+        if message.term:
+            return admitted
         if is_transferring or (
             in_doubt and all(kind is EntryKind.NORMAL for kind, _ in kept)
         ):
@@ -120,8 +125,9 @@ class ForwardedRequests:
                 raise PeerError(
                     f"cannot decode a request forwarded by a peer: {error}"
                 ) from error
-            if request_id not in seen:
-                seen[request_id] = None
+            attempt = (request_id.member_id, request_id.sequence, message.term)
+            if attempt not in seen:
+                seen[attempt] = None
                 fresh.append((kind, data))
         while len(seen) > SEEN_MAX:
             seen.popitem(last=False)

@@ -73,13 +73,19 @@ class ProposalTracker:
     Holds the outbox of requests not yet proposed, and the callers awaiting results.
 
     A request leaves the outbox when the Raft core accepts it. From then on it may take
-    effect, so it is never proposed again. A request that is still in the outbox at the
-    request timeout is dropped, whether or not a caller is waiting for it.
+    effect, so it returns to the outbox only once the Raft log proves that it was lost
+    (``docs/design/failover.rst``). A request that is in the outbox at the request
+    timeout is dropped, whether or not a caller is waiting for it. ::
+
+        outbox -- proposed in term t --> retained -- applied --> result
+           ^                                |
+           +-- entry of a term > t applied -+
 
     :param pending_max: the maximum number of waiting callers. Further requests are
         rejected immediately.
     :param bytes_max: the size limit of the outbox, where requests accumulate while
-        there is no leader. An empty outbox accepts a request of any size.
+        there is no leader. An empty outbox accepts a request of any size. The retained
+        requests have the same limit, and those beyond it are not proposed again.
     :param sequence_start: must differ across restarts, so that an entry from before a
         restart is never matched to a new request.
     :ivar expired: the number of requests that timed out.
@@ -109,6 +115,11 @@ class ProposalTracker:
         # Large queued proposals count against their client's memory limit. This maps
         # the sequence number of each to its memory reservation.
         self._reservations: dict[int, MemoryReservation] = {}
+        # The proposed requests that can enter the Raft log only in _retained_term, in
+        # the format of the outbox. Each has a waiter and has not been applied.
+        self._retained: dict[int, tuple[float, bytes]] = {}
+        self._retained_bytes = 0
+        self._retained_term = 0
         self.expired = 0
 
     def __len__(self) -> int:
@@ -218,7 +229,13 @@ class ProposalTracker:
 
     def abandon_proposal(self, sequence: int) -> None:
         """Stop waiting for a proposal's result. The proposal may still take effect."""
-        self._waiters.pop(sequence, None)
+        self._pop_waiter(sequence)
+
+    def _pop_waiter(self, sequence: int) -> ProposalWaiter | None:
+        retained = self._retained.pop(sequence, None)
+        if retained is not None:
+            self._retained_bytes -= len(retained[1])
+        return self._waiters.pop(sequence, None)
 
     def peek_batch(self) -> list[bytes]:
         """
@@ -247,6 +264,47 @@ class ProposalTracker:
         for sequence in list(outbox)[:count]:
             self._remove_from_outbox(sequence)
 
+    def retain_batch(self, count: int, term: int) -> None:
+        """
+        Keep the oldest ``count`` queued requests, to propose them again if necessary.
+
+        :param term: the only term in which they can be appended to the Raft log.
+        """
+        self._retained_term = term
+        for sequence, request in self._outbox.items():
+            if not count:
+                break
+            count -= 1
+            size = self._retained_bytes + len(request[1])
+            if sequence in self._waiters and size <= self._bytes_max:
+                self._retained[sequence] = request
+                self._retained_bytes = size
+
+    def awaits_earlier_term(self, term: int) -> bool:
+        """
+        Return whether requests from before ``term`` may have to be proposed again.
+
+        Newer requests wait meanwhile, so that they do not overtake those.
+        """
+        return self._retained_term < term and bool(self._retained)
+
+    def requeue_lost(self, *, applied_term: int) -> None:
+        """
+        Return the requests that can no longer commit to the front of the outbox.
+
+        :param applied_term: the term of the last applied entry. The results of all
+            applied entries must have been delivered.
+        """
+        if self._retained_term < applied_term and self._retained:
+            self._outbox = {**self._retained, **self._outbox}
+            self._outbox_bytes += self._retained_bytes
+            self.forget_retained()
+
+    def forget_retained(self) -> None:
+        """Give up on proposing the requests that are in flight again."""
+        self._retained = {}
+        self._retained_bytes = 0
+
     def deliver_result(
         self, request_id: RequestId, applied: AppliedResult, apply_seconds: float = 0.0
     ) -> None:
@@ -261,7 +319,7 @@ class ProposalTracker:
                 observer = self._observers.pop(request_id.sequence, None)
                 if observer is not None:
                     observer(applied.value)
-            waiter = self._waiters.pop(request_id.sequence, None)
+            waiter = self._pop_waiter(request_id.sequence)
             if waiter is not None:
                 if waiter.flow is not None:
                     waiter.flow.apply_seconds = apply_seconds
@@ -277,7 +335,7 @@ class ProposalTracker:
         """Fail the caller of a membership change that Raft has rejected."""
         if request_id.member_id == self._member_id:
             self._observers.pop(request_id.sequence, None)
-            waiter = self._waiters.pop(request_id.sequence, None)
+            waiter = self._pop_waiter(request_id.sequence)
             if waiter is not None:
                 waiter.listener.proposal_failed(error)
 
@@ -300,7 +358,7 @@ class ProposalTracker:
                 break
             late.append(sequence)
         for sequence in late:
-            found = self._waiters.pop(sequence, None)
+            found = self._pop_waiter(sequence)
             kept = self._withdraw_queued_request(sequence)
             if found is not None:
                 self.expired += 1

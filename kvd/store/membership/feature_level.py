@@ -11,7 +11,7 @@ level  features added
 5      key imports with revisions; lease owners; revision bumps after restore;
        hashed login tokens;
        ``max-learners``; autopilot's member attributes and demotions; read replicas;
-       claims on a backup archive
+       claims on a backup archive; forwarded proposals that are bound to a term
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -44,6 +44,8 @@ AUTOPILOT: Final = 5
 READ_REPLICAS: Final = 5
 
 ARCHIVE_CLAIMS: Final = 5
+
+BOUND_PROPOSALS: Final = 5
 
 NEWEST: Final = IMPORTS
 """The highest feature level that this release supports."""
