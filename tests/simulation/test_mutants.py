@@ -107,6 +107,7 @@ def search(*, first=0, seeds=SEEDS_MAX, factories=None, members=3, faults, **pla
                 "forced": "",
                 "lasting": False,
                 "delays": False,
+                "failovers": False,
                 "has_replica": False,
                 **plan,
             },

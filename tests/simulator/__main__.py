@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import attrs
 from twisted.logger import globalLogBeginner
 
-from tests.simulator.faults import FORCED, NAMES
+from tests.simulator.faults import FALSE_ALARM, FORCED, NAMES
 from tests.simulator.simulation import Report, plan_of, simulate
 from tests.simulator.triggers import TRIGGERS
 
@@ -29,6 +29,8 @@ COUNTED = (
     *(name for name in NAMES if name not in {"reconfigure", "crash_soon", "stop"}),
     *TRIGGERS,
     *FORCED,
+    FALSE_ALARM,
+    "failover_checked",
     "watch_resumed",
     "stopped",
     "crash_at_write",

@@ -90,6 +90,7 @@ class CheckedCluster(SimulatedCluster):
         self.event_log = EventLog()
         self.histories = Histories()
         self.v3_history = V3History()
+        self._request_indexes: dict[bytes, int] = {}
         self.restarts = True
         self.upgrades = False
         self.steps = 0
@@ -336,6 +337,8 @@ class CheckedCluster(SimulatedCluster):
             self.observer(run)
 
     def first_applied(self, entry: Entry, value: object) -> None:
+        if entry.kind is EntryKind.NORMAL:
+            self._check_applied_once(entry)
         if entry.kind is EntryKind.CHANGE and isinstance(value, MemberRecord):
             _, change = split_request_id_from_change(decode_config_change(entry.data))
             if change.kind is ConfigChangeKind.ADD_VOTER and not change.context:
@@ -344,6 +347,15 @@ class CheckedCluster(SimulatedCluster):
             self._check_read_replica(value)
         if entry.kind is EntryKind.NORMAL and type(value) is tuple:
             self._check_expiry(entry, value)
+
+    def _check_applied_once(self, entry: Entry) -> None:
+        """Check that no request, whose data includes its ID, has two log entries."""
+        first = self._request_indexes.setdefault(entry.data, entry.index)
+        if first != entry.index:
+            raise Violated(
+                f"took effect more than once, at {first} and {entry.index}: "
+                f"{decode_request(entry.data)}"
+            )
 
     def _check_read_replica(self, record: MemberRecord) -> None:
         machine = self.machines.get(record.member_id)

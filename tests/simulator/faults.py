@@ -248,6 +248,16 @@ class Nemesis:
 
         return self._impair_links(permutations(self._ids(), 2), change)
 
+    def fault_false_alarm(self) -> Undo | None:
+        """Report a running leader as down. A majority of such reports deposes it."""
+        leader = self._cluster.leader()
+        if leader is None:
+            return None
+        for run in self._cluster.serving():
+            if run is not leader and self._random.random() < 0.8:
+                run.transport.report_down(leader.member_id)
+        return no_undo
+
     # -- processes and machines -----------------------------------------------
 
     def fault_power_cut(self) -> Undo | None:
@@ -421,10 +431,14 @@ class Nemesis:
 FORCED = ("force_survivor", "force_by_mistake", "force_backup")
 """The ``force-new-cluster`` faults, which occur at most once per simulation."""
 
+FALSE_ALARM = "false_alarm"
+"""A fault that a third of the seeds have in addition to those that they draw."""
+
 NAMES = tuple(
     name.removeprefix("fault_")
     for name in vars(Nemesis)
-    if name.startswith("fault_") and name.removeprefix("fault_") not in FORCED
+    if name.startswith("fault_")
+    and name.removeprefix("fault_") not in {*FORCED, FALSE_ALARM}
 )
 
 SINGLE_MEMBER_FAULTS = tuple(

@@ -14,7 +14,6 @@ from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.raft.messages import (
-    NOBODY,
     ConfigChange,
     ConfigChangeKind,
     ConfigChangeRejection,
@@ -251,13 +250,6 @@ class AvailabilityChecker:
         self._fault = "a member that hangs"
         absent.process.pause()
         others = [run for run in self._cluster.serving() if run is not absent]
-        # Requests forwarded to a hung leader are lost, so wait for the new leader.
-        self._wait(
-            "another leader",
-            lambda: all(
-                run.raft.leader not in {NOBODY, absent.member_id} for run in others
-            ),
-        )
         for run in others:
             self._expect_success("a write", run, _PUT)
             self._expect_success("a read", run, lambda run: run.node.read_index())
@@ -318,22 +310,21 @@ class AvailabilityChecker:
 
     def _start_lease_clocks(self) -> list[tuple[CheckedRun, LeaseRequestBatcher]]:
         """Start lease expiry on all members, and return each one's renewal client."""
-        election_timeout = round(self._cluster.tuning.election_seconds * 1000)
-        counting = []
-        for run in self._cluster.serving():
-            context = service_context(
-                run.node,
-                run.v3,
-                run.process,
-                parts={"after_reading": run.after_reading},
-                election_timeout=election_timeout,
-            )
-            renewals = LeaseRequestBatcher(context, "renew")
-            clock = LeaseClock(context)
-            renewals.register_leader_handler(clock.renew)
-            run.process.after(0, clock.start)
-            counting.append((run, renewals))
-        return counting
+        return [(run, self._start_lease_clock(run)) for run in self._cluster.serving()]
+
+    def _start_lease_clock(self, run: CheckedRun) -> LeaseRequestBatcher:
+        context = service_context(
+            run.node,
+            run.v3,
+            run.process,
+            parts={"after_reading": run.after_reading},
+            election_timeout=round(self._cluster.tuning.election_seconds * 1000),
+        )
+        renewals = LeaseRequestBatcher(context, "renew")
+        clock = LeaseClock(context)
+        renewals.register_leader_handler(clock.renew)
+        run.process.after(0, clock.start)
+        return renewals
 
     # -- Requests ----------------------------------------------------------------------
 

@@ -47,6 +47,7 @@ from tests.simulator.simulated_member import (
     record_of,
 )
 from tests.simulator.transport import DialingTransport
+from tests.simulator.upgrades import FIRST_RELEASE, FirstReleaseEvents
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster
@@ -243,6 +244,8 @@ class CheckedRun(Run):
         self, persistence: Persistence, identity: Identity, log: InitialLog
     ) -> None:
         super()._assemble(persistence, identity, log)
+        if self.machine.feature_level_max <= FIRST_RELEASE:
+            self.events = FirstReleaseEvents(self.node)
         self.rpcs = self._v3_services()
         self._identity = PeerIdentity(
             identity.member_id, identity.cluster_id, self.directory_id

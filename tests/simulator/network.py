@@ -17,6 +17,8 @@ from kvd.testing.clock import SimulatedProcess, Timeline
 from tests.simulator.rpcs import SILENCE_SECONDS, SimulatedRpc
 from tests.simulator.snapshot_streams import Stream
 
+REDIAL_SECONDS_MAX = 0.005
+
 RESET_SECONDS = 0.01
 """Time that a resumed process takes to notice that its connections were dropped."""
 
@@ -109,6 +111,13 @@ class Network:
         self.endpoints.pop(member_id, None)
         for pair in [pair for pair in self._streams if member_id in pair]:
             self._streams.pop(pair).end(ok=False)
+
+    def sockets_closed(self, member_id: int) -> None:
+        """Let the peers of an exited process find out, if their links to it work."""
+        for peer_id, peer in self.endpoints.items():
+            link = self.link(member_id, peer_id)
+            if link.works() and self.link(peer_id, member_id).works():
+                self.deliver_after(link, peer.transport.report_down, member_id)
 
     def stream(self, transport: SimulatedTransport, message: InstallSnapshot) -> None:
         """
@@ -291,6 +300,12 @@ class SimulatedTransport:
     def _report_unreachable(self, member_id: int) -> None:
         self._pending_unreachable.discard(member_id)
         self.owner.events.peer_unreachable(member_id)
+
+    def report_down(self, member_id: int) -> None:
+        """Report that a peer's connections are closed, and that a redial failed."""
+        self.process.run(self.owner.events.peer_unreachable, member_id)
+        seconds = REDIAL_SECONDS_MAX * self._network.random.random()
+        self.process.after(seconds, self.owner.events.peer_down, member_id)
 
     def _report_removed(self, member_id: int, reason: str) -> None:
         self.owner.events.removal_reported(member_id, reason)

@@ -86,6 +86,7 @@ class SimulatedCluster:
         """Kill a member's process without a power loss."""
         if machine.run is not None:
             machine.run.end()
+            self.network.sockets_closed(machine.member_id)
         machine.disk.process_exit()
 
     def power_cut(self, machine: Machine) -> None:

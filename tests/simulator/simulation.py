@@ -9,18 +9,21 @@ import attrs
 
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.faults import (
+    FALSE_ALARM,
     FORCED,
     NAMES,
     SINGLE_MEMBER_FAULTS,
     SINGLE_MEMBER_FORCED,
 )
 from tests.simulator.lasting_faults import PAUSE_SECONDS
+from tests.simulator.ledger import OLD
 from tests.simulator.member import Factories
 from tests.simulator.restores import ReconnectingClient
 from tests.simulator.simulated_member import Tuning
 from tests.simulator.transport import encode_and_decode
 from tests.simulator.trial import Trial
 from tests.simulator.triggers import TRIGGERS
+from tests.simulator.upgrades import FIRST_RELEASE
 
 KINDS_MIN, KINDS_MAX = 3, 7
 FORCED_SHARE = 0.3
@@ -53,6 +56,8 @@ class SeedPlan:
     :ivar v3_grants: whether v3 users and roles are changed.
     :ivar lasting: whether the run ends by checking availability during faults.
     :ivar delays: whether the run ends by checking slow disks and a paused member.
+    :ivar failovers: whether the run ends by checking that failovers fail no request.
+    :ivar first_level: the feature level of the release that a rolling upgrade replaces.
     :ivar has_replica: whether a read replica joins at the start. Clients choose it as
         often as any other member.
     """
@@ -73,6 +78,8 @@ class SeedPlan:
     v3_grants: bool = False
     lasting: bool = False
     delays: bool = False
+    failovers: bool = False
+    first_level: int = OLD
     cloned: bool = False
     has_replica: bool = False
     forced: str = ""
@@ -93,6 +100,8 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         if name in names and random.random() < share:
             kinds.add(name)
     kinds.update(random.sample(tuple(TRIGGERS), random.choice((0, 1, 2, 3))))
+    if seed % 3 == 0 and count > 1:
+        kinds.add(FALSE_ALARM)
     forced = ""
     if random.random() < FORCED_SHARE:
         forced = random.choice(FORCED if count > 1 else SINGLE_MEMBER_FORCED)
@@ -121,6 +130,8 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         wire=seed % 16 == 0,
         grants=seed % 4 == 3,
         upgrades=seed % 4 == 1,
+        # kvd 1.0 does not bump the revision, as the checks of forced clusters require.
+        first_level=FIRST_RELEASE if seed % 8 == 5 and not forced else OLD,
         v3=seed % 2 == 0,
         v3_grants=seed % 4 == 2,
         lasting=seed % 16 == 6 and not forced,
@@ -128,7 +139,9 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         has_replica=seed % 8 == 4,
     )
     outlasts_pause = plan.tuning.request_timeout_seconds > PAUSE_SECONDS
-    return attrs.evolve(plan, delays=seed % 4 == 2 and outlasts_pause and not forced)
+    if forced or not outlasts_pause:
+        return plan
+    return attrs.evolve(plan, delays=seed % 4 == 2, failovers=seed % 4 in {0, 1})
 
 
 @attrs.frozen(kw_only=True)
@@ -171,6 +184,9 @@ class Simulation:
             factories=factories,
             trace=trace,
         )
+        if plan.upgrades:
+            for machine in self.cluster.machines.values():
+                machine.feature_level_max = plan.first_level
         if plan.wire:
             self.cluster.network.wire = encode_and_decode
         self.cluster.branched = self._branched

@@ -14,6 +14,7 @@ from tests.simulator.auth_client import AuthClient
 from tests.simulator.clients import KEYS, TREES, SimulatedClient, WatchingClient
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.event_log import read_locally
+from tests.simulator.failovers import FailoverChecker
 from tests.simulator.faults import Nemesis
 from tests.simulator.invariants import Violated
 from tests.simulator.lasting_faults import AvailabilityChecker
@@ -85,7 +86,9 @@ class Trial:
             for number in range(first_client, first_client + plan.clients)
         ]
         self._granting = AuthClient(number, cluster, Random(f"{self._seed} granting"))
-        self._upgrades = Upgrades(cluster, Random(f"{self._seed} upgrades"))
+        self._upgrades = Upgrades(
+            cluster, Random(f"{self._seed} upgrades"), plan.first_level
+        )
         self._ledger = LedgerClient(number, cluster, Random(f"{self._seed} ledger"))
         self._v3_granting = V3AuthClient(
             number, cluster, Random(f"{self._seed} v3 granting")
@@ -211,6 +214,9 @@ class Trial:
             self._wait("members to catch up", self._members_lag)
         elif self._plan.delays:
             AvailabilityChecker(cluster, Random(f"{self._seed} delays")).check_delays()
+            self._wait("members to catch up", self._members_lag)
+        elif self._plan.failovers:
+            FailoverChecker(cluster, Random(f"{self._seed} failovers")).check()
             self._wait("members to catch up", self._members_lag)
 
     def _retry_at_leader(

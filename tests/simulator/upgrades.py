@@ -5,7 +5,9 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from tests.simulator.ledger import NEW, OLD
+from kvd.raft.messages import Message, Propose
+from kvd.replica.node.node import Node
+from tests.simulator.ledger import NEW
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster
@@ -15,15 +17,40 @@ PAUSE_SECONDS = 0.4
 BACK_SHARE = 0.25
 
 
+FIRST_RELEASE = 4
+"""The feature level of kvd 1.0."""
+
+
+class FirstReleaseEvents:
+    """Makes a node react to its transport as kvd 1.0 does."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._node, name)
+
+    def message_received(self, message: Message) -> None:
+        """Drop a proposal that is bound to a term, which kvd 1.0 cannot decode."""
+        if type(message) is not Propose or not message.term:
+            self._node.message_received(message)
+
+    def peer_down(self, member_id: int) -> None:
+        """Do nothing, because kvd 1.0 does not detect crashes."""
+
+
 class Upgrades:
     """
     Upgrades one machine after the other, and now and then downgrades one.
 
     A member that finds out that its release is too old is given the newer one by
     :meth:`CheckedCluster.failed`.
+
+    :param old: the feature level of the older release.
     """
 
-    def __init__(self, cluster: CheckedCluster, random: Random) -> None:
+    def __init__(self, cluster: CheckedCluster, random: Random, old: int) -> None:
+        self._old = old
         self._cluster = cluster
         self._random = random
         self.stopped = False
@@ -33,7 +60,7 @@ class Upgrades:
         self._cluster.upgrades = True
         for machine in self._cluster.machines.values():
             if machine.run is None:
-                machine.feature_level_max = self._random.choice((OLD, NEW, NEW))
+                machine.feature_level_max = self._random.choice((self._old, NEW, NEW))
         self._wait()
 
     def finish(self) -> None:
@@ -52,7 +79,7 @@ class Upgrades:
         machines = [
             machine for machine in self._cluster.machines.values() if machine.up
         ]
-        level = OLD if self._random.random() < BACK_SHARE else NEW
+        level = self._old if self._random.random() < BACK_SHARE else NEW
         others = [machine for machine in machines if machine.feature_level_max != level]
         if others:
             self._install(self._random.choice(others), level)
