@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import attrs
 from twisted.logger import globalLogBeginner
 
-from tests.simulator.faults import FALSE_ALARM, FORCED, NAMES
+from tests.simulator.faults import FAILOVER_FAULTS, FORCED, NAMES
 from tests.simulator.simulation import Report, plan_of, simulate
 from tests.simulator.triggers import TRIGGERS
 
@@ -29,7 +29,7 @@ COUNTED = (
     *(name for name in NAMES if name not in {"reconfigure", "crash_soon", "stop"}),
     *TRIGGERS,
     *FORCED,
-    FALSE_ALARM,
+    *FAILOVER_FAULTS,
     "failover_checked",
     "watch_resumed",
     "stopped",

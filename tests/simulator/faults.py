@@ -248,6 +248,14 @@ class Nemesis:
 
         return self._impair_links(permutations(self._ids(), 2), change)
 
+    def fault_late_forwards(self) -> Undo | None:
+        """Delay and duplicate forwarded proposals, so that they outlive their term."""
+
+        def change(link: Link) -> None:
+            link.forward_seconds = 2.0
+
+        return self._impair_links(permutations(self._ids(), 2), change)
+
     def fault_false_alarm(self) -> Undo | None:
         """Report a running leader as down. A majority of such reports deposes it."""
         leader = self._cluster.leader()
@@ -431,14 +439,14 @@ class Nemesis:
 FORCED = ("force_survivor", "force_by_mistake", "force_backup")
 """The ``force-new-cluster`` faults, which occur at most once per simulation."""
 
-FALSE_ALARM = "false_alarm"
-"""A fault that a third of the seeds have in addition to those that they draw."""
+FAILOVER_FAULTS = ("false_alarm", "late_forwards")
+"""Faults that a third of the seeds have in addition to those that they draw."""
 
 NAMES = tuple(
     name.removeprefix("fault_")
     for name in vars(Nemesis)
     if name.startswith("fault_")
-    and name.removeprefix("fault_") not in {*FORCED, FALSE_ALARM}
+    and name.removeprefix("fault_") not in {*FORCED, *FAILOVER_FAULTS}
 )
 
 SINGLE_MEMBER_FAULTS = tuple(

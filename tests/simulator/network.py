@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.base.after_reading import AfterReading
 from kvd.errors import PeerError
-from kvd.raft.messages import InstallSnapshot, Message
+from kvd.raft.messages import InstallSnapshot, Message, Propose
 from kvd.replica.node.interfaces import Persistence, TransportEvents
 from kvd.testing.clock import SimulatedProcess, Timeline
 from tests.simulator.rpcs import SILENCE_SECONDS, SimulatedRpc
@@ -31,9 +31,19 @@ class Link:
     :ivar drop, repeat, swap: probability that a message is lost, comes twice, or may be
         overtaken by later ones.
     :ivar seconds, jitter: each message takes ``seconds`` and up to ``jitter`` more.
+    :ivar forward_seconds: forwarded proposals are held back for up to this long.
     """
 
-    __slots__ = ("cut", "drop", "jitter", "last", "repeat", "seconds", "swap")
+    __slots__ = (
+        "cut",
+        "drop",
+        "forward_seconds",
+        "jitter",
+        "last",
+        "repeat",
+        "seconds",
+        "swap",
+    )
 
     def __init__(self) -> None:
         self.last = 0.0
@@ -41,7 +51,7 @@ class Link:
 
     def heal(self) -> None:
         self.cut = False
-        self.drop = self.repeat = self.swap = 0.0
+        self.drop = self.repeat = self.swap = self.forward_seconds = 0.0
         self.seconds = 0.001
         self.jitter = 0.001
 
@@ -270,6 +280,11 @@ class SimulatedTransport:
             return
         if network.wire is not None:
             message = network.wire(message)
+        if link.forward_seconds and type(message) is Propose:
+            for _ in range(network.random.randint(1, 2)):
+                seconds = link.forward_seconds * random()
+                network.timeline.after(seconds, self._arrive, target, message)
+            return
         network.deliver_after(link, self._arrive, target, message)
         if link.repeat and random() < link.repeat:
             network.counts.repeated += 1

@@ -9,7 +9,7 @@ import attrs
 
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.faults import (
-    FALSE_ALARM,
+    FAILOVER_FAULTS,
     FORCED,
     NAMES,
     SINGLE_MEMBER_FAULTS,
@@ -101,7 +101,7 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
             kinds.add(name)
     kinds.update(random.sample(tuple(TRIGGERS), random.choice((0, 1, 2, 3))))
     if seed % 3 == 0 and count > 1:
-        kinds.add(FALSE_ALARM)
+        kinds.update(FAILOVER_FAULTS)
     forced = ""
     if random.random() < FORCED_SHARE:
         forced = random.choice(FORCED if count > 1 else SINGLE_MEMBER_FORCED)

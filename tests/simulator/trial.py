@@ -44,7 +44,7 @@ V3_CLIENTS = 2
 FINAL_READER = 99
 
 LATE_SECONDS = 0.2
-DELAYING = ("pause", "delay", "reorder")
+DELAYING = ("pause", "delay", "reorder", "late_forwards")
 DELAY_SECONDS_MAX = 7.0
 """The extra time that a request may spend in flight under delay faults."""
 

@@ -21,6 +21,8 @@ import pytest
 from kvd.client import ClientError
 from kvd.client.sync import Client
 from kvd.client.v3 import prefix
+from kvd.raft.codec import encode_message
+from kvd.raft.messages import EntryKind, Propose
 from tests.servers import Implementation, Server, cluster, kill_all, start_all
 
 ROOT = Path(__file__).parents[2]
@@ -192,3 +194,17 @@ def test_rolling_upgrade_under_load_loses_no_write_watch_event_or_lease(
     start_all(servers)
     for server in servers:
         assert_has_every_write(server, load)
+
+
+@pytest.mark.parametrize("term", [0, 7])
+def test_previous_release_rejects_only_proposals_that_are_bound_to_a_term(
+    previous, term
+):
+    """It would ignore the term, and the write could then be applied twice."""
+    data = encode_message(Propose(1, 2, term, ((EntryKind.NORMAL, b"x"),)))
+    program = f"from kvd.raft.codec import decode_message; decode_message({data!r})"
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=previous, capture_output=True, check=False
+    )
+    assert done.returncode == bool(term)
+    assert (b"bytes after the message" in done.stderr) == bool(term)

@@ -1,0 +1,205 @@
+"""Failovers in mixed clusters, and a planted bug for each rule in failover.rst."""
+
+import pytest
+
+from kvd.raft import dispatch, election
+from kvd.raft.core import Raft
+from kvd.replica.node import driver
+from kvd.replica.node.forwarded_requests import ForwardedRequests
+from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.leader_requests import LeaderRequests
+from kvd.replica.node.linearizable_reads import LinearizableReads
+from kvd.replica.node.node import Node
+from kvd.replica.node.proposals import ProposalTracker
+from kvd.store.v2.commands import Op
+from tests.simulator.upgrades import FIRST_RELEASE
+
+from .test_mutants import MANY_SNAPSHOTS, NO_SNAPSHOTS, expect
+from .world import World
+
+TWICE = "took effect more than once"
+
+
+def expect_in_failovers(pattern):
+    """Expect the failover checks at the end of a fault-free run to find a bug."""
+    expect(pattern, faults=(), seconds=0.5, failovers=True, tuning=NO_SNAPSHOTS)
+
+
+def do_nothing(*_, **__):
+    return None
+
+
+# -- Elections -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug"),
+    [
+        (Node, "peer_down", do_nothing),
+        (election, "_yield_to_higher_rank", lambda *_: True),
+        (election, "_repeat_pre_vote_request", do_nothing),
+    ],
+)
+def test_simulator_finds_late_election_after_a_crash(monkeypatch, owner, name, bug):
+    monkeypatch.setattr(owner, name, bug)
+    expect_in_failovers("the election was late")
+
+
+def test_simulator_finds_random_first_timeout(monkeypatch):
+    tick = election._tick_non_leader
+
+    def wait_for_random_timeout(state):
+        if state.election_elapsed >= state.election_timeout:
+            tick(state)
+
+    monkeypatch.setattr(election, "_tick_non_leader", wait_for_random_timeout)
+    expect_in_failovers("hang: the election was late")
+
+
+def test_simulator_finds_crash_report_that_skips_the_pre_vote(monkeypatch):
+    monkeypatch.setattr(
+        election,
+        "handle_member_down",
+        lambda state, _: election.campaign(state, transfer=True),
+    )
+    expect_in_failovers("false alarm caused an election")
+
+
+# -- Requests complete -----------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "pattern"),
+    [
+        (ProposalTracker, "retain_batch", "write failed"),
+        (LinearizableReads, "requeue_unconfirmed_reads", "(read|write) failed"),
+        (LeaderRequests, "leader_changed", "keep-alive failed"),
+    ],
+)
+def test_simulator_finds_request_that_is_not_retried(monkeypatch, owner, name, pattern):
+    monkeypatch.setattr(owner, name, do_nothing)
+    if owner is LeaderRequests:
+        monkeypatch.setattr(owner, "_on_attempt_failed", do_nothing)
+    expect_in_failovers(pattern)
+
+
+# -- Writes apply at most once ---------------------------------------------------------
+
+
+def test_simulator_finds_leader_that_ignores_the_term_of_a_proposal(monkeypatch):
+    accept = dispatch._accept_forwarded
+    monkeypatch.setattr(
+        dispatch,
+        "_accept_forwarded",
+        lambda state, proposals, _: accept(state, proposals, state.term),
+    )
+    expect(TWICE, faults=("late_forwards", "transfer"), tuning=NO_SNAPSHOTS)
+
+
+def test_simulator_finds_bound_proposal_that_is_passed_to_the_next_leader(monkeypatch):
+    admit = ForwardedRequests.admit
+
+    def hold_any(self, message, **how):
+        if how["is_transferring"]:
+            message = message._replace(term=0)
+        return admit(self, message, **how)
+
+    monkeypatch.setattr(ForwardedRequests, "admit", hold_any)
+    expect(TWICE, faults=("transfer",), think_seconds=0.03, tuning=NO_SNAPSHOTS)
+
+
+def test_simulator_finds_proposal_repeated_as_soon_as_the_term_changes(monkeypatch):
+    monkeypatch.setattr(
+        ProposalTracker,
+        "awaits_earlier_term",
+        lambda self, term: self.requeue_lost(applied_term=term),
+    )
+    expect(TWICE, faults=("false_alarm", "transfer", "delay"), tuning=NO_SNAPSHOTS)
+
+
+def test_simulator_finds_proposal_repeated_after_a_snapshot_install(monkeypatch):
+    restore = driver.Driver._start_snapshot_restore
+
+    def restore_without_forgetting(self, meta):
+        retained = self._proposals._retained
+        restore(self, meta)
+        self._proposals._retained = retained
+
+    monkeypatch.setattr(
+        driver.Driver, "_start_snapshot_restore", restore_without_forgetting
+    )
+    expect(TWICE, faults=("one_way_cut", "transfer"), tuning=MANY_SNAPSHOTS)
+
+
+def test_simulator_finds_proposal_repeated_although_it_was_not_bound(monkeypatch):
+    """This is what a leader of kvd 1.0 would cause if it accepted bound proposals."""
+    propose = Raft.propose
+    monkeypatch.setattr(Raft, "propose", lambda self, batch, **_: propose(self, batch))
+    expect(TWICE, faults=("late_forwards", "transfer"), tuning=NO_SNAPSHOTS)
+
+
+# -- Scenarios -------------------------------------------------------------------------
+
+
+def settled_world(*old_members):
+    world = World(3)
+    for member_id in old_members:
+        world.machine(member_id).feature_level_max = FIRST_RELEASE
+    world.settle()
+    return world
+
+
+def move_leadership(world, target):
+    world.submit(world.lead(), lambda run: run.node.transfer_leadership(target))
+    return world.lead(among=[target])
+
+
+@pytest.mark.parametrize("is_gated", [True, False])
+def test_leader_of_kvd_1_0_serves_newer_followers_thanks_to_the_feature_level(
+    monkeypatch, is_gated
+):
+    world = settled_world(1)
+    move_leadership(world, 1)
+    if not is_gated:
+        monkeypatch.setattr(driver, "BOUND_PROPOSALS", FIRST_RELEASE)
+    results = world.begin(world.member(2), Op.SET, "/key")
+    assert isinstance(world.until(lambda: results)[0], AppliedResult) == is_gated
+
+
+def test_writes_of_one_member_keep_their_order_across_a_failover():
+    world = settled_world()
+    leader = world.lead()
+    follower = world.others(leader)[0]
+    leader.pause()
+    results = []
+    for _ in range(400):
+        results.append(world.begin(follower, Op.SET, "/key"))
+        world.run(0.002)
+    world.until(lambda: all(results))
+    indexes = [result.index for (result,) in results]
+    assert indexes == sorted(indexes)
+
+
+def test_repeated_proposal_is_not_a_duplicate_for_a_reelected_leader():
+    world = settled_world()
+    leader = world.lead()
+    origin, other = world.others(leader)
+    # The leader drops the write with its transfer, and the origin misses the next term.
+    world.network.cut(leader.member_id, origin.member_id)
+    world.network.cut(other.member_id, origin.member_id)
+    results = world.begin(origin, Op.SET, "/key")
+    move_leadership(world, other.member_id)
+    move_leadership(world, leader.member_id)
+    assert world.get(leader, "/key") is None
+    world.heal()
+    assert isinstance(world.until(lambda: results)[0], AppliedResult)
+
+
+def test_write_forwarded_during_a_transfer_that_fails_succeeds():
+    world = settled_world()
+    leader = world.lead()
+    origin, target = world.others(leader)
+    target.pause()
+    world.submit(leader, lambda run: run.node.transfer_leadership(target.member_id))
+    world.put(origin, "/key", "value")
+    assert leader.node.is_leader
