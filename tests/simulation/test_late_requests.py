@@ -2,14 +2,17 @@
 
 from kvd.errors import Unavailable
 from kvd.store.v2.commands import Op
+from tests.simulator.upgrades import FIRST_RELEASE
 
 from .world import World
 
 
 def test_write_queued_at_a_deposed_leader_is_not_applied_after_it_has_timed_out():
     # The leader starts a transfer, learns the next term but not its leader, and is then
-    # partitioned for ten minutes.
+    # partitioned for ten minutes. Only below feature level 5 does it queue the write.
     world = World(3, request_timeout_seconds=7.0)
+    for machine in world.cluster.machines.values():
+        machine.feature_level_max = FIRST_RELEASE
     leader = world.lead()
     follower, target = world.others(leader)
     world.put(leader, "/owner", "nobody")

@@ -19,6 +19,7 @@ class RawPeerClient:
 
     def __init__(self, world, member):
         self.world = world
+        self.url = member.url
         self.received = bytearray()
         self.closed = False
         world.network.connect(self, member.url)
@@ -38,7 +39,11 @@ class RawPeerClient:
 
     def write(self, data):
         self.stream.write(data)
+        # Keep the member that this client impersonates from reconnecting meanwhile.
+        listening = self.world.network.listening
+        factory = listening.pop(self.url)
         self.world.run(0.01)
+        listening[self.url] = factory
         return self
 
     def hello(self, *, later_fields=0, **changes):

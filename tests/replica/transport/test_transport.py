@@ -66,7 +66,7 @@ def test_traffic_statistics_are_kept_per_peer():
     assert one.transport.peer_metrics()[0].counts.sent_bytes > urgent
     client.protocol.drop("a cut")
     world.streams(two, one)[0][0].protocol.drop("the way back, too")
-    world.run(0.001)
+    world.run(0)
     one.transport.send([heartbeat(3)])
     counts = one.transport.peer_metrics()[0].counts
     assert (counts.disconnections, counts.dropped) == (1, 1)
