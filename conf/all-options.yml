@@ -23,9 +23,9 @@ snapshot-catchup-entries: 5000
 # time between the leader's heartbeats, in milliseconds
 heartbeat-interval: 100
 
-# election timeout in milliseconds; a follower starts an election after 1-2
-# times this long without a heartbeat; must be at least 5 times
-# heartbeat-interval and at most 50000
+# election timeout in milliseconds; a follower starts an election after this
+# long without a heartbeat; must be at least 5 times heartbeat-interval and at
+# most 50000
 election-timeout: 1000
 
 # maximum number of snapshot files to keep, or 0 for no limit; more than two

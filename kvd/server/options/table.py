@@ -82,8 +82,8 @@ OPTIONS: Final = (
     Option(
         "election-timeout",
         milliseconds_type(0, _HOUR),
-        "election timeout in milliseconds; a follower starts an election after 1-2 "
-        "times this long without a heartbeat; must be at least 5 times "
+        "election timeout in milliseconds; a follower starts an election after "
+        "this long without a heartbeat; must be at least 5 times "
         "heartbeat-interval and at most 50000",
     ),
     Option(
