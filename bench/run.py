@@ -8,6 +8,7 @@ Run from the root of the project::
     .venv/bin/python bench/run.py --only put --rounds 5
     .venv/bin/python bench/run.py --etcd /usr/bin --etcd /opt/etcd-3.5
     .venv/bin/python bench/run.py --large
+    .venv/bin/python bench/run.py --sizing 0.5 2 4
 
 Both servers run on the loopback interface and are loaded in alternating rounds, so
 background activity affects them about equally. They keep their data in ``--data-dir``,
@@ -22,22 +23,26 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
+from functools import partial
+from itertools import product
 from pathlib import Path
 
 import attrs
+import failover
 import large
+import secure
+import sizing
 import v3_loads
 from conditions import CpuTime, Machine, use_build
 from loads import KEYS, fan_out, load_keys, wrk
-from table import BenchFailed, BenchResult, Measurement, table
+from table import BenchFailed, BenchResult, Measurement, align_columns, table
 
 from kvd.net.tls.generate import generate
 from kvd.testing import ServerFailed
@@ -55,6 +60,8 @@ from tests.servers import (
 
 RESULTS = Path(__file__).parent / "results"
 NAMES = {1: "", 3: ", three members"}
+# Puts of 16 KiB can exceed the default quota within one row.
+QUOTA = {"quota-backend-bytes": 8 << 30}
 LOADS = {
     "PUT": ("PUT", ""),
     "GET": ("GET", ""),
@@ -96,6 +103,7 @@ class Bench:
     :param etcds: the etcd binaries to compare with, by version.
     :ivar longest_iterations: kvd's longest event-loop iteration in seconds, per phase
         of the large-store benchmark.
+    :ivar tables: the results that are not ratios, each as a heading row and data rows.
     """
 
     def __init__(
@@ -112,6 +120,7 @@ class Bench:
         self._subject = subject
         self._directory = directory
         self.figures: list[BenchResult] = []
+        self.tables: list[list[list[str]]] = []
         self.longest_iterations: dict[str, float] = {}
 
     def _wanted(self, name: str) -> bool:
@@ -127,6 +136,20 @@ class Bench:
         self._run_memory_and_restart(
             v3_loads.load_keys, api="v3 ", keys_in_entry=v3_loads.PUTS_IN_TXN
         )
+        self._secure_calls()
+        self._failovers()
+
+    def run_sizing(self, sizes: Sequence[float]) -> None:
+        """Measure stores of these sizes in gigabytes, on one server at a time."""
+        names = [*self._etcds, "kvd"]
+        for gigabytes in sizes:
+            rows: dict[str, list[str]] = {}
+            for who in names:
+                with self._cluster(who, 2) as (first, second):
+                    for name, value in sizing.measure(first, second, gigabytes):
+                        rows.setdefault(name, [name]).append(f"{value:.2f}")
+                        _log(f"{who}: {name}: {value:.2f}")
+            self.tables.append([[f"{gigabytes:g} GB", *names], *rows.values()])
 
     def run_large(self, scale: large.Scale) -> None:
         """Run the large-store benchmark on one server at a time."""
@@ -191,7 +214,7 @@ class Bench:
             return
         certificates = self._directory / "certificates"
         generate(str(certificates), now=datetime.now(UTC))
-        with self._servers(1, certificates) as servers:
+        with self._servers(1, partial(_enable_tls, certificates)) as servers:
             for server in servers.values():
                 load_keys(server, KEYS)
             for name, unit, method, reconnect in rows:
@@ -265,7 +288,7 @@ class Bench:
         watched = f"v3 event to {self._size.watchers} watchers"
         if not rows and not self._wanted(watched):
             return
-        with self._servers(1) as servers:
+        with self._servers(1, **QUOTA) as servers:
             for server in servers.values():
                 v3_loads.load_keys(server, v3_loads.KEYS)
                 v3_loads.grant_lease(server)
@@ -292,6 +315,48 @@ class Bench:
                         server, self._size.watchers, self._size.sets
                     ),
                 )
+
+    def _secure_calls(self) -> None:
+        rows = [
+            (f"mTLS and RBAC {call}, {streams} at a time{NAMES[3]}", call, streams)
+            for call in v3_loads.CALLS
+            for streams in (1, 64)
+        ]
+        rows = [row for row in rows if self._wanted(row[0])]
+        if not rows:
+            return
+        certificates = self._directory / "certificates"
+        configure = partial(secure.enable_mutual_tls, directory=certificates)
+        with self._servers(3, configure, **QUOTA) as servers:
+            for server in servers.values():
+                v3_loads.load_keys(server, v3_loads.KEYS)
+                v3_loads.grant_lease(server)
+                secure.enable_rbac(server)
+            for name, call, streams in rows:
+                measure = partial(
+                    secure.measure,
+                    certificates=certificates,
+                    call=call,
+                    streams=streams,
+                    seconds=self._size.seconds,
+                )
+                self._rounds(name, "calls/s", servers, measure)
+
+    def _failovers(self) -> None:
+        rows = []
+        for members, fault in product((3, 5), failover.FAULTS):
+            name = f"failover with {members} members, {fault}"
+            if not self._wanted(name):
+                continue
+            results = {who: [] for who in (*self._etcds, "kvd")}
+            for _, who in product(range(self._size.rounds), results):
+                with self._cluster(who, members) as servers:
+                    start_all(servers)
+                    results[who].append(failover.measure(servers, fault))
+                _log(f"{name}: {who}: {results[who][-1]}")
+            rows += [[name, who, *failover.summarize(results[who])] for who in results]
+        if rows:
+            self.tables.append([["", *failover.HEADINGS], *rows])
 
     def _rounds(
         self,
@@ -340,46 +405,49 @@ class Bench:
     def _servers(
         self,
         members: int,
-        certificates: Path | None = None,
+        configure: Callable[[list[Server]], None] | None = None,
         only: str = "",
         **options: object,
     ) -> Iterator[dict[str, Server]]:
         """
         Start a cluster of each server, and yield their leaders.
 
-        :param certificates: adds a TLS client port with these certificates to a single
-            member.
+        :param configure: changes the options of a cluster's members before they start.
         :param only: start only this server.
         """
-        started: list[Server] = []
         leaders: dict[str, Server] = {}
-        try:
+        with ExitStack() as stack:
             for who in [only] if only else [*self._etcds, "kvd"]:
-                make = Implementation.ETCD if who in self._etcds else self._subject
-                directory = Path(
-                    tempfile.mkdtemp(prefix=f"{who}-", dir=self._directory)
-                )
-                servers = (
-                    [single_member(make, directory, **options)]
-                    if members == 1
-                    else cluster(make, directory, members)
-                )
-                if certificates is not None:
-                    _enable_tls(servers[0], certificates)
-                for server in servers:
-                    server.program = self._etcds.get(who, server.program)
-                started.extend(servers)
+                servers = stack.enter_context(self._cluster(who, members, **options))
+                if configure is not None:
+                    configure(servers)
                 start_all(servers)
                 leader = servers[0].leader_name()
                 leaders[who] = next(item for item in servers if item.name == leader)
             yield leaders
-        finally:
-            kill_all(started)
-            for server in started:
-                shutil.rmtree(server.location.directory, ignore_errors=True)
+
+    @contextmanager
+    def _cluster(
+        self, who: str, members: int, **options: object
+    ) -> Iterator[list[Server]]:
+        """Yield the unstarted members of one cluster, and remove them afterward."""
+        make = Implementation.ETCD if who in self._etcds else self._subject
+        with tempfile.TemporaryDirectory(dir=self._directory) as directory:
+            servers = (
+                [single_member(make, Path(directory), **options)]
+                if members == 1
+                else cluster(make, Path(directory), members, **options)
+            )
+            for server in servers:
+                server.program = self._etcds.get(who, server.program)
+            try:
+                yield servers
+            finally:
+                kill_all(servers)
 
 
-def _enable_tls(server: Server, certificates: Path) -> None:
+def _enable_tls(certificates: Path, servers: Sequence[Server]) -> None:
+    (server,) = servers
     (port,) = free_ports(1)
     plain = server.options["listen-client-urls"]
     server.options |= {
@@ -424,6 +492,13 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="run a shorter benchmark")
     parser.add_argument(
         "--large", action="store_true", help="run only the million-key benchmark"
+    )
+    parser.add_argument(
+        "--sizing",
+        type=float,
+        nargs="+",
+        metavar="GB",
+        help="only measure memory, disk and recovery time for stores of these sizes",
     )
     parser.add_argument(
         "--etcd",
@@ -491,12 +566,14 @@ def main() -> int:
         try:
             if arguments.large:
                 bench.run_large(LARGE_QUICK if arguments.quick else LARGE)
+            elif arguments.sizing:
+                bench.run_sizing(arguments.sizing)
             else:
                 bench.run()
         except (BenchFailed, ServerFailed) as failed:
             print(failed, file=sys.stderr)
             return 1
-    if not bench.figures:
+    if not bench.figures and not bench.tables:
         print(f"no row name contains {arguments.only!r}", file=sys.stderr)
         return 2
     others = CpuTime.now().others_share(before)
@@ -508,10 +585,15 @@ def main() -> int:
         "size": attrs.asdict(size),
         "subject": arguments.subject.value,
         "longest_turns": bench.longest_iterations,
+        "tables": bench.tables,
         "figures": [figure.as_json() for figure in bench.figures],
     }
     arguments.json.write_text(json.dumps(result, indent=1) + "\n", encoding="utf-8")
-    print(f"machine  {machine}\nkvd      {build}\n\n{table(bench.figures)}")
+    print(f"machine  {machine}\nkvd      {build}")
+    if bench.figures:
+        print(f"\n{table(bench.figures)}")
+    for rows in bench.tables:
+        print("", *align_columns(rows), sep="\n")
     for name, seconds in bench.longest_iterations.items():
         print(f"Longest event-loop iteration ({name}): under {seconds * 1e3:g} ms")
     return 0

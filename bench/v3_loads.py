@@ -29,6 +29,11 @@ LEASE = 77
 _CALLS_IN_FLIGHT = 50
 _H2LOAD_SECONDS_MAX = 300
 PUTS_IN_TXN = 100
+CONNECTION_PREFACE = (
+    frames.PREFACE
+    + frames.settings({frames.INITIAL_WINDOW_SIZE: frames.WINDOW_MAX})
+    + frames.window_update(0, frames.WINDOW_MAX - frames.WINDOW_BYTES)
+)
 _RATE = re.compile(r"finished in [^,]+, ([\d.]+) req/s")
 _OF_ALL_WATCHERS = pb.WatchResponse(watch_id=-1).SerializeToString()
 _DONE = re.compile(r"requests: .* (\d+) succeeded, (\d+) failed, (\d+) errored")
@@ -63,6 +68,7 @@ CALLS: dict[str, tuple[str, pb.Message]] = {
         ),
     ),
     "LeaseKeepAlive": ("Lease/LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=LEASE)),
+    "Put of 16 KiB": ("KV/Put", pb.PutRequest(key=key_of(KEYS), value=b"v" * 16384)),
 }
 
 
@@ -216,24 +222,23 @@ def fan_out(
         clients.close()
 
 
-def _call_preface(path: str) -> bytes:
-    """Return the HTTP/2 preface and headers that start a gRPC call on stream 1."""
-    head = [
+def call_headers(path: str, scheme: str = "http") -> list[tuple[str, str]]:
+    """Return the request headers of a gRPC call."""
+    return [
         (":method", "POST"),
-        (":scheme", "http"),
+        (":scheme", scheme),
         (":path", f"/etcdserverpb.{path}"),
         (":authority", HOST),
         ("content-type", "application/grpc"),
         ("te", "trailers"),
     ]
-    return b"".join(
-        (
-            frames.PREFACE,
-            frames.settings({frames.INITIAL_WINDOW_SIZE: frames.WINDOW_MAX}),
-            frames.window_update(0, frames.WINDOW_MAX - frames.WINDOW_BYTES),
-            frames.frame(frames.HEADERS, frames.END_HEADERS, 1, Encoder().encode(head)),
-        )
-    )
+
+
+def _call_preface(path: str) -> bytes:
+    """Return the HTTP/2 preface and headers that start a gRPC call on stream 1."""
+    block = Encoder().encode(call_headers(path))
+    headers = frames.frame(frames.HEADERS, frames.END_HEADERS, 1, block)
+    return CONNECTION_PREFACE + headers
 
 
 def _data_frame(request: pb.Message) -> bytes:
