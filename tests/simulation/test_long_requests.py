@@ -13,7 +13,7 @@ from tests.simulator import __main__ as simulator
 from tests.simulator.__main__ import describe
 
 
-@pytest.mark.parametrize("seed", [2, 14, 20])
+@pytest.mark.parametrize("seed", [2, 14, 22])
 def test_requests_applied_over_many_reactor_iterations_stay_correct_under_faults(
     seed, monkeypatch
 ):

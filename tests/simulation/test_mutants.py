@@ -613,6 +613,8 @@ def test_simulator_finds_forwarded_request_that_stays_queued_without_a_timeout(
     monkeypatch,
 ):
     """The bug: a request forwarded during a leadership transfer never times out."""
+    # Only proposals that are not bound to a term are queued, as in a mixed cluster.
+    monkeypatch.setattr(driver, "BOUND_PROPOSALS", math.inf)
     original = ProposalTracker.enqueue_forwarded
 
     def hold(self, message, *, now):
