@@ -456,6 +456,10 @@ audit-log: ""
 # file:///PATH for a directory that all members share; empty disables it
 backup-url: ""
 
+# file with 64 hexadecimal digits, the key that encrypts the backup at
+# backup-url; empty disables encryption
+backup-key-file: ""
+
 # how far into the past the backup at backup-url can be restored; 0 never
 # deletes anything, as an immutable bucket requires
 backup-retention: 168h

@@ -277,6 +277,8 @@ class Config:
     audit_log: str = ""
     # The URL of the continuous backup's archive, or empty to disable it.
     backup_url: str = ""
+    # The file with the key that encrypts the archive, or empty for no encryption.
+    backup_key_file: str = ""
     # How far into the past the continuous backup can be restored, in milliseconds.
     backup_retention: int = 168 * 3_600_000
     # How much force-new-cluster adds to the revision. None ("auto") derives the new

@@ -14,6 +14,6 @@ initial-cluster: kvd=http://127.0.0.1:2380
 initial-cluster-token: kvd
 initial-cluster-state: new
 
-# Continuous backup (docs/disaster-recovery.rst). Put the credentials in /etc/kvd/backup.env.
+# Continuous backup (docs/backup.rst). Put the credentials in /etc/kvd/backup.env.
 # backup-url: s3://BUCKET/PREFIX
 # backup-retention: 168h

@@ -5,19 +5,21 @@ from __future__ import annotations
 import os
 import re
 import secrets
+import shlex
 import shutil
 import signal
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from types import FrameType
 from typing import Final, NoReturn
 
 from kvd.cli.kvctl.command import Command, Context
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.flags import PATH, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.table import BACKUP_OPTIONS
 from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.backup import (
     UNFINISHED,
@@ -27,16 +29,39 @@ from kvd.replica.storage.backup import (
 )
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import Disk, RealDisk
+from kvd.replica.storage.salvage import read_intact_data
 
+_OPTIONS: Final = (
+    option("--data-dir", "The member's data directory. It is not changed.", PATH),
+    option("--wal-dir", "The member's WAL directory, if it is separate.", PATH),
+    option("--backup-dir", "An empty or new directory for the backup.", PATH),
+    option("--backup-wal-dir", "A separate directory for the backup's WAL.", PATH),
+    option(
+        "--keep",
+        "Write a timestamped backup in --backup-dir, and keep only this many.",
+        integer,
+    ),
+    flag("--salvage", "Copy what is intact in a corrupt data directory."),
+    flag("--skip-lost-entries", "Also salvage log entries that follow lost ones."),
+    flag("--with-v3", "Ignored. A backup always includes v2 and v3 keys."),
+)
+_EPILOG: Final = """
+    With --salvage, the backup holds the newest intact snapshot and the log up to the
+    first lost entry. The report lists what was left out. Use it only if there is no
+    healthy member to recover from.
+
+    With --skip-lost-entries, later writes are applied without the lost ones. That
+    saves more data, but can produce a state that the cluster never had.
+"""
 _DIRECTORY_FLAGS: Final = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
 # Matches only the names of the timestamped backups that --keep creates.
 _TIMESTAMP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
-    """Run ``kvd backup``, which is also available as ``kvctl backup``."""
+    """Run ``kvd backup``."""
     summary = "Back up the data of a running or stopped kvd member."
-    command = Command("backup", run, summary, *BACKUP_OPTIONS)
+    command = Command("backup", run, summary, *_OPTIONS, epilog=_EPILOG)
     return run_kvd_subcommand(command, arguments, streams)
 
 
@@ -48,7 +73,7 @@ def run(
 
     :raises CommandError: with a line for each problem.
     """
-    keep = context.int_flag("keep")
+    keep, salvage = context.int_flag("keep"), _salvage_reader(context)
     directories = parse_directory_flags(context, keep=keep)
     parent_dir = context.string_flag("backup-dir") if keep else ""
     if parent_dir:
@@ -59,14 +84,29 @@ def run(
         context.warn(
             "kvd: with-v3 is not needed: a backup always includes both v2 and v3 data"
         )
-    done = write_backup(context, directories, disk=disk)
+    done = write_backup(context, directories, disk=disk, read=salvage)
     for note in done.notes:
-        context.warn(f"kvd: {note}")
+        if salvage:
+            context.print_lines(note)
+        else:
+            context.warn(f"kvd: {note}")
     context.print_lines(format_report(done, directories["backup-dir"]))
     if parent_dir:
         for old in _outdated_backups(parent_dir, date, keep=keep):
             shutil.rmtree(old)
             context.warn(f"kvd: removed {old}")
+
+
+def _salvage_reader(context: Context) -> ContentsReader | None:
+    skip_lost = context.is_set("skip-lost-entries")
+    if not context.is_set("salvage"):
+        if skip_lost:
+            raise _command_error("skip-lost-entries: needs --salvage")
+        return None
+    if context.int_flag("keep"):
+        # An incomplete backup must not displace a complete one.
+        raise _command_error("keep: cannot be combined with salvage")
+    return partial(read_intact_data, skip_lost=skip_lost)
 
 
 def parse_directory_flags(context: Context, *, keep: int = 0) -> dict[str, str]:
@@ -202,8 +242,8 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
     ]
     # Report the flag whose directory contains the error's path. If directories are
     # nested, choose the innermost.
-    option = max(containing, key=lambda name: len(directories[name]), default="")
-    line = f"{option}: {error}" if option else str(error)
+    culprit = max(containing, key=lambda name: len(directories[name]), default="")
+    line = f"{culprit}: {error}" if culprit else str(error)
     data = directories["data-dir"]
     if "wal-dir" not in directories and error.path == f"{data}/member/wal":
         line += "; if the member uses a separate WAL directory, pass it with --wal-dir"
@@ -212,7 +252,7 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
     if error.offset >= 0:
         line += "; back up another member instead, and replace this one"
     if isinstance(error, CorruptionError):
-        line += "; if no healthy member is left, use kvd salvage"
+        line += "; if no healthy member is left, use kvd backup --salvage"
     if error.path in {directories["backup-dir"], directories.get("backup-wal-dir")}:
         line += "; use a directory that is empty or does not exist yet"
     return line
@@ -231,7 +271,7 @@ def format_report(done: BackupSummary, directory: str) -> str:
     return (
         f"backup of member {source} in {directory}\n"
         f"{snapshot}\n{log}\nsha256 {done.checksum}\n"
-        "to restore it, start a copy with: kvd --force-new-cluster --data-dir COPY"
+        f"to restore it, run: kvd restore {shlex.quote(directory)} --data-dir DIR"
     )
 
 

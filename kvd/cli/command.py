@@ -3,7 +3,7 @@ The ``kvd`` console script.
 
 It is equivalent to ``twistd -n kvd``, but logs to standard error and writes no PID
 file. (``twistd`` writes ``twistd.pid`` to the current directory, where it would prevent
-a second member from starting.) ``kvd backup``, ``kvd restore`` and ``kvd salvage`` are
+a second member from starting.) ``kvd backup`` and ``kvd restore`` are
 separate programs that start no member.
 
 Imports take most of the startup time, so handlers that exit on SIGINT and SIGTERM are
@@ -19,12 +19,12 @@ import signal
 import sys
 from importlib import import_module
 
-_SUBCOMMANDS = ("backup", "restore", "salvage")
+_SUBCOMMANDS = ("backup", "restore")
 _UNSUPPORTED_ETCD_SUBCOMMANDS = ("gateway", "grpc-proxy")
 
 
 def main() -> None:
-    """Run a member in the foreground, or run backup, restore or salvage."""
+    """Run a member in the foreground, or run backup or restore."""
     command = sys.argv[1] if len(sys.argv) > 1 else ""
     if command in _UNSUPPORTED_ETCD_SUBCOMMANDS:
         raise SystemExit(
@@ -32,8 +32,8 @@ def main() -> None:
             "the members directly, or use a load balancer (docs/load-balancers.rst)."
         )
     is_subcommand = command in _SUBCOMMANDS
-    # On a signal, a member exits with status 0, but an interrupted backup, restore or
-    # salvage exits with status 1.
+    # On a signal, a member exits with status 0, but an interrupted backup or restore
+    # exits with status 1.
     _exit_on_signals(status=int(is_subcommand))
     if is_subcommand:
         program = import_module(f".{command}", __package__)

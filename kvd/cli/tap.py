@@ -143,8 +143,7 @@ class Options(usage.Options):
         lines += [
             "",
             "To back up a member's data, see kvd backup --help.",
-            "To restore from an etcd snapshot, see kvd restore --help.",
-            "To recover from a corrupt data directory, see kvd salvage --help.",
+            "To restore a backup or an etcd snapshot, see kvd restore --help.",
         ]
         return "\n".join(lines) + "\n"
 

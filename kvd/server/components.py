@@ -13,6 +13,7 @@ from kvd.base.process.host import Process, StallWatchdog
 from kvd.base.process.late_imports import LateImports
 from kvd.base.reactor import Reactor
 from kvd.config import Config
+from kvd.errors import ConfigError
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
@@ -29,8 +30,9 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
 from kvd.replica.apply.applier import Applier
+from kvd.replica.archive.encryption import EncryptingStore, load_key
 from kvd.replica.archive.source import BackupSource
-from kvd.replica.archive.stores import open_store
+from kvd.replica.archive.stores import ArchiveError, open_store
 from kvd.replica.archive.uploader import Uploader
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.node import Node
@@ -352,12 +354,16 @@ class Components:
         """The uploader for continuous backups, or None if they are disabled."""
         if not self.config.backup_url:
             return None
+        try:
+            key = load_key(self.config.backup_key_file)
+        except ArchiveError as error:
+            raise ConfigError(str(error)) from None
         # Use daemon threads, so that an upload to an unresponsive backup archive cannot
         # keep the process from exiting.
         worker = partial(ThreadWorker, self.environment.reactor, daemon=True)
         return Uploader(
             source=self.backup_source,
-            store=open_store(self.config.backup_url),
+            store=EncryptingStore(open_store(self.config.backup_url), key),
             retention_seconds=self.config.backup_retention / 1000,
             log_worker=worker(name="kvd-backup-log"),
             base_worker=worker(name="kvd-backup-base"),

@@ -60,7 +60,7 @@ _DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 _REPAIR_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
     "cluster from a backup if the other members have no quorum; without a recent "
-    "backup, kvd salvage builds one from the intact data (docs/recovery.rst, "
+    "backup, kvd backup --salvage builds one from the intact data (docs/recovery.rst, "
     "A corrupt data directory)"
 )
 

@@ -15,7 +15,6 @@ from kvd.cli import backup, command
 from kvd.cli.kvctl.command import Command
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.table import BACKUP_OPTIONS
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
 from kvd.replica.storage.disk import RealDisk
 from tests.replica.storage.fakes import entries, meta_at, state
@@ -34,7 +33,7 @@ class BackupRunner:
         return str(self.directory / name)
 
     def run(self, *arguments, **others):
-        made = Command("backup", partial(backup.run, **others), "", *BACKUP_OPTIONS)
+        made = Command("backup", partial(backup.run, **others), "", *backup._OPTIONS)
         out, err = io.StringIO(), io.StringIO()
         status = run_kvd_subcommand(made, arguments, Streams(io.BytesIO(), out, err))
         self.out, self.err = out.getvalue(), err.getvalue()
@@ -75,9 +74,7 @@ def test_a_running_member_is_backed_up(shell, running_member):
         "2 log entries, 34 bytes, up to index 6 of term 1",
     ]
     assert lines[3].startswith("sha256 ")
-    assert lines[4] == (
-        "to restore it, start a copy with: kvd --force-new-cluster --data-dir COPY"
-    )
+    assert lines[4] == (f"to restore it, run: kvd restore {directory} --data-dir DIR")
     assert shell.err == "kvd: verifying the backup\n"
     for found, _, files in os.walk(directory):
         assert stat.S_IMODE(os.stat(found).st_mode) == 0o700
@@ -226,7 +223,7 @@ def test_corrupt_wal_is_reported_with_file_and_offset(shell, running_member):
     (line,) = shell.err.splitlines()
     assert line.startswith(f"kvd: data-dir: {path} at offset 88: corrupt WAL record")
     assert "back up another member instead, and replace this one" in line
-    assert line.endswith("if no healthy member is left, use kvd salvage")
+    assert line.endswith("if no healthy member is left, use kvd backup --salvage")
     assert sorted(os.listdir(shell.directory)) == ["d"]
 
 

@@ -3,6 +3,7 @@
 import fcntl
 import hashlib
 import io
+import shutil
 import subprocess
 import sys
 from contextlib import suppress
@@ -59,11 +60,11 @@ def populated_store():
     return subject
 
 
-def restore_store(data, **options):
+def restore_store(data):
     other = Subject()
     run_to_completion(
         other.v3.prepare_restore(
-            version=1, chunks=database_to_snapshot(BoltReader(data), **options)
+            version=1, chunks=database_to_snapshot(BoltReader(data))
         )
     )()
     return other
@@ -102,22 +103,12 @@ def test_empty_store_can_be_restored():
     other.put(b"a")
 
 
-def test_restore_with_bump_revision_compacts_all_earlier_revisions():
-    subject = populated_store()
-    other = restore_store(database(subject), bump=1000)
-    revision = subject.v3.revision + 1000
-    assert (other.v3.revision, other.v3.compacted_revision) == (revision, revision)
-    assert all_keys(other) == all_keys(subject)
-    assert other.put(b"new").revision == revision + 1
-
-
 def test_restore_rejects_a_revision_too_close_to_the_maximum_integer():
     """Otherwise a later write would crash the member, and so would every restart."""
-    data = database(populated_store())
-    last = REVISION_MAX - populated_store().v3.revision
-    assert restore_store(data, bump=last).put(b"new").revision == REVISION_MAX + 1
-    with pytest.raises(StorageError, match="too high to allow further writes"):
-        restore_store(data, bump=last + 1)
+    highest = bolt_database(
+        key={REVISION_MAX.to_bytes(8, "big") + b"_" + bytes(8): b""}
+    )
+    assert restore_store(highest).put(b"new").revision == REVISION_MAX + 1
     raised = {(REVISION_MAX + 1).to_bytes(8, "big") + b"_" + bytes(8): b""}
     with pytest.raises(StorageError, match="too high to allow further writes"):
         restore_store(bolt_database(key=raised))
@@ -327,8 +318,8 @@ def test_restore_creates_a_usable_data_directory(shell):
     target = shell.directory / "k"
     assert shell.run(shell.file, "--data-dir", target) == 0
     assert shell.out == (
-        "revision 127, 34 keys, 1 leases, 2 users\n"
-        f"start it with: kvd --force-new-cluster --data-dir {target}\n"
+        "restored the etcd snapshot\nrevision 127, 34 keys, 1 leases, 2 users\n"
+        f"start it with: kvd --data-dir {target}\n"
     )
     settings_ = StorageSettings(data_dir=str(target))
     contents = finished(read_contents(RealDisk(), settings_, pause=lambda _: None))
@@ -342,11 +333,6 @@ def test_restore_creates_a_usable_data_directory(shell):
 def test_database_of_stopped_etcd_is_accepted(shell):
     shell.file.write_bytes(DATA)
     assert shell.run("--data-dir", shell.directory / "k", shell.file) == 0
-    assert (
-        shell.run(shell.file, "--bump-revision=5", f"--data-dir={shell.directory}/l")
-        == 0
-    )
-    assert shell.out.startswith("revision 132, ")
 
 
 def test_database_of_running_etcd_is_rejected(shell):
@@ -362,12 +348,12 @@ def test_database_of_running_etcd_is_rejected(shell):
 @pytest.mark.parametrize(
     ("arguments", "line"),
     [
-        ((), "kvd: expected exactly one snapshot"),
+        ((), "kvd: expected exactly one SOURCE"),
         (("a", "b", "--data-dir", "c"), "Error: Got unexpected extra argument"),
         (("a",), "kvd: data-dir: this flag is required (--data-dir DIR)"),
         (
             ("a", "--data-dir", "b", "--bump-revision", "-1"),
-            "kvd: bump-revision: the number of revisions is",
+            "kvd: bump-revision: expected",
         ),
         (
             ("a", "--data-dir", "b", "--skip-hash-check=maybe"),
@@ -379,6 +365,7 @@ def test_database_of_running_etcd_is_rejected(shell):
             ("a", "--data-dir", "/proc"),
             "kvd: data-dir: /proc is a mount point",
         ),
+        (("/", "--data-dir", "b"), "kvd: / is not a backup or an archive"),
         (("/nowhere", "--data-dir", "b"), "kvd: /nowhere: No such file or directory"),
         (
             (__file__, "--data-dir", "b"),
@@ -404,6 +391,7 @@ def test_truncated_or_modified_snapshot_is_rejected(shell):
     requested = (shell.file, "--data-dir", shell.directory / "k")
     assert shell.run("--skip-hash-check=false", *requested) == 1
     assert shell.run("--skip-hash-check", "--mark-compacted", *requested) == 0
+    shutil.rmtree(shell.directory / "k")
     shell.file.write_bytes(data[:-1])
     assert shell.run(shell.file, "--data-dir", shell.directory / "k") == 1
     assert (
@@ -412,12 +400,12 @@ def test_truncated_or_modified_snapshot_is_rejected(shell):
     )
     shell.file.write_bytes(b"")
     assert shell.run(shell.file, "--data-dir", shell.directory / "k") == 1
-    assert shell.err == f"kvd: {shell.file}: the snapshot file is empty\n"
+    assert shell.err == f"kvd: {shell.file}: the file is empty\n"
 
 
 def test_restore_prints_its_help(shell):
     assert shell.run("--help") == 0
-    assert "--bump-revision INTEGER" in shell.out
+    assert "--bump-revision TEXT" in shell.out
 
 
 def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
@@ -426,7 +414,7 @@ def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
     with pytest.raises(SystemExit) as ended:
         command.main()
     assert ended.value.code == 0
-    assert "kvd restore [OPTIONS] [SNAPSHOT]" in capsys.readouterr().out
+    assert "kvd restore [OPTIONS] [SOURCE]" in capsys.readouterr().out
 
 
 def test_restore_module_can_be_run_with_python_dash_m():
@@ -435,7 +423,7 @@ def test_restore_module_can_be_run_with_python_dash_m():
         capture_output=True,
         check=True,
     )
-    assert b"kvd restore [OPTIONS] [SNAPSHOT]" in done.stdout
+    assert b"kvd restore [OPTIONS] [SOURCE]" in done.stdout
 
 
 def test_restore_accepts_etcdutl_flags_for_a_single_member(shell):
@@ -468,7 +456,7 @@ def test_restore_with_several_initial_members_fails_and_explains_what_to_do_inst
     members = "--initial-cluster=a=http://a:1,b=http://b:1"
     assert shell.run(shell.file, "--data-dir", target, members) == 1
     assert "lists 2 members" in shell.err
-    assert "--force-new-cluster" in shell.err
+    assert "member add" in shell.err
     assert not target.exists()
 
 

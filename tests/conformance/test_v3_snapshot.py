@@ -57,8 +57,7 @@ def fill(side):
 
 def test_kvd_restores_an_etcd_snapshot(lone_servers, tmp_path):
     oracle, _ = lone_servers()
-    options = {"force-new-cluster": True, "bump-revision": 0}
-    restored = single_member(Implementation.KVD, tmp_path, **options)
+    restored = single_member(Implementation.KVD, tmp_path)
     before, after = CallSide(oracle.port), CallSide(restored.port)
     fill(before)
     file = tmp_path / "etcd.db"
@@ -68,6 +67,7 @@ def test_kvd_restores_an_etcd_snapshot(lone_servers, tmp_path):
             sys.executable,
             "-m",
             "kvd.cli.restore",
+            "--bump-revision=0",
             file,
             "--data-dir",
             tmp_path / "data",
@@ -76,7 +76,7 @@ def test_kvd_restores_an_etcd_snapshot(lone_servers, tmp_path):
         text=True,
         check=True,
     )
-    revision = int(done.stdout.split()[1].rstrip(","))
+    revision = int(re.search(r"revision (\d+),", done.stdout)[1])
     try:
         restored.start()
         restored.wait_ready()

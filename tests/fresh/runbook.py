@@ -1,4 +1,4 @@
-"""Follows the emergency runbook on three hosts, with v3 users and without v2."""
+"""Follows the recovery runbook on three hosts, with v3 users and without v2."""
 
 from __future__ import annotations
 
@@ -8,14 +8,16 @@ from tests.integration.pages import Line, steps
 _LOSE_HOST = "systemctl kill -s KILL kvd; systemctl stop kvd; rm -r /var/lib/kvd/data"
 
 
-def follow_runbook(one: DocsRunner, two: DocsRunner, three: DocsRunner) -> None:
+def follow_runbook(
+    one: DocsRunner, two: DocsRunner, three: DocsRunner, *, has_archive: bool = False
+) -> None:
     """Create the installation guide's users, and then run every procedure."""
-    client, replace, join, healthy, save, alone, add, aside, restore, put_back = steps(
-        "docs/emergencies.rst"
-    )
+    client, replace, join, healthy, alone, *rest = steps("docs/recovery.rst")
+    aside, use_archive, use_nightly, restore, take_over, add, put_back, salvage = rest
 
     def rebuild() -> None:
-        one.do(alone)
+        if has_archive:
+            one.do(take_over)
         one.do(add)
         two.do(join)
         three.do(join)
@@ -36,12 +38,16 @@ def follow_runbook(one: DocsRunner, two: DocsRunner, three: DocsRunner) -> None:
     one.do(healthy)
     for host in (two, three):
         host.type([Line(_LOSE_HOST)])
-    one.do(save)
+    one.do(alone)
     rebuild()
     one.type([Line("kvctl put /app/limit 200", "OK\n")])
     for host in (one, two, three):
         host.do(aside)
-    one.do(restore)
+    if has_archive:
+        one.follow([use_archive, restore])
+        one.type([Line("kvctl get /app/limit --print-value-only", "200\n")])
+        one.do(aside)
+    one.follow([use_nightly, restore])
     rebuild()
     three.type([Line("systemctl restart kvd")])
     one.type(
@@ -50,3 +56,5 @@ def follow_runbook(one: DocsRunner, two: DocsRunner, three: DocsRunner) -> None:
             Line("ls /var/lib/kvd-backups | wc -l", "1\n"),
         ]
     )
+    one.type([Line("systemctl stop kvd")])
+    one.do(salvage)

@@ -48,13 +48,14 @@ def flip_value(server, number, mask=1):
     path.write_bytes(data)
 
 
-def copy_with(command, server, target, *flags):
+def back_up(server, target, *flags):
     source = server.options["data-dir"]
-    return run(KVD, command, "--data-dir", source, "--backup-dir", str(target), *flags)
+    return run(KVD, "backup", "--data-dir", source, "--backup-dir", str(target), *flags)
 
 
 def start_new_cluster(server, directory):
-    server.options |= {"data-dir": str(directory), "force-new-cluster": True}
+    data_dir = server.options["data-dir"] = f"{directory}.restored"
+    assert run(KVD, "restore", str(directory), "--data-dir", data_dir).returncode == 0
     server.start()
     server.wait_ready()
 
@@ -69,11 +70,11 @@ def test_bit_flip_in_the_last_wal_record_fails_startup_and_salvage_repairs_it(
     status, log = start_expecting_exit(server)
     assert status == 1
     assert "replace this member" in log
-    assert "kvd salvage" in log
-    backup = copy_with("backup", server, tmp_path / "backup")
+    assert "kvd backup --salvage" in log
+    backup = back_up(server, tmp_path / "backup")
     assert backup.returncode == 1
-    assert "kvd salvage" in backup.stderr
-    salvage = copy_with("salvage", server, tmp_path / "salvaged")
+    assert "kvd backup --salvage" in backup.stderr
+    salvage = back_up(server, tmp_path / "salvaged", "--salvage")
     assert salvage.returncode == 0, salvage.stderr
     assert "corrected a flipped bit" in salvage.stdout
     start_new_cluster(server, tmp_path / "salvaged")
@@ -109,14 +110,14 @@ def test_only_wal_corruption_after_the_latest_snapshot_prevents_startup(
     until(lambda: any(member_directory(server).glob("snap/*.snap")), "a snapshot")
     server.kill()
     flip_value(server, 3)
-    assert copy_with("backup", server, tmp_path / "backup").returncode == 0
+    assert back_up(server, tmp_path / "backup").returncode == 0
     corrupt = shutil.copytree(server.options["data-dir"], tmp_path / "corrupt")
     start_new_cluster(server, server.options["data-dir"])
     assert stored(server) == list(range(40))
     server.kill()
     server.options["data-dir"] = str(corrupt)
     flip_value(server, 37, mask=0xFF)
-    salvage = copy_with("salvage", server, tmp_path / "salvaged", "--skip-lost-entries")
+    salvage = back_up(server, tmp_path / "salvaged", "--salvage", "--skip-lost-entries")
     assert "left out log entries" in salvage.stdout, salvage.stderr
     start_new_cluster(server, tmp_path / "salvaged")
     assert stored(server) == [*range(37), 38, 39]

@@ -3,7 +3,7 @@ Tests that data directories written by earlier releases can be opened.
 
 Each archive in ``data`` holds a snapshot and the WAL after it, with the same keys.
 ``0.1`` was written by commit 2da07360, the last 0.1.0 commit without v3 users, and
-``1.0.0`` by that release.
+``1.0.0`` by that release. ``1.0.0-backup`` is the output of its ``kvd backup``.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from kvd.cli import restore
 from kvd.testing import MemberProcess
 
 DATA = Path(__file__).parent / "data"
@@ -33,12 +34,17 @@ def value(member: MemberProcess, key: bytes, **fields: object) -> bytes:
     return b64decode(request_json(member, "/v3/kv/range", **fields)["kvs"][0]["value"])
 
 
-@pytest.mark.parametrize(("release", "motto_index"), [("0.1", 12), ("1.0.0", 17)])
+@pytest.mark.parametrize(
+    ("release", "motto_index"), [("0.1", 12), ("1.0.0", 17), ("1.0.0-backup", 17)]
+)
 def test_data_directory_written_by_an_earlier_release_is_fully_readable(
     tmp_path, release, motto_index
 ):
     unpack = ["tar", "-xz", "--no-same-owner", "-C", tmp_path, "-f"]
     subprocess.run([*unpack, DATA / f"{release}.tar.gz"], check=True)
+    if release.endswith("backup"):
+        flags = [f"--data-dir={tmp_path}/data", "--bump-revision=0"]
+        assert restore.main([f"{tmp_path}/backup", *flags]) == 0
 
     with MemberProcess(directory=tmp_path) as member:
         motto = request_json(member, "/v2/keys/motto")["node"]

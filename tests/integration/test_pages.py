@@ -37,7 +37,7 @@ FOLLOWED = (
     ("docs/clusters.rst", "Starting a new cluster"),
     ("docs/high-availability.rst", ""),
     ("docs/upgrades.rst", ""),
-    ("docs/disaster-recovery.rst", ""),
+    ("docs/backup.rst", ""),
     ("docs/authentication.rst", ""),
     ("docs/tls.rst", ""),
     ("docs/kvctl.rst", ""),
@@ -52,11 +52,9 @@ FOLLOWED = (
 ELSEWHERE = (
     ("docs/clusters.rst", "Changing the members"),  # test_membership_docs.py
     ("docs/clusters.rst", "Moving a member to another host"),  # test_recovery.py
-    ("docs/backup.rst", ""),  # test_recovery.py
-    ("docs/recovery.rst", ""),  # test_recovery.py
+    ("docs/recovery.rst", ""),  # test_runbook.py and tests/fresh
     ("docs/load-balancers.rst", ""),  # test_load_balancers.py
     ("docs/install.rst", ""),  # tests/fresh
-    ("docs/emergencies.rst", ""),  # tests/fresh
 )
 PAGES = ("README.rst", *(f"docs/{each.name}" for each in sorted(DOCS.glob("*.rst"))))
 

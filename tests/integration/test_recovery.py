@@ -1,4 +1,4 @@
-"""Runs the commands in docs/backup.rst and docs/recovery.rst, and checks the data."""
+"""Restores, moves and forces members under load, and checks the data."""
 
 from __future__ import annotations
 
@@ -15,11 +15,10 @@ from http.client import HTTPConnection, HTTPException
 import pytest
 
 from kvd.cli import backup
-from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
 from kvd.testing.servers import FORM
 from tests.integration.docs_runner import Chapter, DocsRunner, needs_clients
-from tests.integration.pages import steps
+from tests.integration.pages import Line
 from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST
 
@@ -106,10 +105,22 @@ def cluster_id(operator, port):
     return operator.fetch(port, "/v2/members")[1]["X-Etcd-Cluster-Id"]
 
 
-def add_one(chapter, first, voters):
-    """Run the documented steps that add a member, and wait until it is a voter."""
-    chapter.type("member add")
-    added = chapter.start("--initial-cluster-state existing")
+def start_member(operator, number, flags=""):
+    running = operator.start(f"kvd --config conf/cluster/etcd-{number}.yml {flags}")
+    running.wait_for_output("ready to serve")
+    return running
+
+
+def run(operator, command):
+    operator.type([Line(command, "...\n")])
+
+
+def add_one(operator, first, voters):
+    """Add the next member, and wait until it is a voter."""
+    peers = [f"etcd-{n}=http://127.0.0.1:{n}2380" for n in range(1, voters + 1)]
+    run(operator, f"kvctl member add {peers[-1].replace('=', ' ')}")
+    flags = f"--initial-cluster-state existing --initial-cluster {','.join(peers)}"
+    added = start_member(operator, voters, flags)
     first.wait_for_output(f"voters={voters} learners=0")
     return added
 
@@ -119,15 +130,6 @@ def kvd_backup(arguments):
     return backup.main(arguments, Streams(io.BytesIO(), out, out)), out.getvalue()
 
 
-def kvctl_backup(arguments):
-    out = io.StringIO()
-    status = program.run(
-        ["--api=2", "backup", *arguments], {}, Streams(io.BytesIO(), out, out)
-    )
-    return status, out.getvalue()
-
-
-@pytest.mark.parametrize("type_backup", [kvd_backup, kvctl_backup])
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
@@ -139,7 +141,7 @@ def kvctl_backup(arguments):
     ],
 )
 def test_backup_flags_and_exit_statuses_match_etcdctl(
-    tmp_path, monkeypatch, etcdctl_installed, arguments, words, type_backup
+    tmp_path, monkeypatch, etcdctl_installed, arguments, words
 ):
     (tmp_path / "theirs").mkdir()
     (tmp_path / "ours").mkdir()
@@ -152,7 +154,7 @@ def test_backup_flags_and_exit_statuses_match_etcdctl(
         check=False,
     )
     monkeypatch.chdir(tmp_path / "ours")
-    status, output = type_backup(arguments)
+    status, output = kvd_backup(arguments)
     assert status == theirs.returncode
     assert words in theirs.stdout + theirs.stderr
     assert words in output
@@ -164,9 +166,8 @@ def test_backup_flags_and_exit_statuses_match_etcdctl(
 
 
 def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
-    page = Chapter(operator, "docs/backup.rst")
-    page.left += steps("docs/clusters.rst", "Moving a member to another host")
-    page.left += steps("docs/recovery.rst")
+    page = Chapter(operator, "docs/clusters.rst", "Moving a member to another host")
+    run(operator, "export KVCTL_ENDPOINTS=http://127.0.0.1:12379")
     operator.three()
     put = operator.fetch
     assert put("12379", "/v2/keys/motto", "PUT", "value=two+of+three")[0] == 201
@@ -176,32 +177,28 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     while len(writer.acknowledged) < 50:
         time.sleep(0.01)
     before = list(writer.acknowledged)
-    page.type("backups/monday")
+    run(operator, "kvd backup --data-dir etcd-1.kvd --backup-dir monday")
     writer.stop()
-    page.type("backups/check")
+    run(operator, "kvctl backup verify monday")
     index, nodes = content(operator, "12379")
     old_cluster = cluster_id(operator, "12379")
     assert operator.stop() == [0, 0, 0]
 
     # Restore the whole cluster from the backup.
-    page.type("mv etcd-1.kvd")
-    page.type("cp -a backups/monday")
-    forced = page.start("--force-new-cluster")
-    assert forced.output().count(FORCE) == 5
+    run(operator, "mkdir old && mv etcd-?.kvd old")
+    run(operator, "kvd restore monday --data-dir etcd-1.kvd")
+    first = start_member(operator, 1)
     new_index, restored = content(operator, "12379")
     assert restored.items() <= nodes.items(), "all indexes are preserved"
     queue = {node["value"] for key, node in restored.items() if "/queue/" in key}
     assert set(before) <= queue
     assert "/soon" in restored
-    assert index < new_index < 2**53
-    page.type("/v2/keys/motto")
+    assert index < new_index < 2**31
+    assert restored["/motto"]["value"] == "two of three"
     event = operator.fetch(
         "12379", f"/v2/keys/queue?recursive=true&wait=true&waitIndex={index + 1}"
     )
     assert event[2]["errorCode"] == 401
-    assert operator.end_one(forced) == 0
-    again = list(page.left)
-    first = page.start("etcd-1.yml")
     assert FORCE not in first.output()
 
     # A member of the old cluster cannot disrupt the new one.
@@ -212,9 +209,9 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     assert put("12379", "/v2/keys/alone", "PUT", "value=1")[0] == 201
     assert operator.end_one(ghost) == 0
 
-    second = add_one(page, first, 2)
-    third = add_one(page, first, 3)
-    page.type("cluster-health")
+    second = add_one(operator, first, 2)
+    third = add_one(operator, first, 3)
+    run(operator, "kvctl cluster-health")
     assert content(operator, "32379") == content(operator, "12379")
     new_cluster = cluster_id(operator, "12379")
     assert new_cluster != old_cluster
@@ -233,7 +230,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
         operator.end_one(member, signal.SIGKILL)
     writer.stop()
     (operator.directory / "etcd-2.kvd").rename(operator.directory / "ghost.kvd")
-    survivor = page.start("--force-new-cluster")
+    survivor = start_member(operator, 1, "--force-new-cluster")
     assert page.left == []
     assert survivor.output().count(FORCE) == 3
     _, nodes = content(operator, "12379")
@@ -241,8 +238,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     assert set(writer.acknowledged) <= queue
     assert cluster_id(operator, "12379") == new_cluster
     assert operator.end_one(survivor) == 0
-    page.left = again
-    first = page.start("etcd-1.yml")
+    first = start_member(operator, 1)
     # A removed member is notified, but one member's report is not enough to stop it.
     ghost = operator.start("kvd --config conf/cluster/etcd-2.yml --data-dir ghost.kvd")
     ghost.wait_for_output(
@@ -250,5 +246,5 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     )
     assert operator.end_one(ghost) == 0
     assert put("12379", "/v2/keys/alone", "PUT", "value=2")[0] == 200
-    add_one(page, first, 2)
+    add_one(operator, first, 2)
     assert content(operator, "22379") == content(operator, "12379")

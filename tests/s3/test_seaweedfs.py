@@ -118,7 +118,7 @@ def test_lost_cluster_is_restored_from_s3_and_a_watching_client_resynchronizes(
         for server in servers:
             shutil.rmtree(server.options["data-dir"])
 
-        run("kvd", "restore", "--from", url, "--data-dir", first.options["data-dir"])
+        run("kvd", "restore", url, "--data-dir", first.options["data-dir"])
         first.options["force-new-cluster"] = True
         first.start()
         first.wait_ready()

@@ -12,6 +12,7 @@ import time
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -22,17 +23,16 @@ from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transport import EndpointResponse, Request
 from kvd.errors import StorageError, UpgradeRequired
 from kvd.replica.apply.sections import SectionReader
+from kvd.replica.archive.encryption import load_key
 from kvd.replica.archive.replay import (
     LATEST,
     RecoveryTarget,
-    ReplayedState,
     Restored,
     restore,
 )
 from kvd.replica.archive.stores import (
     ArchiveError,
     ObjectStore,
-    open_store,
     write_atomically,
 )
 from kvd.replica.archive.timelines import (
@@ -42,6 +42,12 @@ from kvd.replica.archive.timelines import (
     find_defect,
     read_timelines,
     save_snapshot,
+)
+from kvd.server.bootstrap.restore import (
+    LoadedBackup,
+    Source,
+    encode_saved_backup,
+    load_backup,
 )
 from kvd.store.state_machine import run_to_completion
 
@@ -61,7 +67,7 @@ def _send(context: Context, request: Request) -> EndpointResponse:
     if response.status != 200:
         advice = {
             401: "; pass --user",
-            404: "; this needs kvd 1.1 or later. For etcd, use etcdctl snapshot save",
+            404: "; this needs kvd 2.0 or later. For etcd, use etcdctl snapshot save",
         }
         reason = response.body.decode(errors="replace").strip()
         raise CommandError(f"Error: {reason}{advice.get(response.status, '')}")
@@ -99,7 +105,8 @@ def save(context: Context) -> None:
     """Save the cluster's complete state to a file or an archive."""
     (where,) = context.args
     with _as_command_error(), progress_bar(context, "saving", None) as progress:
-        store = open_store(where) if "://" in where else None
+        key = load_key(context.string_flag("backup-key-file"))
+        store = Source(where, key).open_archive() if "://" in where else None
         cluster_id, point, received = _download(context, "snapshot")
 
         def upload_parts() -> Iterator[bytes]:
@@ -115,7 +122,8 @@ def save(context: Context) -> None:
 
         if store is None:
             try:
-                write_atomically(Path(where), upload_parts())
+                chunks = encode_saved_backup(upload_parts(), point.time_ns, key)
+                write_atomically(Path(where), chunks)
             except OSError as error:
                 raise CommandError(f"Error: {where}: {error.strerror}") from None
         else:
@@ -145,7 +153,9 @@ def list_timelines(context: Context) -> None:
     """
     (url,) = context.args
     with _as_command_error():
-        store = open_store(url)
+        key = load_key(context.string_flag("backup-key-file"))
+        if (store := Source(url, key).open_archive()) is None:
+            raise ArchiveError(f"{url} is not an archive; try kvctl backup verify")
         timelines = _read_timelines(store)
     rows = [("TIMELINE", "FROM", "TO", "STATE")]
     for timeline in timelines:
@@ -166,18 +176,23 @@ def _read_timelines(store: ObjectStore) -> list[BackupTimeline]:
 
 def verify(context: Context) -> int:
     """
-    Check that each backup in an archive can be restored, and return the exit status.
+    Check that a backup of any kind can be restored, and return the exit status.
 
-    Unless ``--offline`` is given, also compare the archive with the running cluster.
+    Unless ``--offline`` is given, also compare an archive with the running cluster.
     """
     (url,) = context.args
     with _as_command_error():
-        store, status = open_store(url), 0
+        source, status = source_from_flags(context, url), 0
+        if (store := source.open_archive()) is None:
+            context.print_lines(f"verified {load(context, source).describe()}")
+            return 0
+        store.list_directories()  # Report a wrong key before contacting the cluster.
+        warn_once = cache(context.warn)
         if not context.is_set("offline"):
             try:
                 _compare_with_cluster(context, store)
             except ArchiveError as error:
-                context.warn(f"Error: {error}")
+                warn_once(f"Error: {error}")
                 status = 1
         timelines = _read_timelines(store)
         # The empty name stands for a restore without options.
@@ -187,7 +202,7 @@ def verify(context: Context) -> int:
             try:
                 _, point, replayed, _ = _restore(context, store, LATEST, name)
             except ArchiveError as error:
-                context.warn(f"Error: {error}")
+                warn_once(f"Error: {error}")
                 status = 1
                 continue
             context.print_lines(f"timeline {replayed} is intact")
@@ -234,24 +249,24 @@ def _restore(
         return restore(store, target, timeline, progress)
 
 
-def recover(
-    context: Context, source: str, target: RecoveryTarget, timeline: str
-) -> ReplayedState:
+def source_from_flags(context: Context, location: str) -> Source:
     """
-    Load the cluster state from a backup, for ``kvd restore --from``.
+    Describe a backup with the flags that ``verify`` and ``kvd restore`` share.
 
-    :param source: the URL of an archive, or a file from ``kvctl backup save``.
-    :param timeline: the name of the timeline to use, or empty to choose one.
-    :raises KvdError: the state cannot be recovered.
-    :raises OSError: the file cannot be read.
+    :raises ArchiveError: the key file is invalid.
     """
-    if "://" in source:
-        state, point, name, _ = _restore(context, open_store(source), target, timeline)
-        context.print_lines(f"restored timeline {name} to {point}")
-        return state
-    if target != LATEST or timeline or Path(source).is_dir():
-        raise ArchiveError("from: expected s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH")
-    state = ReplayedState()
-    with open(source, "rb") as file:
-        state.load_snapshot(iter(lambda: file.read(OBJECT_BYTES), b""))
-    return state
+    return Source(
+        location,
+        load_key(context.string_flag("backup-key-file")),
+        wal_dir=context.string_flag("backup-wal-dir"),
+        skip_checksum=context.is_set("skip-hash-check"),
+    )
+
+
+def load(context: Context, source: Source) -> LoadedBackup:
+    """Run :func:`load_backup` with a progress bar, and print its warnings."""
+    with progress_bar(context, "loading", None) as progress:
+        backup = load_backup(source, progress)
+    for note in backup.notes:
+        context.warn(f"Warning: {note}")
+    return backup

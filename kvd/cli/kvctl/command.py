@@ -117,8 +117,7 @@ class Command(_BaseCommand):
     A command of kvctl, or a subcommand of ``kvd``.
 
     :param handler: a function, or ``module:function`` to import it only when it is
-        needed. The module is relative to ``kvd.cli.kvctl``, or to ``kvd.cli`` if it
-        starts with a dot.
+        needed. The module is relative to ``kvd.cli.kvctl``.
     :param epilog: further text for the command's own help.
     """
 
@@ -136,18 +135,13 @@ class Command(_BaseCommand):
 
 
 class Group(_BaseCommand, click.Group):
-    """
-    A group of commands.
-
-    :param handler: runs if no command is named. By default, the help is shown.
-    """
+    """A group of commands. It shows its help if no command is named."""
 
     def __init__(
         self,
         name: str,
         help: str,
         *commands: Command,
-        handler: str = "",
         options: Sequence[click.Option] = (),
     ) -> None:
         super().__init__(
@@ -158,7 +152,6 @@ class Group(_BaseCommand, click.Group):
             params=[*options],
             help=help,
         )
-        self.handler = handler
 
 
 def option_values(ctx: click.Context) -> dict[str, object]:

@@ -17,46 +17,41 @@ TREE_OPTIONS: Final = (
     flag("--tree", "Show the keys recursively as a tree."),
     flag("--values", "Like --tree, and show the start of each value."),
 )
-DIRECTORY_OPTIONS: Final = (
-    option("--data-dir", "The member's data directory. It is not changed.", PATH),
-    option("--wal-dir", "The member's WAL directory, if it is separate.", PATH),
-    option("--backup-dir", "An empty or new directory for the backup.", PATH),
-    option("--backup-wal-dir", "A separate directory for the backup's WAL.", PATH),
-)
-BACKUP_OPTIONS: Final = (
-    *DIRECTORY_OPTIONS,
-    option(
-        "--keep",
-        "Write a timestamped backup in --backup-dir, and keep only this many.",
-        integer,
-    ),
-    flag("--with-v3", "Ignored. A backup always includes v2 and v3 keys."),
+_BACKUP_KEY: Final = option("--backup-key-file", "The backup's encryption key.", PATH)
+SOURCE_OPTIONS: Final = (
+    _BACKUP_KEY,
+    option("--backup-wal-dir", "The backup's WAL directory, if it is separate.", PATH),
+    flag("--skip-hash-check", "Accept a snapshot whose checksum does not match."),
 )
 
 _BACKUP: Final = Group(
     "backup",
-    "Save, list and verify backups, or copy a data directory.",
+    "Save, list and verify backups.",
     Command(
         "save",
         "backup:save",
         "Save all data over the network, to a file or an archive.",
         argument("destination", PATH),
+        _BACKUP_KEY,
         epilog="DESTINATION is a file name, s3://BUCKET/PREFIX or file:///PATH. The "
         "backup has the keys of both APIs, leases, users and roles. It needs the root "
-        "role. Restore it with kvd restore --from.",
+        "role. Restore it with kvd restore.",
     ),
     Command(
         "list",
         "backup:list_timelines",
         "Show the times and revisions that an archive can restore.",
         argument("url"),
+        _BACKUP_KEY,
     ),
     Command(
         "verify",
         "backup:verify",
-        "Replay an archive, and compare it with the cluster.",
-        argument("url"),
+        "Check that a backup restores. Compare an archive with the cluster.",
+        argument("source", PATH),
+        *SOURCE_OPTIONS,
         flag("--offline", "Only replay the archive. Do not contact a cluster."),
+        epilog="SOURCE is anything that kvd restore accepts.",
     ),
     Command(
         "take-over",
@@ -65,8 +60,6 @@ _BACKUP: Final = Group(
         epilog="Run this after a restore or --force-new-cluster, but never in a drill: "
         "the previous owner is no longer backed up. It needs the root role.",
     ),
-    handler=".backup:run",
-    options=BACKUP_OPTIONS,
 )
 _MEMBER: Final = Group(
     "member",

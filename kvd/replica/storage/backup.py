@@ -126,20 +126,22 @@ def create_data_dir_from_snapshot(
     *,
     meta: SnapshotMeta,
     chunks: Iterable[bytes],
+    entries: Sequence[Entry] = (),
     identity: Identity,
     random_bytes: Callable[[int], bytes],
 ) -> None:
     """
-    Create a data directory that holds only a snapshot, marked as a backup.
+    Create a data directory from a snapshot, and mark it as restored.
 
     :param chunks: the snapshot's content.
+    :param entries: the log after the snapshot, in the snapshot's term.
     :raises StorageError: the directory is not empty or not writable. No files are left
         behind.
     """
     target = _BackupTarget(disk, settings, random_bytes)
     target.check_empty()
     with target.staging_directories():
-        target.write_snapshot(meta, chunks, identity)
+        target.write_snapshot(meta, chunks, entries, identity)
 
 
 class _BackupTarget:
@@ -221,19 +223,21 @@ class _BackupTarget:
         self._checksum = checksum.finish()
 
     def write_snapshot(
-        self, meta: SnapshotMeta, chunks: Iterable[bytes], identity: Identity
+        self,
+        meta: SnapshotMeta,
+        chunks: Iterable[bytes],
+        entries: Sequence[Entry],
+        identity: Identity,
     ) -> None:
-        """
-        Write a backup that has only a snapshot, an empty WAL and the identity file.
-        """
+        """Write the snapshot, the WAL and the identity file of a restored member."""
         directory = SnapshotDirectory(self._disk, self._data.snap_dir, keep=0)
         draft = directory.start_snapshot_file(meta, identity, own=True)
         for chunk in chunks:
             draft.append(chunk)
         draft.finish()
         directory.rename_to_final_name(draft)
-        end = HardState(meta.term, vote=NOBODY, commit=meta.index)
-        self._write_wal(identity, meta, (), end)
+        end = HardState(meta.term, vote=NOBODY, commit=meta.index + len(entries))
+        self._write_wal(identity, meta, entries, end)
         self._data.write_identity(identity, backup_of=identity)
 
     def _write_wal(

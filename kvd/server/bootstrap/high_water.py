@@ -65,8 +65,7 @@ class HighWaterMark:
             return cls()
         if last.machine == _ENTRY_NAME:
             return cls(**json.loads(last.body))
-        span_ns = max(last.time_ns - first.time_ns, _SECOND_NS)
-        rate = len(sample) * _SECOND_NS // span_ns
+        rate = write_rate(len(sample), last.time_ns - first.time_ns)
         return cls(time_ns=last.time_ns, writes_per_second=rate)
 
     def as_entry(self, *, index: int, term: int) -> Entry:
@@ -99,6 +98,11 @@ class HighWaterMark:
         if self.may_be_older:
             increment += _UNKNOWN_AGE_INCREMENT
         return min(increment, _INCREMENT_MAX)
+
+
+def write_rate(entries: int, span_ns: int) -> int:
+    """Return the entries per second, spreading a shorter burst over a whole second."""
+    return entries * _SECOND_NS // max(span_ns, _SECOND_NS)
 
 
 def first_request(entries: Iterable[Entry]) -> Request | None:

@@ -262,6 +262,12 @@ KVD_OPTIONS: Final = (
         "file:///PATH for a directory that all members share; empty disables it",
     ),
     kvd_option(
+        "backup-key-file",
+        Text("FILE", path=True),
+        "file with 64 hexadecimal digits, the key that encrypts the backup at "
+        "backup-url; empty disables encryption",
+    ),
+    kvd_option(
         "backup-retention",
         Milliseconds(minimum_minutes=10),
         "how far into the past the backup at backup-url can be restored; 0 never "

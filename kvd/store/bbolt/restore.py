@@ -14,40 +14,31 @@ from kvd.store.bbolt.export import COMPACTIONS
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Accounts, User
 from kvd.store.mvcc.backend_items import REVISION_KEY
+from kvd.store.mvcc.importing import REVISION_MAX
 from kvd.store.mvcc.messages import DecodeError
 from kvd.store.mvcc.records import encode_deletion, is_deletion, key_of, lease_of
 from kvd.store.mvcc.snapshot import encode_history
 
 _DELETED: Final = b"t"
-REVISION_MAX: Final = 1 << 62
-"""
-The highest revision that a restored etcd database may have.
-
-It is half of the int64 range, which leaves revisions for later writes.
-"""
 
 
-def database_to_snapshot(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
+def database_to_snapshot(database: BoltReader) -> Iterator[bytes]:
     """
     Convert an etcd database to the chunks of a v3 snapshot section.
 
-    :param bump: the number of revisions to skip. If it is nonzero, all history is
-        compacted.
     :raises StorageError: if the database is corrupt, or its revision is too high.
     """
     try:
-        yield from _convert_database(database, bump)
+        yield from _convert_database(database)
     except (DecodeError, struct.error, LookupError, ValueError) as error:
         raise StorageError(
             f"corrupt etcd database: cannot decode an item: {error}"
         ) from error
 
 
-def _convert_database(database: BoltReader, bump: int) -> Iterator[bytes]:
+def _convert_database(database: BoltReader) -> Iterator[bytes]:
     leases = _read_leases(database)
     compacted, revision, detached = _scan_revisions(database, leases)
-    if bump:
-        compacted = revision
     live: dict[bytes, tuple[int, bytes]] = {}
     for changed, sub_revision, key, change in _read_changes(database, detached):
         if changed > compacted:
@@ -56,7 +47,6 @@ def _convert_database(database: BoltReader, bump: int) -> Iterator[bytes]:
             live.pop(key, None)
         else:
             live[key] = sub_revision, change
-    revision += bump
     if revision > REVISION_MAX:
         raise StorageError(
             f"revision {revision} is too high to allow further writes; the maximum is "
@@ -64,7 +54,7 @@ def _convert_database(database: BoltReader, bump: int) -> Iterator[bytes]:
         )
     yield from encode_history(
         revision=revision,
-        compacted=revision if bump else compacted,
+        compacted=compacted,
         records=[live[key] for key in sorted(live)],
         changes=_changes_after_compaction(database, detached, compacted),
         leases=leases,

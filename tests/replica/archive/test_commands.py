@@ -1,4 +1,4 @@
-"""``kvctl backup`` and ``kvd restore --from``, with an in-memory cluster."""
+"""``kvctl backup`` and ``kvd restore``, with an in-memory cluster."""
 
 import io
 from types import SimpleNamespace
@@ -39,7 +39,7 @@ def live(start, store, monkeypatch):
         return SimpleNamespace(status=200, lines=iter(lines))
 
     monkeypatch.setattr(Context, "connect", lambda *_, **__: SimpleNamespace(send=send))
-    monkeypatch.setattr(backup, "open_store", lambda _: store)
+    monkeypatch.setattr("kvd.server.bootstrap.restore.open_store", lambda _: store)
     monkeypatch.setattr(backup, "time", SimpleNamespace(sleep=live.advance))
     return live
 
@@ -101,19 +101,18 @@ def test_incompletely_downloaded_snapshot_is_not_saved(live, store, tmp_path, dr
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (f"--from {URL} --to-time 2026-12-26T14:03:00", "with its zone"),
-        (f"--from {URL} --to-time 14:03", "with its zone"),
-        (f"--from {URL} --to-time 2100-01-01T00:00Z", "the last point before it is"),
-        (f"--from {URL} --to-time 2001-01-01T00:00Z", "it starts later"),
-        (f"--from {URL} --to-revision 0", "does not cover revision 0"),
-        (f"--from {URL} --to-revision x", "expected a positive number"),
-        (f"--from {URL} --to-revision 2 --to-time x", "cannot be combined"),
-        (f"--from {URL} --timeline x", "has no timeline x"),
-        (f"--from {URL} --bump-revision 5", "with --force-new-cluster"),
+        (f"{URL} --to-time 2026-12-26T14:03:00", "with its zone"),
+        (f"{URL} --to-time 14:03", "with its zone"),
+        (f"{URL} --to-time 2100-01-01T00:00Z", "the last point before it is"),
+        (f"{URL} --to-time 2001-01-01T00:00Z", "it starts later"),
+        (f"{URL} --to-revision 0", "does not cover revision 0"),
+        (f"{URL} --to-revision x", "expected a positive number"),
+        (f"{URL} --to-revision 2 --to-time x", "cannot be combined"),
+        (f"{URL} --timeline x", "has no timeline x"),
+        (f"{URL} --bump-revision x", "or auto"),
         (f"--from {URL} snapshot.db", "expected exactly one"),
-        ("snapshot.db --to-revision 2", "need --from"),
-        ("--from /", "file:///ABSOLUTE/PATH"),
-        (f"--from {__file__}", "snapshot"),
+        ("snapshot.db --to-revision 2", "need an archive"),
+        (__file__, "not a kvd backup"),
     ],
 )
 def test_restore_with_invalid_arguments_explains_the_error_and_creates_no_files(
@@ -127,7 +126,7 @@ def test_restore_with_invalid_arguments_explains_the_error_and_creates_no_files(
 
 def test_restore_rejects_a_data_directory_in_use_before_it_reads_the_archive(tmp_path):
     (tmp_path / "member").mkdir()
-    arguments = ["--from", URL, "--data-dir", str(tmp_path)]
+    arguments = [URL, "--data-dir", str(tmp_path)]
     result = capture(lambda streams: restore.main(arguments, streams))
     assert result == (1, f"kvd: {tmp_path}: the directory is not empty\n")
 

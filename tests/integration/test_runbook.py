@@ -1,5 +1,5 @@
 """
-Follows the installation guide's TLS setup and the emergency runbook on loopback.
+Follows the installation guide's TLS setup and the recovery runbook on loopback.
 
 Each host is a shell with its own directory and ports, and a stand-in for systemctl.
 This takes under a minute, and needs neither root nor the network.
@@ -67,6 +67,7 @@ class LoopbackHost(DocsRunner):
         (self.directory / "etc/kvd/certificates").symlink_to(certificates)
         text = (ROOT / f"conf/machines-tls/kvd{self._number}.yml").read_text()
         text += "enable-v2: false\naudit-log: /var/log/kvd/audit.log\n"
+        text += f"backup-url: file://{self.directory.parent}/archive\n"
         (self.directory / "etc/kvd/kvd.yml").write_text(self.remap_ports(text))
         unit = (ROOT / "deploy/kvd-backup.service").read_text()
         (backup,) = re.findall("ExecStart=/opt/kvd/bin/(.*)", unit)
@@ -89,4 +90,4 @@ def test_disaster_recovery_guide_works_with_v3_auth_enabled_and_the_v2_api_disab
             host.type([Line("systemctl start --no-block kvd")])
         for host in hosts:
             host.type([Line("systemctl start kvd")])
-        follow_runbook(*hosts)
+        follow_runbook(*hosts, has_archive=True)
