@@ -377,6 +377,6 @@ def test_full_store_rejects_writes_and_stays_within_the_memory_limit(release):
     leader = release.leader()
     revision = release.query(leader, "maintenance/status")["header"]["revision"]
     release.query(leader, "kv/compaction", revision=revision, physical=True)
-    release.kvctl("alarm", "disarm")
+    run("etcdctl", f"--endpoints={leader.address}:2379", "alarm", "disarm")
     assert release.kvctl("put", "color", "red") == "OK\n"
     assert_no_restarts(release)
