@@ -131,11 +131,11 @@ def configured_endpoints(context: Context) -> list[Endpoint]:
     """
     texts = _discover_endpoints(context)
     if not texts:
-        texts = (_endpoints_setting(context) or DEFAULT_ENDPOINTS).split(",")
+        texts = (_endpoints_setting(context) or DEFAULT_ENDPOINTS).strip(",").split(",")
     files = tls_files(context)
     has_tls = bool(files.ca or files.certificate)
     try:
-        return [parse_endpoint(text, has_tls=has_tls) for text in texts if text]
+        return [parse_endpoint(text, has_tls=has_tls) for text in texts]
     except ValueError as error:
         raise CommandError(str(error)) from None
 

@@ -95,7 +95,11 @@ def print_candidates(context: Context) -> None:
     settings = {"obj": partial(_list_keys, context.environ)}
     completer = ShellComplete(program.Program(context.environ), settings, "kvctl", "")
     words = [word for word in before if word != "help"]
-    for item in completer.get_completions(words, current):
+    try:
+        items = completer.get_completions(words, current)
+    except click.UsageError:
+        return
+    for item in items:
         line = f"{item.value}\t{item.help}" if item.help else item.value
         context.print_lines(line if item.type == "plain" else ":file")
 

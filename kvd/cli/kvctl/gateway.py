@@ -253,6 +253,9 @@ def connect_gateway(context: Context, *formats: str) -> Gateway:
     :raises CommandError: if the settings are invalid or the output format is
         unsupported.
     """
+    if context.output == "extended":
+        problem = "extended output needs the v2 API; add --api 2 before the command"
+        raise CommandError(f"Error: {problem}", BAD_FEATURE)
     if context.output not in (formats or ("simple", "json")):
         raise CommandError("Error: unsupported output format", BAD_FEATURE)
     settings = build_settings(context)

@@ -114,6 +114,11 @@ def test_every_kvctl_command_and_flag_is_offered_for_completion(api):
             assert (f"{name}\t" in found) != child.hidden
 
 
+def test_invalid_command_line_has_no_completions():
+    words = ("completion", "candidates", "--", "get", "--prefix=x", "a")
+    assert run_kvctl(*words) == (0, "", "")
+
+
 def test_unknown_shell_is_rejected():
     assert run_kvctl("completion", "tcsh")[:2] == (3, "")
 

@@ -34,6 +34,7 @@ def test_endpoint_is_parsed_into_scheme_host_and_port(text, url, place):
 @pytest.mark.parametrize(
     "text",
     [
+        ",",
         ":1",
         "http://",
         "ftp://h:1",

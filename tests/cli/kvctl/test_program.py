@@ -164,6 +164,7 @@ def test_every_command_of_the_other_api_says_what_to_add(kvctl, api, other):
         ("get -q /a", "-q needs the v2 API"),
         ("put /a 1 --ttl 5", "No such option"),
         ("get /a --prefix --sort-by KEY", "No such option"),
+        ("-o extended get /a", "add --api 2"),
         ("txn", "use: etcdctl txn"),
         ("bench put", "use: etcdctl check perf"),
     ],
