@@ -195,9 +195,9 @@ class Components:
         """
         Create all components now, so that errors surface at startup, not shutdown.
         """
-        # Accessing these two cached properties creates all other components too, as
+        # Accessing these cached properties creates all other components too, as
         # their dependencies.
-        _ = self.password_threads, self.metrics_port
+        _ = self.password_threads, self.metrics_port, self.uploader
 
     @cached_property
     def admission(self) -> AdmissionControl:

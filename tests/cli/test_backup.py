@@ -344,3 +344,15 @@ def test_keep_flag_cannot_be_combined_with_the_backup_wal_dir_flag(
 ):
     assert shell.backup("--keep=1", "--backup-wal-dir", shell.path("w")) == 1
     assert shell.err == "kvd: keep: cannot be combined with backup-wal-dir\n"
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        (["--skip-lost-entries"], "needs --salvage"),
+        (["--salvage", "--keep=1"], "cannot be combined"),
+    ],
+)
+def test_invalid_combination_of_salvage_flags_is_rejected(shell, flags, message):
+    assert shell.run(*flags) == 1
+    assert message in shell.err
