@@ -498,6 +498,10 @@ autopilot-peers: ""
 # requires it unless peers authenticate with certificates
 autopilot-secret-file: ""
 
+# the backup archive that autopilot restores if all initial members are empty;
+# if it is also the backup-url, the restored cluster takes it over
+restore-from: ""
+
 # how long a non-voting member may be unreachable before autopilot removes it,
 # in milliseconds; 0 disables the removal
 dead-member-timeout: 3600000

@@ -298,6 +298,8 @@ class Config:
     cluster_size: int = 0
     autopilot_peers: tuple[str, ...] = ()
     autopilot_secret_file: str = ""
+    # The archive that an autopilot cluster restores if all of its members are empty.
+    restore_from: str = ""
     # Milliseconds after which autopilot removes an unreachable learner. 0 disables the
     # removal.
     dead_member_timeout: int = 3_600_000

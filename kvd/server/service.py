@@ -224,9 +224,10 @@ class KvdService(PortService):
             self._opened = opened = await self._open_storage()
         seconds = self.reactor.seconds() - started
         if autopilot is not None and autopilot.needs_bootstrap_or_join(opened):
-            identity, log = await autopilot.bootstrap_or_join(opened)
-        else:
-            identity, log = await self._bootstrap.run(opened, read_seconds=seconds)
+            if member := await autopilot.bootstrap_or_join(opened):
+                return opened.persistence, *member
+            self._opened = opened = await self._open_storage()  # It was restored.
+        identity, log = await self._bootstrap.run(opened, read_seconds=seconds)
         return opened.persistence, identity, log
 
     def _create_autopilot(self) -> Autopilot:

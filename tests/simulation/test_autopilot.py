@@ -9,6 +9,7 @@ from kvd.config import Config
 from kvd.errors import StorageError
 from kvd.frontend.ui.member_history import Incident
 from kvd.replica.storage.segments import segment_name
+from kvd.server.autopilot.archives import StartupArchives
 from kvd.store.membership.members import derive_member_id
 from tests.simulator.autopilot.bugs import BUGS
 from tests.simulator.autopilot.cluster import AutopilotCluster
@@ -398,6 +399,34 @@ def test_wiped_lone_voter_does_not_bootstrap_while_its_replica_is_unreachable(wa
     cluster.partition(())
     cluster.run(10)
     assert voter.parts is None
+
+
+@pytest.mark.parametrize("survivor", ["none", "intact", "corrupt", "unreachable"])
+def test_restore_starts_only_if_no_voter_can_have_data(survivor, monkeypatch):
+    restoring = set()
+
+    async def stage(archives):
+        restoring.add(archives._config.name)
+        return "downloading"
+
+    monkeypatch.setattr(StartupArchives, "stage", stage)
+    cluster = running_cluster()
+    cluster.replica.start()
+    assert cluster.settle()
+    first, *others = cluster.machines[:3]
+    for machine in (first, *others):
+        machine.options = {"restore_from": "file:///archive"}
+    for machine in others:
+        lose_disk(machine)
+    cluster.run(3)
+    {
+        "none": lambda: lose_disk(first),
+        "intact": first.kill,
+        "corrupt": first.corrupt_wal,
+        "unreachable": lambda: switch_off(first),
+    }[survivor]()
+    cluster.run(8)
+    assert restoring == ({"m3"} if survivor == "none" else set())
 
 
 def test_unresolvable_additional_peer_does_not_block_joins():

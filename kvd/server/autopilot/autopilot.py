@@ -28,6 +28,7 @@ from kvd.replica.storage.set_aside import (
 )
 from kvd.replica.storage.worker import Worker
 from kvd.replica.transport.survey import StatusRequestFactory
+from kvd.server.autopilot.archives import StartupArchives
 from kvd.server.autopilot.newcomer import NewMemberStartup, describe_missing_leader
 from kvd.server.autopilot.pilot import MembershipManager
 from kvd.server.autopilot.survey import (
@@ -114,6 +115,7 @@ class Autopilot:
         self._port = StatusRequestFactory(
             environment.reactor, self._surveyor.handle_request
         )
+        self._archives = StartupArchives(config, environment.reactor)
         self._manager: MembershipManager | None = None
         # Typed as Any, because these tasks are only canceled and their results are not
         # read.
@@ -215,8 +217,12 @@ class Autopilot:
 
     async def bootstrap_or_join(
         self, opened: OpenedStorage
-    ) -> tuple[Identity, InitialLog]:
-        """Wait until this process is a member, and return its identity and Raft log."""
+    ) -> tuple[Identity, InitialLog] | None:
+        """
+        Wait until this process is a member, and return its identity and Raft log.
+
+        :return: None if a backup was restored instead. The storage is then closed.
+        """
         storage, identity = opened.persistence, opened.recovered.identity
         directory = await storage.directory_identity()
         if identity is None and not directory.initial_members.directory_ids:
@@ -238,9 +244,14 @@ class Autopilot:
             identity=identity,
             hard_state=opened.recovered.hard_state,
             new_member_id=self._new_member_id,
+            archives=self._archives,
         )
         self._surveyor.report = lambda _: newcomer.report
-        return await self._poll_peers_until(newcomer.step)
+        member = await self._poll_peers_until(newcomer.step)
+        if member is None:
+            await storage.close()
+            self._archives.install()
+        return member
 
     async def _poll_peers_until(
         self, step: Callable[[SurveyResult], Awaitable[_T | str]]
@@ -323,6 +334,9 @@ class Autopilot:
             (manager.manage_membership, components.settings.tick_seconds),
         ):
             self._start_task(run_periodically(work, seconds)).addErrback(on_failure)
+        self._start_task(self._archives.finish(components.uploader)).addErrback(
+            on_failure
+        )
 
     def on_removed(self) -> None:
         """

@@ -11,6 +11,7 @@ from kvd.config import Config
 from kvd.raft.messages import HardState
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.persistence import Storage
+from kvd.server.autopilot.archives import StartupArchives
 from kvd.server.autopilot.survey import StatusReport, SurveyResult
 from kvd.server.bootstrap.identity import InitialLog, bootstrap_log
 from kvd.store.membership.directory_ids import InitialMembers
@@ -70,14 +71,20 @@ class NewMemberStartup:
     _identity: Identity | None
     _hard_state: HardState
     _new_member_id: Callable[[], int]
+    _archives: StartupArchives
+    # The names of voters that peers have reported but initial-cluster does not list.
+    _unlisted_voters: set[str] = attrs.field(factory=set, init=False)
 
-    async def step(self, survey: SurveyResult) -> tuple[Identity, InitialLog] | str:
+    async def step(
+        self, survey: SurveyResult
+    ) -> tuple[Identity, InitialLog] | str | None:
         """
         Advance toward bootstrapping or joining, based on the peers' status reports.
 
         :param survey: the reports, which must have been requested after the previous
             call.
         :returns: this member's identity and Raft log, or why it must keep waiting.
+            None means that the caller must install the staged restore.
         """
         if self._identity is None and (agreed := self._agreed_bootstrap_list(survey)):
             await self._store_bootstrap_list(agreed)
@@ -91,9 +98,16 @@ class NewMemberStartup:
         if any(report.has_data for report in survey.reports):
             self.report = attrs.evolve(self.report, has_data=True)
         config = self._config
+        if config.restore_from and not self._may_cluster_exist(survey):
+            return await self._restore(survey)
         only_joins = config.read_replica or config.initial_cluster_state == "existing"
         if self.report.has_data or only_joins:
-            return await self._request_to_join(survey)
+            result = await self._request_to_join(survey)
+            if isinstance(result, str) and not (
+                survey.problems or self._may_cluster_exist(survey)
+            ):
+                return await self._archives.why_not_bootstrap() or result
+            return result
         return await self._propose_bootstrap_list(survey)
 
     async def _store_bootstrap_list(self, initial_members: InitialMembers) -> None:
@@ -104,6 +118,45 @@ class NewMemberStartup:
     async def _store_identity(self, identity: Identity) -> None:
         await self._storage.initialize(identity)
         self._identity = identity
+
+    # -- Restoring ---------------------------------------------------------------------
+
+    def _may_cluster_exist(self, survey: SurveyResult) -> bool:
+        """
+        Return whether a voter may still have data, which a restore must not supersede.
+
+        This is autopilot safety rule 9.
+        """
+        self._unlisted_voters.update(
+            record.name
+            for report in survey.reports
+            for record in report.members
+            if not record.learner and not self._is_in_initial_cluster(record)
+        )
+        return bool(self._unlisted_voters) or any(
+            # A process with corrupt data reports neither a cluster nor a directory ID.
+            report.cluster_id or not report.record.directory_id
+            for report in survey.reports
+            if not report.record.is_read_replica
+        )
+
+    async def _restore(self, survey: SurveyResult) -> str | None:
+        """Stage the restore if this process should, and return None to install it."""
+        names = {name for name, _ in self._config.initial_cluster}
+        missing = names - {report.record.name for report in survey.configured}
+        if missing:
+            why = "; ".join(survey.problems) or f"no response from {min(missing)}"
+            return f"a restore needs all initial members: {why}"
+        # A StatefulSet gives a new configuration to its highest-numbered pod first.
+        last = max(names, key=lambda name: (len(name), name))
+        if self._config.name != last or self._config.read_replica:
+            return f"{last} has not restored the backup yet"
+        if self.report.initial_members.directory_ids:
+            return (
+                "this member has agreed to bootstrap a cluster with other members. To "
+                "restore instead, stop all members and delete their data directories"
+            )
+        return None if self._archives.is_staged else await self._archives.stage()
 
     # -- Joining -----------------------------------------------------------------------
 
@@ -207,6 +260,8 @@ class NewMemberStartup:
                 "this member has agreed to bootstrap a cluster with other members. "
                 "Start them, or delete the data directory if that cluster has never run"
             )
+        if why := await self._archives.why_not_bootstrap():
+            return why
         level = min(record.feature_level for record in records)
         await self._store_bootstrap_list(InitialMembers(directory_ids, level))
         return "the initial members have not all agreed to bootstrap yet"

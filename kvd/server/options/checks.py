@@ -110,6 +110,14 @@ def _is_set(given: Mapping[str, Setting], option: str) -> bool:
 
 
 def _autopilot_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:
+    can_restore = config.autopilot and config.initial_cluster and not config.wal_dir
+    if config.restore_from and not can_restore:
+        yield format_problem(
+            given,
+            "restore-from",
+            "requires autopilot with initial-cluster and without wal-dir; otherwise, "
+            "use kvd restore",
+        )
     if not config.autopilot:
         if config.autopilot_peers:
             yield format_problem(given, "autopilot-peers", "requires autopilot: true")

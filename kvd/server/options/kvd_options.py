@@ -323,6 +323,12 @@ KVD_OPTIONS: Final = (
         "requires it unless peers authenticate with certificates",
     ),
     kvd_option(
+        "restore-from",
+        ArchiveUrl(),
+        "the backup archive that autopilot restores if all initial members are empty; "
+        "if it is also the backup-url, the restored cluster takes it over",
+    ),
+    kvd_option(
         "dead-member-timeout",
         milliseconds_type(0, 365 * 24 * _HOUR),
         "how long a non-voting member may be unreachable before autopilot removes it, "

@@ -53,6 +53,7 @@ def load_flags(**flags):
         ({"discovery_srv": "example.com"}, "cluster-size: must be set"),
         ({"initial_cluster": "a=http://a:1", "proxy": "on"}, "cannot run autopilot"),
         ({"autopilot": "false", "autopilot_peers": "http://a:1"}, "requires autopilot"),
+        ({"autopilot": "false", "restore_from": "file:///a"}, "use kvd restore"),
     ],
 )
 def test_conflicting_autopilot_options_are_rejected(flags, problem):

@@ -1,0 +1,139 @@
+"""Keeps an empty cluster from ignoring its backup archive, and restores it."""
+
+from __future__ import annotations
+
+import gc
+import os
+import shutil
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import attrs
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from kvd.base.reactor import Reactor
+from kvd.config import Config
+from kvd.errors import StorageError, Unavailable, UpgradeRequired
+from kvd.replica.archive.encryption import load_key
+from kvd.replica.archive.stores import ArchiveError
+from kvd.replica.archive.timelines import archive_exists
+from kvd.replica.archive.uploader import Uploader
+from kvd.replica.storage.data_dir import replace_file, storage_error_from, take_lock
+from kvd.replica.storage.disk import RealDisk
+from kvd.replica.storage.worker import ThreadWorker
+from kvd.server.bootstrap.directories import storage_settings
+from kvd.server.bootstrap.restore import Source, create_data_dir, load_backup
+
+_log: Final = Logger(__name__)
+_RETRY_SECONDS: Final = 5.0
+# This file exists from a restore until the restored cluster has taken over the archive.
+_TAKE_OVER_MARKER: Final = "member/take-over"
+_T = TypeVar("_T")
+
+
+@attrs.define(eq=False)
+class StartupArchives:
+    """
+    The archives at ``backup-url`` and ``restore-from``, as an empty process uses them.
+
+    A restore is staged in ``<data-dir>/restore`` and installed with one rename, so a
+    crash leaves the member either empty or restored.
+
+    :ivar is_staged: True once :meth:`install` can be called.
+    """
+
+    _config: Config
+    _reactor: Reactor
+    is_staged: bool = attrs.field(default=False, init=False)
+
+    async def why_not_bootstrap(self) -> str:
+        """Return why ``backup-url`` forbids a new cluster, or "" if it does not."""
+        url = self._config.backup_url
+
+        def exists() -> bool:
+            store = self._source(url).open_archive()
+            return store is not None and archive_exists(store)
+
+        try:
+            if not url or not await self._in_thread(exists):
+                return ""
+        except ArchiveError as error:
+            return f"cannot check backup-url for an earlier cluster's data: {error}"
+        return (
+            f"all members are empty, but {url} holds the backup of an earlier cluster. "
+            "To restore it, set restore-from to that URL. To start an empty cluster, "
+            "choose another backup-url"
+        )
+
+    async def stage(self) -> str:
+        """Try to download the backup, and return why the process is still waiting."""
+        url = self._config.restore_from
+        _log.info("autopilot: restoring {url}", url=url)
+        try:
+            restored = await self._in_thread(self._download)
+        except (ArchiveError, StorageError, UpgradeRequired, OSError) as error:
+            await deferLater(self._reactor, _RETRY_SECONDS)
+            return f"cannot restore {url}: {error}"
+        finally:
+            gc.collect()  # Free the downloaded state before the member loads it again.
+        _log.warn("autopilot: restored {what}", what=restored.replace("\n", "; "))
+        self.is_staged = True
+        return "checking that the other members are still empty"
+
+    def _download(self) -> str:
+        config = self._config
+        shutil.rmtree(self._path("restore"), ignore_errors=True)
+        backup = load_backup(self._source(config.restore_from))
+        staged = attrs.evolve(storage_settings(config), data_dir=self._path("restore"))
+        create_data_dir(backup, staged)
+        if config.restore_from.rstrip("/") == config.backup_url.rstrip("/"):
+            replace_file(RealDisk(), self._path(f"restore/{_TAKE_OVER_MARKER}"), b"")
+        return backup.describe()
+
+    def install(self) -> None:
+        """
+        Replace the empty member's files with the staged ones. Close the storage first.
+
+        :raises StorageError: the disk failed, or another process uses the directory.
+        """
+        disk = RealDisk()
+        lock = take_lock(disk, self._path(""))
+        try:
+            shutil.rmtree(self._path("member"))
+            disk.rename(self._path("restore/member"), self._path("member"))
+            disk.sync_directory(self._path(""))
+        except OSError as error:
+            raise storage_error_from(error) from error
+        finally:
+            lock.release()
+
+    async def finish(self, uploader: Uploader | None) -> None:
+        """In a running member, clean up and take over an archive that it restored."""
+        if self.is_staged:
+            shutil.rmtree(self._path("restore"), ignore_errors=True)
+        marker = self._path(_TAKE_OVER_MARKER)
+        while uploader is not None and RealDisk().exists(marker):
+            await deferLater(self._reactor, 0.5)
+            try:
+                await uploader.take_over()
+            except (ArchiveError, Unavailable) as error:
+                _log.warn("autopilot: cannot take over the archive: {why}", why=error)
+                await deferLater(self._reactor, _RETRY_SECONDS)
+            else:
+                os.remove(marker)
+                RealDisk().sync_directory(self._path("member"))
+
+    def _path(self, name: str) -> str:
+        return f"{storage_settings(self._config).data_dir}/{name}"
+
+    def _source(self, url: str) -> Source:
+        return Source(url, load_key(self._config.backup_key_file))
+
+    async def _in_thread(self, job: Callable[[], _T]) -> _T:
+        """Run a job in a daemon thread, so that a hung archive cannot delay an exit."""
+        worker = ThreadWorker(self._reactor, name="kvd-restore", daemon=True)
+        try:
+            return await worker.call(job)
+        finally:
+            worker.stop()

@@ -1,0 +1,98 @@
+"""Tests what an autopilot cluster with a backup archive does after losing all data."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from urllib.request import urlopen
+
+import pytest
+
+from kvd.client import ClientError, sync
+from tests.polling import until
+from tests.servers import Implementation, cluster, kill_all
+
+ROOT = ("root", "secret")
+
+
+def call(member, path, **request):
+    urlopen(f"{member.url}/v3/{path}", json.dumps(request).encode(), 60).close()
+
+
+def start(members):
+    for member in members:
+        member.start()
+
+
+def wait_ready(members):
+    for member in members:
+        member.wait_ready()
+
+
+def lose_all_data(members):
+    for member in members:
+        member.stop()
+    for member in members:
+        shutil.rmtree(member.location.directory)
+
+
+def wait_for_log(members, text):
+    until(
+        lambda: any(text in (m.location.directory / "log").read_text() for m in members)
+    )
+
+
+@pytest.fixture
+def members(tmp_path):
+    (tmp_path / "secret").write_text("0123456789abcdef")
+    (tmp_path / "key").write_text("ab" * 32)
+    servers = cluster(Implementation.KVD, tmp_path, 2)
+    for server in servers:
+        server.options |= {
+            "autopilot": True,
+            "autopilot-secret-file": f"{tmp_path}/secret",
+            "backup-url": f"file://{tmp_path}/archive",
+            "backup-key-file": f"{tmp_path}/key",
+            "enable-v2": False,
+        }
+    yield servers
+    kill_all(servers)
+
+
+def test_empty_cluster_waits_beside_its_archive_until_restore_from_is_set(members):
+    first, last = members
+    start(members)
+    wait_ready(members)
+    call(first, "auth/user/add", name="root", password=ROOT[1])
+    call(first, "auth/role/add", name="root")
+    call(first, "auth/user/grant", user="root", role="root")
+    call(first, "auth/enable")
+    lose_all_data(members)
+
+    start(members)
+    wait_for_log([first], "set restore-from")
+    assert not first.healthy()
+    # A StatefulSet restarts only its last pod, and then waits for it to be ready.
+    last.stop()
+    last.options["restore-from"] = last.options["backup-url"]
+    last.start()
+    wait_ready(members)
+    wait_for_log(members, "took over the backup archive")
+    with sync.Client([first.url]) as client, pytest.raises(ClientError, match="user"):
+        client.put("key", "anonymous")
+    with sync.Client([first.url], auth=ROOT) as client:
+        client.put("key", "after the first restore")
+
+    lose_all_data(members)
+    start(members)
+    wait_ready(members)
+    with sync.Client([first.url], auth=ROOT) as client:
+        assert client.get("key").value == b"after the first restore"
+
+
+def test_restore_from_an_empty_archive_never_starts_an_empty_cluster(members, tmp_path):
+    for member in members:
+        member.options["restore-from"] = f"file://{tmp_path}/misspelled"
+    start(members)
+    wait_for_log(members, "waiting: cannot restore")
+    assert not any(member.healthy() for member in members)
