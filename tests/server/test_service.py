@@ -1389,8 +1389,8 @@ class Recorder:
         if isinstance(response, bool):
             return response
 
-        def call(*arguments):
-            self._calls.append((f"{self._name}.{method}", *arguments))
+        def call(*arguments, **named):
+            self._calls.append((f"{self._name}.{method}", *arguments, *named.items()))
             return succeed(None) if response is None else response(*arguments)
 
         return call
@@ -1425,6 +1425,7 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
     service._opened.persistence = Recorder("storage", calls)
     harness.stop()
     assert calls == [
+        ("backup.wait_for_timeline",),
         ("node.best_leadership_successor",),
         ("node.transfer_leadership", 7),
         ("v3 api.stop",),
@@ -1433,7 +1434,7 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
         ("site.drain", 5.0),
         ("metrics ports.close",),
         ("metrics.drain", 5.0),
-        ("backup.stop",),
+        ("backup.stop", ("is_graceful", True)),
         ("node.stop",),
         ("peers.close",),
         ("transport.stop",),
