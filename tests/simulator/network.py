@@ -230,6 +230,9 @@ class SimulatedTransport:
         """
         return self.reaches(member_id)
 
+    def is_congested(self, member_id: int) -> bool:
+        return False  # The simulated network has no send queues.
+
     def connected_peers(self) -> frozenset[int]:
         return frozenset(
             peer

@@ -319,7 +319,12 @@ class Driver:
     def _run_ready_loop(self, may_propose: bool) -> None:
         raft = self.raft
         for _ in range(READY_ROUNDS_MAX):
-            if may_propose and self._proposals.has_queued_proposals:
+            # Raft never resends a forwarded proposal that the send queue has dropped.
+            if (
+                may_propose
+                and self._proposals.has_queued_proposals
+                and not self._transport.is_congested(raft.leader)
+            ):
                 self._propose_batch()
             if self._reads.has_queued_reads:
                 self._reads.start_read_index_round(now=self._clock.seconds())

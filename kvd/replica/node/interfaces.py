@@ -181,6 +181,9 @@ class Transport(Protocol):
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
         """Set the peers and their URLs, and disconnect from all other members."""
 
+    def is_congested(self, member_id: int) -> bool:
+        """Return whether a large message could overflow a peer's send queue."""
+
     def connected_peers(self) -> frozenset[int]:
         """Return the IDs of the peers that are currently connected."""
 

@@ -224,6 +224,14 @@ class AmpTransport:
                 peer.start()
         self._listener.peers_changed()
 
+    def is_congested(self, member_id: int) -> bool:
+        """Return whether a large message could overflow a peer's send queue."""
+        peer = self._peers.get(member_id)
+        # By default, the other three quarters hold the largest request.
+        return (
+            peer is not None and peer.unsent_bytes * 4 > self._settings.queue_bytes_max
+        )
+
     def connected_peers(self) -> frozenset[int]:
         """Return the IDs of the peers that currently have an outbound connection."""
         return frozenset(id_ for id_, peer in self._peers.items() if peer.connected)

@@ -222,6 +222,7 @@ class FakeTransport:
     def __init__(self, network: Network, member_id: int) -> None:
         self.network, self.member_id = network, member_id
         self.peers: dict[int, tuple[str, ...]] = {}
+        self.congested: set[int] = set()
 
     def send(self, messages):
         for message in messages:
@@ -235,6 +236,9 @@ class FakeTransport:
 
     def set_peers(self, peer_urls):
         self.peers = peer_urls
+
+    def is_congested(self, member_id):
+        return member_id in self.congested
 
     def connected_peers(self):
         return frozenset(

@@ -82,6 +82,18 @@ def test_follower_acknowledges_a_forwarded_write_after_applying_it():
     assert value_of(follower, "/a") == "1"
 
 
+def test_follower_holds_writes_while_its_link_to_the_leader_is_congested():
+    world = World(3).start()
+    follower = world.followers[0]
+    follower.link.congested.add(world.leader.member_id)
+    pending = put(follower, "/a", "1")
+    world.run(1.0)
+    assert not pending.called
+    follower.link.congested.clear()
+    world.result(pending)
+    assert value_of(follower, "/a") == "1"
+
+
 def test_a_write_through_a_follower_does_not_wait_for_a_heartbeat():
     world = World(3).start()
     before = world.clock.seconds()

@@ -317,12 +317,15 @@ def test_memory_for_a_peer_that_does_not_read_is_bounded():
     (client, server) = world.streams(one, two)[0]
     server.reading = False
     peer = one.transport._peers[2]
-    sent = 199
+    sent, was_congested = 199, False
     for index in range(1, sent + 1):
         one.transport.send([append(bytes(50_000), index=index)])
         world.run(0.001)
         held = peer.unsent_bytes + len(client.buffer)
         assert held <= bound + BUFFER_BYTES + 2 * PAYLOAD_BYTES_MAX
+        if one.events.unreachable_ids:
+            assert was_congested
+        was_congested = one.transport.is_congested(2)
     assert held > bound / 2
     assert set(one.events.unreachable_ids) == {2}
     # After recovery, the queued messages arrive in order, followed by new ones.
@@ -333,6 +336,7 @@ def test_memory_for_a_peer_that_does_not_read_is_bounded():
     indexes = [item.entries[0].index for item in two.messages[:-1]]
     assert indexes == list(range(1, len(indexes) + 1))
     assert len(indexes) < sent - 100
+    assert not one.transport.is_congested(2)
     assert two.messages[-1] == heartbeat(7)
 
 
