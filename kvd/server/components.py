@@ -197,7 +197,10 @@ class Components:
         """
         # Accessing these cached properties creates all other components too, as
         # their dependencies.
-        _ = self.password_threads, self.metrics_port, self.uploader
+        _ = self.node, self.password_threads, self.metrics_port, self.uploader
+        # The recovered entries can be half the size of the store. Leave them to the
+        # Raft log, which frees them after the next snapshot.
+        self.log = attrs.evolve(self.log, entries=())
 
     @cached_property
     def admission(self) -> AdmissionControl:

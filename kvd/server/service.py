@@ -108,7 +108,7 @@ class KvdService(PortService):
         self._disk = disk if disk is not None else RealDisk()
         self._worker = worker
         self._become_proxy = become_proxy
-        self._opened: OpenedStorage | None = None
+        self._storage: Storage | None = None
         self._audit_log: AuditLog | None = None
         self._components: Components | None = None
         self._autopilot: Autopilot | None = None
@@ -219,9 +219,10 @@ class KvdService(PortService):
         autopilot = self._autopilot
         started = self.reactor.seconds()
         if autopilot is not None:
-            self._opened = opened = await autopilot.open_storage(self._open_storage)
+            opened = await autopilot.open_storage(self._open_storage)
         else:
-            self._opened = opened = await self._open_storage()
+            opened = await self._open_storage()
+        self._storage = opened.persistence
         seconds = self.reactor.seconds() - started
         if autopilot is not None and autopilot.needs_bootstrap_or_join(opened):
             if member := await autopilot.bootstrap_or_join(opened):
@@ -464,8 +465,8 @@ class KvdService(PortService):
         if components is not None:
             await components.transport.stop()
             components.password_threads.stop()
-        if self._opened is not None:
-            await self._opened.persistence.close()
+        if self._storage is not None:
+            await self._storage.close()
         if self._audit_log is not None:
             await self._audit_log.close()
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import errno
+import gc
 import itertools
+import sys
 from functools import partial
 from random import Random
 
@@ -446,6 +448,25 @@ def test_restart_recovers_from_the_snapshot(harness):
     harness.stop()
 
 
+def test_recovered_entries_are_freed_after_the_next_snapshot(harness):
+    harness.start()
+    harness.run()
+    harness.fetch(PUT)
+    harness.stop()
+    service = harness.start(attrs.evolve(CONFIG, snapshot_count=15))
+    harness.run()
+    log = service._components.raft.log
+    recovered = log.entries[1]
+    for _ in range(20):
+        harness.fetch(PUT)
+    assert log.offset > recovered.index == 2
+    gc.collect()
+    unreferenced = object()
+    references = sys.getrefcount(recovered) - sys.getrefcount(unreferenced)
+    assert references == 0
+    harness.stop()
+
+
 def test_restart_replays_the_raft_log_in_small_batches(harness):
     harness.start()
     harness.run()
@@ -513,7 +534,7 @@ def test_request_ids_are_unique_across_restarts(harness, monkeypatch):
         harness.run()
         harness.fetch(PUT)
         harness.stop()
-    entries = service._opened.recovered.entries
+    entries = service._components.raft.log.entries
     ids = [
         peek_request_id(entry.data)
         for entry in entries
@@ -1275,7 +1296,7 @@ def test_failed_fsync_stops_the_member(harness, monkeypatch, logged_failures):
     harness.start()
     harness.run()
     monkeypatch.setattr(
-        harness.service._opened.persistence,
+        harness.service._storage,
         "_save",
         lambda *_: (_ for _ in ()).throw(StorageError("planted", path="/data/x")),
     )
@@ -1421,8 +1442,7 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
     service._client_ports = Recorder("clients", calls)
     service._peer_ports = Recorder("peers", calls)
     service._metrics_ports = Recorder("metrics ports", calls)
-    service._opened = Recorder("opened", calls)
-    service._opened.persistence = Recorder("storage", calls)
+    service._storage = Recorder("storage", calls)
     harness.stop()
     assert calls == [
         ("backup.wait_for_timeline",),

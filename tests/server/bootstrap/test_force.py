@@ -133,7 +133,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
     assert members(harness).count(b'"id"') == 1
     assert b'"peerURLs":["http://localhost:2380"]' in members(harness)
     harness.stop()
-    entries = service._opened.recovered.entries
+    entries = service._components.raft.log.entries
     # Restarting with or without the flag changes the membership no further.
     for config in (forced, CONFIG):
         harness.lines.clear()
@@ -143,7 +143,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
         assert b'"value":"1"' in harness.fetch(GET)
         assert members(harness).count(b'"id"') == 1
         harness.stop()
-        read = service._opened.recovered.entries
+        read = service._components.raft.log.entries
         assert read[: len(entries)] == entries
         assert [e.kind for e in read].count(EntryKind.CHANGE) == 5
 
