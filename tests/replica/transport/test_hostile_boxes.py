@@ -120,7 +120,7 @@ def empty_entries(count: int) -> bytes:
 
 
 def empty_proposals(count: int) -> bytes:
-    head = struct.pack(">BBQQQ", 1, 9, 1, 2, 9) + struct.pack(">I", count)
+    head = struct.pack(">BBQQQ", 1, 9, 1, 2, 0) + struct.pack(">I", count)
     return head + bytes(5 * count)
 
 
