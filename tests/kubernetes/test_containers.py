@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import time
 from base64 import b64decode
 from contextlib import contextmanager
 from http.client import HTTPException
@@ -318,11 +319,13 @@ def archive(release, tmp_path):
 
 def wait_for_backup(release):
     url = f"http://{release.leader().address}:2381/metrics"
+    written_at = time.monotonic()
 
     def is_backed_up():
+        age_seconds = time.monotonic() - written_at
         metrics = dict(re.findall(r"\nkvd_backup_(\w+) (.*)", run("curl", url)))
         has_succeeded = float(metrics["last_success_timestamp_seconds"]) > 0
-        return has_succeeded and float(metrics["lag_seconds"]) == 0
+        return has_succeeded and float(metrics["lag_seconds"]) < age_seconds
 
     wait_for(is_backed_up, "the backup")
 
