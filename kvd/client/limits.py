@@ -20,7 +20,8 @@ class Limits:
     :ivar request_seconds: the timeout for a complete response from one endpoint. A
         server takes up to 7 seconds to report that it has no quorum.
     :ivar watch_idle_seconds: the silence after which a watch on kvd reconnects (at
-        least 10 seconds apply), and a watch on etcd checks its member's health.
+        least 10 seconds apply), and a watch on etcd checks its member's health. Below
+        the heartbeat interval of 4 seconds, a watch on kvd does that too.
     :ivar body_bytes_max: the maximum size of a response.
     :ivar pending_max: the maximum number of requests in flight, excluding watches.
         Further requests wait. Renewals have a separate allowance of the same size.

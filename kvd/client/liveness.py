@@ -47,6 +47,11 @@ def has_heartbeats(response: IResponse) -> bool:
     return bool(response.headers.hasHeader(HEARTBEAT_HEADER))
 
 
+def needs_probes(response: IResponse, limits: Limits) -> bool:
+    """Return whether a watch has no heartbeats, or must be checked more often."""
+    return not has_heartbeats(response) or limits.watch_idle_seconds < HEARTBEAT_SECONDS
+
+
 @attrs.define(eq=False, repr=False)
 class SilenceTimer:
     """Fails a watch that receives neither events nor heartbeats."""

@@ -32,7 +32,13 @@ from kvd.client.keys import (
     is_visible_to_watch,
 )
 from kvd.client.limits import Limits
-from kvd.client.liveness import QuorumProbe, SilenceTimer, has_heartbeats, is_stale
+from kvd.client.liveness import (
+    QuorumProbe,
+    SilenceTimer,
+    has_heartbeats,
+    is_stale,
+    needs_probes,
+)
 from kvd.client.ownership import with_cleanup
 from kvd.client.parsers import parse_etcd_index, parse_event, parse_response
 from kvd.client.retries import Backoff
@@ -108,7 +114,7 @@ class Watch(Stream[Change]):
     _relists: bool
     _limits: Limits
     _created_seconds: float
-    _has_heartbeats: bool = attrs.field(default=False, init=False)
+    _needs_probes: bool = attrs.field(default=True, init=False)
     current_seconds: float | None = attrs.field(default=None, init=False)
     """
     The client's clock time at which the watch was last known to be up to date.
@@ -320,14 +326,14 @@ class Watch(Stream[Change]):
             failures.extend(await self._quorum_probe.probe(endpoint))
         if failures:
             raise NoResponse(failures)
-        self._has_heartbeats = False
+        self._needs_probes = True
         poll = self._failover.long_poll(request, endpoint)
 
         async def probe_periodically() -> None:
             probes = 0
             while not failures:
                 await deferLater(self._clock, self._limits.watch_idle_seconds)
-                if self._has_heartbeats:
+                if not self._needs_probes:
                     return
                 failures.extend(await self._quorum_probe.probe(endpoint))
                 self._mark_up_to_date(endpoint)
@@ -350,8 +356,8 @@ class Watch(Stream[Change]):
     def _read_body(self, response: IResponse) -> Deferred[bytes]:
         """Read a long poll's body, in which heartbeats may precede the event."""
         bytes_max = self._limits.body_bytes_max
-        self._has_heartbeats = has_heartbeats(response)
-        if not self._has_heartbeats:
+        self._needs_probes = needs_probes(response, self._limits)
+        if not has_heartbeats(response):
             return collect_body(response, bytes_max=bytes_max)
         has_event = False
 
@@ -361,7 +367,7 @@ class Watch(Stream[Change]):
             seconds = silence.record_data()
             if not has_event:
                 self._backoff.reset()
-                self.current_seconds = seconds
+                self.current_seconds = max(self.current_seconds or seconds, seconds)
 
         def on_silence(error: ResponseLostError) -> None:
             outcome.errback(error)

@@ -24,7 +24,7 @@ from twisted.web.iweb import IResponse
 from kvd.client.errors import BadResponse, ClientError
 from kvd.client.failover import Failover
 from kvd.client.limits import Limits
-from kvd.client.liveness import QuorumProbe, SilenceTimer, has_heartbeats
+from kvd.client.liveness import QuorumProbe, SilenceTimer, has_heartbeats, needs_probes
 from kvd.client.ownership import with_cleanup
 from kvd.errors import KvdError
 from kvd.net.http_client import ResponseLostError
@@ -169,7 +169,7 @@ class StreamHealthMonitor:
             responses.silence = silence
             silence.start()
             with_cleanup(silence.stop, responses.finished)
-        else:
+        if needs_probes(response, self._limits):
             self._probe_while_open(responses, confirmed)
         response.deliverBody(cast(IProtocol, responses))
         return responses.finished

@@ -379,7 +379,7 @@ class Watch(Stream[Change]):
         self._backoff.reset()
         if not self._changes.pending:
             if self._is_caught_up:
-                self.current_seconds = seconds
+                self.current_seconds = max(self.current_seconds or seconds, seconds)
             # Assume that the watch has caught up by the next health check. A response
             # that shows it to be behind the member resets this flag.
             self._is_caught_up = True
