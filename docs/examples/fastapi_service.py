@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, HTTPException, Request
 
-from kvd.client import ClientError, LockLost
+from kvd.client import ClientError, LockLost, NoResponse
 from kvd.client.aio import Client
 from kvd.client.v3 import owned
 
@@ -73,5 +73,5 @@ async def report():
     try:
         async with client.lock("/greeter/report", timeout=30) as held:
             return {"token": held.token}
-    except (TimeoutError, LockLost) as problem:
+    except (TimeoutError, NoResponse, LockLost) as problem:
         raise HTTPException(503, str(problem)) from None
