@@ -235,9 +235,11 @@ def _parse_response(body: bytes, status: int) -> Message:
     if is_unknown_path(status, body):
         raise InvalidResponse(f"unexpected status code {status}")
     document = parse_object(body, _convert_int64_strings)
-    if status != 200 or "error" in document:
-        reason, code = parse_error(body)
-        raise ErrorResponse(text_field(document, "message") or reason, status, code)
+    error = document.get("error")
+    if status != 200 or error is not None:
+        reason = text_field(error if isinstance(error, dict) else document, "message")
+        _, code = parse_error(body)
+        raise ErrorResponse(reason or f"unexpected status code {status}", status, code)
     response: Message = document.get("result", document)
     return response
 
