@@ -96,3 +96,20 @@ def test_restore_from_an_empty_archive_never_starts_an_empty_cluster(members, tm
     start(members)
     wait_for_log(members, "waiting: cannot restore")
     assert not any(member.healthy() for member in members)
+
+
+def test_leftover_restore_from_is_not_preferred_to_the_backup_url(members, tmp_path):
+    start(members)
+    wait_for_log(members, "started backup timeline")
+    lose_all_data(members)
+    shutil.copytree(tmp_path / "archive", tmp_path / "older")
+    for member in members:
+        member.options["restore-from"] = f"file://{tmp_path}/older"
+    start(members)
+    wait_for_log(members[-1:], "set restore-from to that URL")
+    assert not any(member.healthy() for member in members)
+
+    lose_all_data(members)
+    shutil.rmtree(tmp_path / "archive")
+    start(members)
+    wait_ready(members)

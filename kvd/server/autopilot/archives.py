@@ -62,13 +62,16 @@ class StartupArchives:
             return f"cannot check backup-url for an earlier cluster's data: {error}"
         return (
             f"all members are empty, but {url} holds the backup of an earlier cluster. "
-            "To restore it, set restore-from to that URL. To start an empty cluster, "
-            "choose another backup-url"
+            "To restore it, set restore-from to that URL. Otherwise, choose another "
+            "backup-url"
         )
 
     async def stage(self) -> str:
         """Try to download the backup, and return why the process is still waiting."""
         url = self._config.restore_from
+        # A restore-from that was left set is older than the cluster's own archive.
+        if not self._restores_backup_url and (why := await self.why_not_bootstrap()):
+            return why
         _log.info("autopilot: restoring {url}", url=url)
         try:
             restored = await self._in_thread(self._download)
@@ -87,7 +90,7 @@ class StartupArchives:
         backup = load_backup(self._source(config.restore_from))
         staged = attrs.evolve(storage_settings(config), data_dir=self._path("restore"))
         create_data_dir(backup, staged)
-        if config.restore_from.rstrip("/") == config.backup_url.rstrip("/"):
+        if self._restores_backup_url:
             replace_file(RealDisk(), self._path(f"restore/{_TAKE_OVER_MARKER}"), b"")
         return backup.describe()
 
@@ -123,6 +126,11 @@ class StartupArchives:
             else:
                 os.remove(marker)
                 RealDisk().sync_directory(self._path("member"))
+
+    @property
+    def _restores_backup_url(self) -> bool:
+        config = self._config
+        return config.restore_from.rstrip("/") == config.backup_url.rstrip("/")
 
     def _path(self, name: str) -> str:
         return f"{storage_settings(self._config).data_dir}/{name}"
