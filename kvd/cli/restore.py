@@ -27,13 +27,23 @@ from kvd.replica.storage.data_dir import StorageSettings
 from kvd.server.bootstrap.restore import create_data_dir
 from kvd.server.options.values import AutoOrInteger
 
+
+def _target(text: str) -> str:
+    """Reject an empty target, such as an unset shell variable."""
+    if not text:
+        raise click.BadParameter("it is empty; omit it to restore the latest state.")
+    return text
+
+
 _PARAMETERS: Final = (
     argument("source", PATH, required=False),
     click.Option(["--from"], hidden=True),
     *SOURCE_OPTIONS,
-    option("--to-time", "Restore the state at this time: 2026-12-26T14:02:59Z."),
-    option("--to-revision", "Restore the state at this v3 revision."),
-    option("--timeline", "Use this timeline from kvctl backup list."),
+    option(
+        "--to-time", "Restore the state at this time: 2026-12-26T14:02:59Z.", _target
+    ),
+    option("--to-revision", "Restore the state at this v3 revision.", _target),
+    option("--timeline", "Use this timeline from kvctl backup list.", _target),
     option("--data-dir", "An empty or new directory that is not a mount point.", PATH),
     option("--bump-revision", "Revisions to skip; 0 keeps the history.", str, "auto"),
     option("--wal-dir", "An empty or new directory for the WAL.", PATH),

@@ -111,3 +111,11 @@ def test_restore_to_before_an_import_starts_above_the_imported_revision(live, tm
     assert kvd_restore(URL, "--to-revision=3")[0] == 0
     index, revision, _ = writes_after_two_starts(tmp_path)
     assert 2**52 < min(index, revision) <= max(index, revision) < 2**53
+
+
+@pytest.mark.parametrize("flag", ["--to-time", "--to-revision", "--timeline"])
+def test_empty_target_is_not_taken_for_the_latest_state(live, tmp_path, flag):
+    status, output = kvd_restore(URL, flag, "")
+    assert status != 0
+    assert flag in output
+    assert not (tmp_path / "d").exists()
