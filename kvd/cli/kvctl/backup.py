@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from itertools import takewhile
+from os.path import exists, isfile, islink
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -107,6 +108,9 @@ def save(context: Context) -> None:
     with _as_command_error(), progress_bar(context, "saving", None) as progress:
         key = load_key(context.string_flag("backup-key-file"))
         store = Source(where, key).open_archive() if "://" in where else None
+        # The final rename would replace /dev/stdout or /dev/null, not write to it.
+        if islink(where) or (exists(where) and not isfile(where)):
+            raise ArchiveError(f"{where} is not a regular file; name a file or a URL")
         cluster_id, point, received = _download(context, "snapshot")
 
         def upload_parts() -> Iterator[bytes]:

@@ -1,6 +1,7 @@
 """``kvctl backup`` and ``kvd restore``, with an in-memory cluster."""
 
 import io
+import os
 from types import SimpleNamespace
 
 import pytest
@@ -134,3 +135,13 @@ def test_restore_rejects_a_data_directory_in_use_before_it_reads_the_archive(tmp
 def test_saving_a_backup_into_a_missing_directory_reports_the_file_path(live):
     expected = "Error: /missing/file: No such file or directory\n"
     assert kvctl("save", "/missing/file") == (1, expected)
+
+
+def test_save_replaces_only_a_regular_file(live, tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    (tmp_path / "file").touch()
+    (tmp_path / "stdout").symlink_to("file")
+    for name in ("pipe", "stdout"):
+        status, output = kvctl("save", str(tmp_path / name))
+        assert (status, "not a regular file" in output) == (1, True)
+    assert kvctl("save", str(tmp_path / "file"))[0] == 0
