@@ -132,6 +132,7 @@ class Command(_BaseCommand):
     ) -> None:
         super().__init__(name, callback=self._collect, params=[*params], help=help)
         self.handler, self.epilog, self.hidden = handler, epilog, hidden
+        self.short_help = help  # By default, click truncates it in the command list.
 
 
 class Group(_BaseCommand, click.Group):
