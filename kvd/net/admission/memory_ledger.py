@@ -407,6 +407,8 @@ class MemoryLedger:
         self._shared: Final[dict[Hashable, tuple[int, int]]] = {}
         # What the principals' totals count more than once.
         self._duplicate_bytes = 0
+        # The shared memory that each connection is charged for.
+        self._shared_by_flow: Final[dict[Flow, int]] = {}
         # Memory reservations whose client has yet to send or read data, longest wait
         # first.
         self._watched: dict[MemoryReservation, None] = {}
@@ -469,6 +471,7 @@ class MemoryLedger:
         """Charge memory in full to each holder's principal, but once to the budget."""
         size, holders = self._shared.get(key, (size, 0))
         self._shared[key] = size, holders + 1
+        self._count_shared(reservation.flow, size)
         if holders:
             self._duplicate_bytes += size
         reservation.resize(reservation.size + size)
@@ -476,12 +479,17 @@ class MemoryLedger:
     def unshare(self, reservation: MemoryReservation, key: Hashable) -> None:
         """Remove one holder of shared memory."""
         size, holders = self._shared.pop(key)
+        self._count_shared(reservation.flow, -size)
         if holders > 1:
             self._shared[key] = size, holders - 1
             self._duplicate_bytes -= size
             self._released_bytes -= min(size, reservation.size)
         # A reservation that has been shed is already empty.
         reservation.resize(max(reservation.size - size, 0))
+
+    def _count_shared(self, flow: Flow, size: int) -> None:
+        if total := self._shared_by_flow.pop(flow, 0) + size:
+            self._shared_by_flow[flow] = total
 
     def request(self, reservation: MemoryReservation, size: int, granted: Task) -> bool:
         """
@@ -594,18 +602,30 @@ class MemoryLedger:
             # A response's grant is freed by canceling the stream that is sending it.
             yield from [it for it in self._by_flow.get(flow, ()) if it in self._watched]
             yield from lapsed
-        for flow in sorted(self._by_flow, key=self._memory_usage, reverse=True):
+        usage = partial(self._memory_usage, self._overcharged_bytes())
+        for flow in sorted(self._by_flow, key=usage, reverse=True):
             yield from sorted(self._by_flow.get(flow, ()), key=_cancellation_sort_key)
 
-    def _memory_usage(self, flow: Flow) -> tuple[bool, int, int, int]:
+    def _overcharged_bytes(self) -> dict[FairShareNode, int]:
+        """Return what clients are charged beyond all the shared memory that exists."""
+        existing = sum(self._shared_by_flow.values()) - self._duplicate_bytes
+        charged: dict[FairShareNode, int] = {}
+        for flow, size in self._shared_by_flow.items():
+            for owner in _owners(flow):
+                charged[owner] = charged.get(owner, 0) + size
+        return {owner: max(size - existing, 0) for owner, size in charged.items()}
+
+    def _memory_usage(
+        self, overcharged: dict[FairShareNode, int], flow: Flow
+    ) -> tuple[bool, int, int, int]:
         principal = flow.principal
         group = principal.memory_limit_owner
+        group_bytes = self._ungranted_bytes(group) - overcharged.get(group, 0)
         # Unauthenticated clients go first, unless they hold too little to be the cause.
         return (
-            group is not principal
-            and 8 * self._ungranted_bytes(group) > self.budget_bytes,
-            self._ungranted_bytes(group),
-            self._ungranted_bytes(principal),
+            group is not principal and 8 * group_bytes > self.budget_bytes,
+            group_bytes,
+            self._ungranted_bytes(principal) - overcharged.get(principal, 0),
             flow.reserved_bytes,
         )
 

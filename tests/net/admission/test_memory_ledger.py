@@ -203,6 +203,16 @@ def test_shared_memory_counts_once_until_its_last_holder_is_done(member):
     assert (member.ledger.used_bytes, member.canceled) == (0, [])
 
 
+@pytest.mark.parametrize(("events", "shed"), [(1, "other"), (40, "watch")])
+def test_client_is_shed_for_shared_memory_only_by_its_real_size(member, events, shed):
+    for number in range(200):
+        member.reserve(member.flow("10.0.0.1"), "watch").share(number % events, MIB)
+    for _ in range(BUDGET // MIB + 1 - events):
+        member.reserve(member.flow("10.0.0.2"), "other", MIB)
+    member.iterate()
+    assert set(member.canceled) == {(shed, True)}
+
+
 def test_client_that_stalls_many_requests_cannot_get_a_paused_client_canceled(member):
     request(member, member.flow("10.0.0.2"), "other", MIB).start_stall_timer()
     flow = member.flow("10.0.0.1")
