@@ -42,6 +42,7 @@ from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.timing import RequestTiming
 from kvd.net.http2 import frames
+from kvd.net.http2.request_bodies import END_STREAM_BYTES
 from kvd.net.http2.request_headers import STREAM_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
@@ -232,11 +233,12 @@ class _MultiFrameRequest(StreamReceiver):
         if self._body is not None and reader.unread_bytes:
             self._method.reject(stream, TRUNCATED_MESSAGE)
         elif not ended:
+            missing = reader.missing_bytes if self._body is None else 0
             stream.layer.bodies.on_data(
                 stream,
                 size=len(data),
                 buffered=reader.unread_bytes + len(self._body or b""),
-                missing=reader.missing_bytes if self._body is None else 0,
+                missing=missing + END_STREAM_BYTES,
                 decoded=reader.decoded_bytes,
             )
         elif self._body is None:

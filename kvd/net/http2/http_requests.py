@@ -12,6 +12,7 @@ from kvd.net.http.headers import HOST
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import encode_header_block
+from kvd.net.http2.request_bodies import END_STREAM_BYTES
 from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 
@@ -94,7 +95,7 @@ class _HttpRequest(StreamReceiver):
         stream, buffered = self._stream, len(self._body)
         missing = self._body_max + 1 - buffered
         if stream.left >= 0:
-            missing = min(missing, stream.left)
+            missing = min(missing, stream.left + END_STREAM_BYTES)
         stream.layer.bodies.on_data(
             stream, size=size, buffered=buffered, missing=missing
         )

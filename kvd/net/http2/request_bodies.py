@@ -19,6 +19,14 @@ from kvd.net.http2.stream import Stream
 STREAM_WINDOW_BYTES: Final = 16 << 10
 """A stream's initial receive window, and thus the memory of a body that must wait."""
 
+END_STREAM_BYTES: Final = 1
+"""
+The window that a client needs to end its request after the body.
+
+RFC 9113 6.9.1 exempts an empty DATA frame from flow control, but nghttp2 (and thus
+Node.js) sends none while the window is closed.
+"""
+
 
 class RequestBodies:
     """

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
@@ -45,9 +47,31 @@ def window_growth(output: list, stream_id: int) -> int:
 def test_receive_window_grows_at_once_to_fit_a_large_grpc_message():
     client = RawClient(GrpcPort())
     assert (
-        window_growth(start_rpc(client, 1, 2 * MIB, WINDOW), 1) == 2 * MIB - WINDOW + 5
+        window_growth(start_rpc(client, 1, 2 * MIB, WINDOW), 1) == 2 * MIB - WINDOW + 6
     )
     assert window_growth(start_rpc(client, 3, 60_000, 5), 3) == 0
+
+
+@pytest.mark.parametrize("is_grpc", [True, False])
+@pytest.mark.parametrize("initial", [WINDOW, frames.WINDOW_BYTES])
+@pytest.mark.parametrize("size", [WINDOW, 30_000, 200_000])
+def test_window_stays_open_for_an_empty_frame_that_ends_the_request(
+    make_port, is_grpc, initial, size
+):
+    """``initial`` is what the client sends before it reads the server's settings."""
+    put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]
+    put.append(("content-type", "application/x-www-form-urlencoded"))
+    fields = CALL if is_grpc else [*put, ("content-length", str(size))]
+    client = RawClient(GrpcPort() if is_grpc else make_port())
+    output = client.send(headers(1, fields, flags=END_HEADERS))
+    body, sent = b"\0" + (size - 5).to_bytes(4) + bytes(size - 5), 0
+    while sent < size:
+        allowed = max(initial, WINDOW + window_growth(output, 1))
+        part = body[sent : min(allowed, sent + frames.FRAME_BYTES_MAX)]
+        assert part
+        output += client.send(frame(frames.DATA, 0, 1, part))
+        sent += len(part)
+    assert WINDOW + window_growth(output, 1) > size
 
 
 def test_large_messages_of_all_clients_share_a_memory_budget():
