@@ -522,7 +522,12 @@ def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
 ):
     port = make_port(stream_backlog_max=5)
     opened = port.site._keys._watches.open(
-        "/a", recursive=False, stream=True, since=0, headers=lambda index: b""
+        "/a",
+        recursive=False,
+        stream=True,
+        since=0,
+        headers=lambda index: b"",
+        has_heartbeats=False,
     )
     for number in range(events):
         port.request("PUT", "/v2/keys/a", f"value={number}")
