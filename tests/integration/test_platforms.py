@@ -81,6 +81,7 @@ def members(tmp_path_factory):
             imitate("macos", directory, monkeypatch)
             for server in servers:
                 server.options["snapshot-count"] = 10
+                server.options["backup-url"] = f"file://{directory}/archive"
             start_all(servers)
         yield servers
     finally:

@@ -14,6 +14,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
+from kvd.base.fsync import fsync
 from kvd.errors import KvdError
 from kvd.replica.storage.disk import RealDisk
 
@@ -90,7 +91,7 @@ def write_atomically(path: Path, chunks: Iterator[bytes]) -> None:
         with open(descriptor, "wb") as file:
             file.writelines(chunks)
             file.flush()
-            os.fsync(descriptor)
+            fsync(descriptor)
         os.rename(temporary, path)
     except BaseException:
         os.unlink(temporary)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from kvd.base.fsync import fsync
 from kvd.cli.kvctl.errors import (
     SERVER_ERROR,
     ClusterError,
@@ -152,7 +153,7 @@ def _atomic_file(path: str) -> Iterator[BinaryIO]:
         with open(opened, "wb") as file:
             yield file
             file.flush()
-            os.fsync(file.fileno())
+            fsync(file.fileno())
         os.replace(unfinished, path)
     except BaseException:
         with suppress(OSError):
