@@ -9,6 +9,7 @@ See ``docs/design/restore.rst``. Field sizes are in bytes::
 
 from __future__ import annotations
 
+import hmac
 import io
 import re
 import secrets
@@ -45,6 +46,12 @@ class BackupKey:
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
         self.key_id = HKDF(SHA256(), _ID_BYTES, None, b"key ID").derive(secret).hex()
+        self._name_key = HKDF(SHA256(), 32, None, b"object names").derive(secret)
+
+    def name_tag(self, path: str) -> str:
+        """Return 32 hexadecimal digits that authenticate an object's path."""
+        data = path.encode(errors="surrogateescape")
+        return hmac.digest(self._name_key, data, "sha256")[:_TAG_BYTES].hex()
 
     def encrypt(self, chunks: Iterable[bytes], name: str = "") -> Iterator[bytes]:
         """Encrypt a stream, so that it can be decrypted only under the same name."""
@@ -151,6 +158,9 @@ class EncryptingStore:
     The key's ID is appended to each directory's name. A wrong or missing key therefore
     fails when it lists the archive, and cannot take its objects for corrupt ones and
     replace or delete them.
+
+    An authentication tag is appended to each object's name, because the archive acts on
+    names without reading the objects. A name without a valid tag is not listed.
     """
 
     def __init__(self, store: ObjectStore, key: BackupKey | None) -> None:
@@ -171,10 +181,20 @@ class EncryptingStore:
         names = self._store.list_objects(directory + self._suffix)
         if not names:
             self.list_directories()  # Fails if the directory exists under another key.
-        return names
+        if self._key is None:
+            return names
+        untagged = {stored: stored.rpartition(".")[0] for stored in names}
+        return [
+            name
+            for stored, name in untagged.items()
+            if stored.isascii()
+            and hmac.compare_digest(stored, self._stored_name(directory, name))
+        ]
 
     def get(self, directory: str, name: str) -> bytes:
-        data = self._store.get(directory + self._suffix, name)
+        data = self._store.get(
+            directory + self._suffix, self._stored_name(directory, name)
+        )
         if self._key is None:
             return data
         try:
@@ -187,7 +207,15 @@ class EncryptingStore:
     def put(self, directory: str, name: str, data: bytes) -> None:
         if self._key is not None:
             data = b"".join(self._key.encrypt([data], f"{directory}/{name}"))
-        self._store.put(directory + self._suffix, name, data)
+        self._store.put(
+            directory + self._suffix, self._stored_name(directory, name), data
+        )
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
-        self._store.delete(directory + self._suffix, names)
+        stored = [self._stored_name(directory, name) for name in names]
+        self._store.delete(directory + self._suffix, stored)
+
+    def _stored_name(self, directory: str, name: str) -> str:
+        if self._key is None:
+            return name
+        return f"{name}.{self._key.name_tag(f'{directory}/{name}')}"

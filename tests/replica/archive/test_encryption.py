@@ -47,15 +47,24 @@ def test_encrypted_object_is_secret_and_bound_to_its_name(tmp_path):
     (tmp_path / "lost+found").mkdir()
     assert "claims" in store.list_directories()
     assert store.get("claims", "a") == b"password"
-    (path,) = tmp_path.glob("*/a")
+    (path,) = tmp_path.glob("*/a.*")
     assert b"password" not in path.read_bytes()
-    path.rename(path.with_name("b"))
+    path.rename(path.with_name(f"b.{KEY.name_tag('claims/b')}"))
     path.write_bytes(b"forged")
     for name in ("a", "b"):
         with pytest.raises(ArchiveError, match="corrupt"):
             store.get("claims", name)
     store.delete("claims", ["a", "b"])
     assert store.list_objects("claims") == []
+
+
+def test_objects_added_without_the_key_are_not_listed(tmp_path):
+    store = EncryptingStore(DirectoryStore(tmp_path), KEY)
+    store.put("claims", "a", b"")
+    (path,) = tmp_path.glob("*/a*")
+    for name in ("b", f"c{path.suffix}", f"d.{KEY.name_tag('other/d')}", "é.é"):
+        path.with_name(name).touch()
+    assert store.list_objects("claims") == ["a"]
 
 
 @pytest.mark.parametrize(
