@@ -183,8 +183,9 @@ class Cluster:
         """
         Replace the configured endpoints with the client URLs of all members.
 
-        If all configured endpoints use https, only https URLs replace them (unless
-        there are none), so that credentials are not sent in clear text.
+        If all configured endpoints use https, only https URLs replace them, so that
+        credentials are not sent in clear text. If there are none, as behind a proxy
+        that terminates TLS, the configured endpoints remain.
 
         :raises NoEndpoints: if no member advertises a client URL.
         :raises ClusterError: if no member is reachable, or none returns a member list.
@@ -199,9 +200,8 @@ class Cluster:
             raise InvalidResponse(str(error)) from None
         if not found:
             raise NoEndpoints
-        secure = [item for item in found if item.secure]
-        if secure and all(item.secure for item in self._endpoints):
-            found = secure
+        if all(item.secure for item in self._endpoints):
+            found = [item for item in found if item.secure] or [*self._endpoints]
         if {*found} != {*self._endpoints} or len(found) != len(self._endpoints):
             self._endpoints = tuple(self._shuffle(found))
             self._preferred_index = 0

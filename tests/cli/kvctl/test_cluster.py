@@ -178,7 +178,7 @@ def test_syncing_an_unchanged_endpoint_list_keeps_the_last_working_endpoint_firs
     ("given", "listed", "taken"),
     [
         (["https://a:1"], ["http://b:1", "https://b:2"], ["https://b:2"]),
-        (["https://a:1"], ["http://b:1"], ["http://b:1"]),
+        (["https://a:1"], ["http://b:1"], ["https://a:1"]),
         (["http://a:1"], ["http://b:1", "https://b:2"], ["http://b:1", "https://b:2"]),
     ],
 )
