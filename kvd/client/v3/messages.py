@@ -308,7 +308,7 @@ Operation: TypeAlias = Put | Get | Delete | Txn
 @attrs.frozen
 class TxnResult:
     """
-    The result of a transaction.
+    The result of a transaction. Its truth value is ``succeeded``.
 
     :ivar succeeded: True if all conditions were true, so that ``then`` was run.
     :ivar results: the result of each operation that was run, in order.
@@ -322,6 +322,9 @@ class TxnResult:
     # a union would force every caller to narrow it.
     results: tuple[Any, ...]
     revision: int
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 @attrs.frozen

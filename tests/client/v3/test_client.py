@@ -349,3 +349,10 @@ def test_per_call_timeout_reports_whether_the_call_may_take_effect(gateway):
     with pytest.raises(OutcomeUnknown, match="within 1 s"):
         result(write)
     assert client.endpoints[0] == B
+
+
+@pytest.mark.parametrize("succeeded", [True, False])
+def test_transaction_result_is_true_only_if_its_conditions_held(gateway, succeeded):
+    pending = gateway.client().txn(when=[absent("/k")])
+    gateway.respond(succeeded=succeeded)
+    assert bool(result(pending)) is succeeded
