@@ -92,13 +92,13 @@ class ClusterClient:
         state = " closed" if self._failover.closed else ""
         return f"<{type(self).__name__} {', '.join(self.endpoints)}{state}>"
 
-    def for_renewal(self, ttl: int) -> Self:
+    def for_renewal(self, ttl: int, queue: str = "renewal") -> Self:
         """
         Return a view of this client whose requests can fail over within a TTL.
 
         :meta private:
         """
-        return self.with_options(**renewal_options(ttl))
+        return self.with_options(**renewal_options(ttl, queue))
 
     def with_options(self, **options: object) -> Self:
         """

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import cycle, islice
 from math import inf
 from random import SystemRandom
@@ -68,8 +70,7 @@ class Failover:
     endpoints: Endpoints
     _limits: Limits
     _observe: Callable[[str, Request], None] | None
-    _ordinary_slots: Semaphore = attrs.field(init=False)
-    _urgent_slots: Semaphore = attrs.field(init=False)
+    _slots: defaultdict[str, Semaphore] = attrs.field(init=False)
     # The last failure of each endpoint since any member responded, and when the first
     # of these failures occurred.
     _failures: dict[str, Attempt] = attrs.field(factory=dict, init=False)
@@ -79,8 +80,7 @@ class Failover:
     highest_revision: int = attrs.field(default=0, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._ordinary_slots = Semaphore(self._limits.pending_max)
-        self._urgent_slots = Semaphore(self._limits.pending_max)
+        self._slots = defaultdict(partial(Semaphore, self._limits.pending_max))
 
     def outage(self, seconds: float) -> tuple[Attempt, ...]:
         """Return the latest failures if there has been nothing else for this long."""
@@ -106,7 +106,7 @@ class Failover:
         :raises LimitExceeded: too many requests are queued.
         :raises Closed: the client is closed.
         """
-        slots = self._urgent_slots if request.is_urgent else self._ordinary_slots
+        slots = self._slots[request.queue]
         if not slots.free and len(slots.waiters) >= self._limits.queued_max:
             raise LimitExceeded(
                 f"{len(slots.waiters)} requests are already queued (Limits.queued_max)"

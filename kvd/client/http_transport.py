@@ -13,7 +13,7 @@ import base64
 import json
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final, Protocol
+from typing import Any, Final, Literal, Protocol
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
@@ -71,8 +71,9 @@ class Request:
         If None, the body is buffered. A client error that it raises fails the request.
     :ivar wants_body: called with the response headers. If it returns False, the
         connection is closed and the response has an empty body.
-    :ivar is_urgent: True if a TTL is running, so that the request must not wait behind
-        ordinary ones.
+    :ivar queue: the request waits only behind others of the same queue. ``renewal``
+        keeps alive what the client already holds. ``lease`` acquires or releases
+        something with a TTL, which applications can do in large bursts.
     """
 
     method: str
@@ -91,7 +92,7 @@ class Request:
     wants_body: Callable[[dict[str, str]], bool] | None = attrs.field(
         default=None, repr=False
     )
-    is_urgent: bool = False
+    queue: Literal["ordinary", "lease", "renewal"] = "ordinary"
 
     @idempotent.default
     def _default_idempotent(self) -> bool:

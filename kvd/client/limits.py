@@ -24,7 +24,8 @@ class Limits:
         the heartbeat interval of 4 seconds, a watch on kvd does that too.
     :ivar body_bytes_max: the maximum size of a response.
     :ivar pending_max: the maximum number of requests in flight, excluding watches.
-        Further requests wait. Renewals have a separate allowance of the same size.
+        Further requests wait. Renewals have a separate allowance of the same size, and
+        so do requests that acquire or release a lease.
     :ivar queued_max: the maximum number of requests that wait to be sent.
     :ivar watches_max: the maximum number of watches that are waiting for an event.
     :ivar changes_max: the maximum number of changes that a v3 watch buffers. A single

@@ -27,7 +27,7 @@ _PROBE: Final = Request(
     "/health?exclude=NOSPACE",
     final=frozenset({503}),
     response_seconds=5.0,
-    is_urgent=True,
+    queue="renewal",
 )
 _NO_SUCCESS: Final = "", 0.0
 

@@ -26,14 +26,14 @@ from kvd.client.retries import RETRY_DELAY_SECONDS, Retries
 _NOT_RENEWED = "the TTL could not be renewed in time"
 
 
-def renewal_options(ttl: int) -> dict[str, Any]:
+def renewal_options(ttl: int, queue: str = "renewal") -> dict[str, Any]:
     """
     Return the ``Request`` attributes for one step of renewing a key or lease.
 
     The timeout leaves time for six attempts, because a load balancer may choose the
     same failed member repeatedly. A short TTL gets four, so that they can succeed.
     """
-    return {"is_urgent": True, "response_seconds": max(ttl / 10, min(ttl / 6, 3.0))}
+    return {"queue": queue, "response_seconds": max(ttl / 10, min(ttl / 6, 3.0))}
 
 
 @attrs.frozen

@@ -198,7 +198,7 @@ class Client(ClusterClient):
             raise ValueError("pass either lease or ttl, not both")
         self._keyspace.encode_range(key)  # Reject an empty key before the grant.
         # The TTL is running by the time of the write, so it must not queue again.
-        put = partial(self.with_options(is_urgent=True).put, key, value, when=when)
+        put = partial(self.with_options(queue="lease").put, key, value, when=when)
         start = partial(
             put_with_ttl, self._gateway, ttl, lambda lease: put(lease=lease)
         )

@@ -215,7 +215,7 @@ class Gateway:
             "auth/authenticate",
             message,
             idempotent=True,
-            is_urgent=True,
+            queue="renewal",
             response_seconds=seconds,
         )
         http_response = await self._failover.send(request)

@@ -114,7 +114,7 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
             {"ID": lease_id, "TTL": ttl},
             lambda response: int(response["TTL"]),
             idempotent=True,
-            **renewal_options(ttl),
+            **renewal_options(ttl, queue="lease"),
         )
     except RequestRejected as problem:
         if error_kind(problem.message) is not ErrorKind.LEASE_EXISTS:
@@ -147,5 +147,5 @@ async def revoke(gateway: Gateway, lease_id: int) -> None:
     """
     message = {"ID": lease_id}
     await gateway.call(
-        "lease/revoke", message, lambda _: None, idempotent=True, is_urgent=True
+        "lease/revoke", message, lambda _: None, idempotent=True, queue="lease"
     )

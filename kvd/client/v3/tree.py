@@ -59,7 +59,7 @@ class _V3ClientLike(Protocol):
     @property
     def endpoints(self) -> Sequence[str]: ...
 
-    def for_renewal(self, ttl: int) -> _V3ClientLike: ...
+    def for_renewal(self, ttl: int, queue: str = ...) -> _V3ClientLike: ...
 
     def range(self, keys: Keys) -> Deferred[Listing]: ...
 
@@ -270,7 +270,7 @@ class V2StyleAdapter:
         """
         key = str(condition.keys)
         lease_id = operation.lease if isinstance(operation, Put) else None
-        client = self._client.for_renewal(ttl) if ttl else self._client
+        client = self._client.for_renewal(ttl, queue="lease") if ttl else self._client
         done = await client.txn(
             when=[condition],
             then=[operation, Get(key)],

@@ -4,6 +4,7 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from kvd.client import Limits, RequestRejected
+from kvd.client.recipes import Lock
 from kvd.client.v3 import LeaseNotFound, Put
 from tests.client.cluster import A, B, C, is_pending, result
 
@@ -211,3 +212,22 @@ def test_login_for_a_renewal_does_not_wait_for_a_slower_login(gateway):
     client.lease(TTL)
     gateway.clock.advance(3)
     assert (gateway.methods[-1], gateway.last.endpoint) == ("auth/authenticate", B)
+
+
+@pytest.mark.parametrize("burst", ["grant", "release", "put", "lock"])
+def test_renewal_does_not_wait_behind_work_on_other_leases(gateway, burst):
+    client = gateway.client(limits=Limits(pending_max=1, request_seconds=60))
+    lease = granted(gateway, client)
+    if burst == "grant":
+        client.lease(600)
+    elif burst == "release":
+        granted(gateway, client, ttl=600).release()
+    elif burst == "put":
+        client.put("/k", "v", ttl=600)
+        gateway.respond(ID="7", TTL="600")
+    else:
+        Lock(client, "/lock", ttl=600).acquire()
+        gateway.respond(TTL="600")
+    gateway.clock.advance(TTL / 3)
+    assert gateway.methods[-1] == "lease/keepalive"
+    assert gateway.message == {"ID": lease.id}
