@@ -106,6 +106,8 @@ def save(context: Context) -> None:
     """Save the cluster's complete state to a file or an archive."""
     (where,) = context.args
     with _as_command_error(), progress_bar(context, "saving", None) as progress:
+        if context.is_empty("backup-key-file"):  # such as an unset shell variable
+            raise ArchiveError("--backup-key-file is empty; omit it to save plaintext")
         key = load_key(context.string_flag("backup-key-file"))
         store = Source(where, key).open_archive() if "://" in where else None
         # The final rename would replace /dev/stdout or /dev/null, not write to it.

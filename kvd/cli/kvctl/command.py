@@ -211,6 +211,10 @@ class Context:
         """Return the value of a boolean flag."""
         return self._flag_value(flag, bool)
 
+    def is_empty(self, flag: str) -> bool:
+        """Return whether a string flag was given with an empty value."""
+        return self._values[flag] == ""
+
     def repeated_flag(self, flag: str) -> tuple[str, ...]:
         """Return all values of a repeatable flag."""
         return self._flag_value(flag, tuple)

@@ -145,3 +145,9 @@ def test_save_replaces_only_a_regular_file(live, tmp_path):
         status, output = kvctl("save", str(tmp_path / name))
         assert (status, "not a regular file" in output) == (1, True)
     assert kvctl("save", str(tmp_path / "file"))[0] == 0
+
+
+def test_empty_key_file_name_does_not_save_plaintext(live, tmp_path):
+    status, output = kvctl("save", "--backup-key-file", "", str(tmp_path / "file"))
+    assert (status, "is empty" in output) == (1, True)
+    assert not (tmp_path / "file").exists()
