@@ -190,11 +190,24 @@ def _class_rule(kind: Any) -> tuple[Predicate, str]:
         return _is_text, text
     if isinstance(kind, InterfaceClass):
         names = list(kind)
-    elif Protocol in kind.__bases__:
-        names = [name for name in vars(kind) if not name.startswith("_")]
-    else:
-        return lambda value: isinstance(value, kind), text
-    return lambda value: all(hasattr(value, name) for name in names), text
+        return lambda value: all(hasattr(value, name) for name in names), text
+    if Protocol in kind.__bases__:
+        return _protocol_test(kind), text
+    return lambda value: isinstance(value, kind), text
+
+
+def _protocol_test(protocol: type) -> Predicate:
+    """Require a protocol's members, and the types of its int and str properties."""
+    types = {}
+    for name, member in vars(protocol).items():
+        if not name.startswith("_"):
+            is_property = isinstance(member, property)
+            annotation = member.fget.__annotations__["return"] if is_property else ""
+            types[name] = {"int": int, "str": str}.get(annotation, object)
+    return lambda value: all(
+        hasattr(value, name) and isinstance(getattr(value, name), kind)
+        for name, kind in types.items()
+    )
 
 
 def _is_text(value: object) -> bool:

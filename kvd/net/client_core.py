@@ -111,7 +111,8 @@ def parse_endpoint(text: str, *, has_tls: bool = False) -> Endpoint:
     )
     if endpoint.socket_path:
         return endpoint
-    if not endpoint.host or not 0 < endpoint.port < 1 << 16:
+    is_bare_port = text.isdecimal()
+    if is_bare_port or not endpoint.host or not 0 < endpoint.port < 1 << 16:
         raise invalid
     if endpoint.path.endswith(_API_PATHS):
         raise ValueError(f"remove the API's own path (/v2 or /v3) from {text!r}")

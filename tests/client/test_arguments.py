@@ -8,6 +8,7 @@ that the client checks. A new parameter fails here until it is added to ``VALID`
 import inspect
 from enum import Enum
 from math import inf, nan
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
@@ -215,3 +216,9 @@ def test_equivalent_arguments_produce_the_same_request(text, is_bytes, sequence)
 def test_ambiguous_value_is_rejected(call):
     with pytest.raises(ValueError, match=r"must|cannot|either"):
         call()
+
+
+@pytest.mark.parametrize("lease_id", [None, "", "7"])
+def test_object_without_an_integer_id_is_not_taken_for_a_lease(lease_id):
+    with pytest.raises(TypeError, match="lease"):
+        v3.Put("key", "value", lease=SimpleNamespace(id=lease_id))

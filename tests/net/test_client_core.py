@@ -33,6 +33,11 @@ def test_rejected_endpoint_is_not_echoed_with_its_password(text):
     assert "secret" not in str(caught.value)
 
 
+def test_bare_port_is_not_taken_for_a_host():
+    with pytest.raises(ValueError, match="host:port"):
+        parse_endpoint("2379")
+
+
 def test_unix_endpoint_names_a_file():
     assert parse_endpoint("unix://a:0").socket_path == "a:0"
     assert parse_endpoint("unixs:///run/v3").socket_path == "/run/v3"
