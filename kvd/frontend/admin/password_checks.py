@@ -106,7 +106,8 @@ class PasswordChecks:
         """
         Queue a password check, and return a Deferred that fires with its result.
 
-        Canceling the Deferred removes the check if it is still waiting.
+        Canceling the Deferred removes the check if it is still waiting. If it is
+        running and then returns False, it counts as a failed login.
 
         :param connection: any hashable object that identifies the connection.
         :raises Unavailable: via the Deferred, if the queue is full.
@@ -132,7 +133,9 @@ class PasswordChecks:
 
     def record_login_result(self, address: str, *, is_correct: bool) -> None:
         """Give an address low priority after a failed login, until one succeeds."""
-        network = client_network(address)
+        self._record_result(client_network(address), is_correct=is_correct)
+
+    def _record_result(self, network: str, *, is_correct: bool) -> None:
         self._failed_logins.pop(network, None)
         if not is_correct:
             self._failed_logins[network] = None
@@ -154,15 +157,17 @@ class PasswordChecks:
                 network, _ = self._preferred.popitem(last=False)
                 queue = queue.groups[network]
             check = queue.next_round_robin()
-            call = self._waiting[check][0]
+            call, (network, _) = self._waiting[check]
             self._dequeue_check(check)
             self._running += 1
-            self._threads.run(call).addBoth(self._on_check_finished, check)
+            self._threads.run(call).addBoth(self._on_check_finished, check, network)
 
-    def _on_check_finished(self, result: object, check: _Check) -> None:
+    def _on_check_finished(self, result: object, check: _Check, network: str) -> None:
         self._running -= 1
         if not check.called:
             check.callback(result)  # callback() passes a Failure on to the errbacks
+        elif result is False:
+            self._record_result(network, is_correct=False)
         self._start_pending_checks()
 
     def _dequeue_check(self, check: _Check) -> None:
