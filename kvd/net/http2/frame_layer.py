@@ -201,8 +201,7 @@ class FrameLayer(FrameSender):
             self._read_data_on_closed_stream(stream_id)
             return
         stream.receive_window -= size
-        # The client may not have received the smaller window size (RFC 9113 6.9.3).
-        if stream.receive_window < STREAM_WINDOW_BYTES - WINDOW_BYTES:
+        if stream.receive_window < 0:
             self.reset(stream, frames.FLOW_CONTROL_ERROR)
             return
         if stream.left >= 0:

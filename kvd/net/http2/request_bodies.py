@@ -14,10 +14,16 @@ from typing import Final
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.admission.principals import Flow
+from kvd.net.http2.frames import WINDOW_BYTES
 from kvd.net.http2.stream import Stream
 
-STREAM_WINDOW_BYTES: Final = 16 << 10
-"""A stream's initial receive window, and thus the memory of a body that must wait."""
+STREAM_WINDOW_BYTES: Final = WINDOW_BYTES
+"""
+A stream's initial receive window, and thus the memory of a body that must wait.
+
+Anything below the protocol's default makes the window negative for a client that sends
+before it has read the server's settings (RFC 9113 6.9.2), which breaks httpx.
+"""
 
 END_STREAM_BYTES: Final = 1
 """
