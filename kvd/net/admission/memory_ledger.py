@@ -37,6 +37,12 @@ argument is True if the goal is to free memory, and False if the client has stal
 SMALL_BYTES: Final = 16 << 10
 """Memory reservations up to this size are always granted without waiting."""
 
+BODIES_BYTES_MAX: Final = 24 << 20
+"""
+The largest pool for request bodies. A slow cluster must be able to commit this much
+within the request timeout, which does not run while a body waits for its grant.
+"""
+
 STALL_SECONDS: Final = 5.0
 STALL_BYTES: Final = 32 << 10
 """A connection is stalled if it transfers less than this in ``STALL_SECONDS``."""
@@ -245,13 +251,19 @@ class _Pool:
     """
     The memory that can be granted for one :class:`Stage`, and the queue for it.
 
+    :param memory_bytes: the pool's part of the budget.
+    :param bytes_max: a further limit, toward which no grant counts more than a sixth,
+        so that a few very large requests cannot use it up.
     :ivar waiting: the queue. Principals take turns, and so do their connections.
     :ivar owned_bytes: the held grants of each principal and group of principals.
     :ivar lapsed: the grants of stalled connections, in the order in which they lapsed.
     """
 
-    def __init__(self, scheduler: Scheduler, size: int) -> None:
+    def __init__(self, scheduler: Scheduler, memory_bytes: int, bytes_max: int) -> None:
+        size = min(memory_bytes, bytes_max)
         self._scheduler: Final = scheduler
+        self._memory_bytes: Final = memory_bytes
+        self._size: Final = size
         self._free_bytes = size
         # A larger grant counts as this much, so that it does not block all others.
         self._grant_bytes_max: Final = size // 2
@@ -280,7 +292,10 @@ class _Pool:
         return False
 
     def _counted_bytes(self, grant: _Grant) -> int:
-        return min(grant.size, self._grant_bytes_max)
+        """Return a grant's share of the memory or of the further limit, if larger."""
+        of_memory = grant.size * self._size // self._memory_bytes
+        of_limit = min(grant.size, self._size // 6)
+        return min(max(of_memory, of_limit), self._grant_bytes_max)
 
     def _is_within_share(self, grant: _Grant) -> bool:
         """Return False if a further grant would give a client more than it leaves."""
@@ -401,8 +416,8 @@ class MemoryLedger:
         self._report: Final = report
         self._by_flow: dict[Flow, dict[MemoryReservation, None]] = {}
         # The other half of the budget is for memory that cannot wait.
-        self._bodies: Final = _Pool(scheduler, budget_bytes // 4)
-        self._responses: Final = _Pool(scheduler, budget_bytes // 4)
+        self._bodies: Final = _Pool(scheduler, budget_bytes // 4, BODIES_BYTES_MAX)
+        self._responses: Final = _Pool(scheduler, budget_bytes // 4, budget_bytes)
         # The size of each piece of shared memory, and the number of its holders.
         self._shared: Final[dict[Hashable, tuple[int, int]]] = {}
         # What the principals' totals count more than once.

@@ -88,10 +88,10 @@ def test_stalled_bodies_do_not_delay_the_body_of_another_client(make_port, read)
 
 
 def test_reading_large_incomplete_headers_pauses_until_memory_is_available(make_port):
-    port = make_port(client_memory_bytes=4 * 63 * Config().header_bytes_max)
+    port = make_port(client_memory_bytes=4 * 23 * Config().header_bytes_max)
     started = "GET /version HTTP/1.1\r\nX: " + "y" * 20_000
-    clients = [port.connect().send(started) for _ in range(32)]
-    assert [client.wire.reading for client in clients] == [True] * 31 + [False]
+    clients = [port.connect().send(started) for _ in range(12)]
+    assert [client.wire.reading for client in clients] == [True] * 11 + [False]
     clients[0].send("\r\nHost: k\r\n\r\n")
     port.settle()
     assert clients[0].output.startswith(b"HTTP/1.1 200")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from h2.connection import H2Connection
 
 from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
@@ -22,7 +23,7 @@ CALL = [
     ("content-type", "application/grpc"),
 ]
 MIB = 1 << 20
-POOL_MIB = 32
+POOL_MIB = 24
 
 
 def start_rpc(client: RawClient, stream_id: int, size: int, sent: int) -> list:
@@ -53,12 +54,10 @@ def test_receive_window_grows_at_once_to_fit_a_large_grpc_message():
 
 
 @pytest.mark.parametrize("is_grpc", [True, False])
-@pytest.mark.parametrize("initial", [WINDOW, frames.WINDOW_BYTES])
 @pytest.mark.parametrize("size", [WINDOW, 30_000, 200_000])
 def test_window_stays_open_for_an_empty_frame_that_ends_the_request(
-    make_port, is_grpc, initial, size
+    make_port, is_grpc, size
 ):
-    """``initial`` is what the client sends before it reads the server's settings."""
     put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]
     put.append(("content-type", "application/x-www-form-urlencoded"))
     fields = CALL if is_grpc else [*put, ("content-length", str(size))]
@@ -66,12 +65,26 @@ def test_window_stays_open_for_an_empty_frame_that_ends_the_request(
     output = client.send(headers(1, fields, flags=END_HEADERS))
     body, sent = b"\0" + (size - 5).to_bytes(4) + bytes(size - 5), 0
     while sent < size:
-        allowed = max(initial, WINDOW + window_growth(output, 1))
+        allowed = WINDOW + window_growth(output, 1)
         part = body[sent : min(allowed, sent + frames.FRAME_BYTES_MAX)]
         assert part
         output += client.send(frame(frames.DATA, 0, 1, part))
         sent += len(part)
     assert WINDOW + window_growth(output, 1) > size
+
+
+def test_settings_do_not_make_the_window_of_a_first_request_negative():
+    """httpx fills the default window before it reads, and fails on a negative one."""
+    http = H2Connection()
+    http.initiate_connection()
+    port = GrpcPort()
+    client = Client(port).send(http.data_to_send())
+    port.clock.advance(0)
+    http.send_headers(1, [REQUEST[3], *CALL])
+    while window := http.local_flow_control_window(1):
+        http.send_data(1, bytes(min(window, frames.FRAME_BYTES_MAX)))
+    assert http.receive_data(client.output)
+    assert http.local_flow_control_window(1) >= 0
 
 
 def test_large_messages_of_all_clients_share_a_memory_budget():
@@ -88,6 +101,13 @@ def test_large_messages_of_all_clients_share_a_memory_budget():
         if was_granted:
             client.send(frames.rst_stream(1, frames.CANCEL))
     assert window_growth(waiting.output, 1) > 0
+
+
+def test_large_budget_does_not_admit_more_writes_than_a_slow_cluster_can_commit():
+    port = GrpcPort(client_memory_bytes=1024 * MIB)
+    clients = [RawClient(port) for _ in range(POOL_MIB)]
+    growth = [window_growth(start_rpc(item, 1, MIB, WINDOW), 1) for item in clients]
+    assert 0 < sum(growth) <= POOL_MIB // 2 * MIB
 
 
 def test_many_partial_messages_count_against_the_memory_budget():
