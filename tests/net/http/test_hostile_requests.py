@@ -189,14 +189,14 @@ def test_huge_credentials_do_not_block_the_reactor(make_port, value):
     )
 
 
-def test_long_user_name_is_truncated_in_failed_login_records(port):
+def test_long_user_name_is_not_kept_in_failed_login_records(port):
     enable_auth(port)
     name = b64encode(b"a" * 100_000 + b":pw")
     port.fetch(get(b"/v2/keys/a", b"Authorization: Basic " + name + b"\r\n"))
     failed_logins = (
         port.site._keys._authorization._authentication._checks._failed_logins
     )
-    assert max(len(name) for _, name in failed_logins) == 256
+    assert list(failed_logins) == ["local"]
 
 
 BODY = {"/v2/members": 64 << 10, "/v2/auth/users/a": MIB, "/v2/auth/roles/a": MIB}
