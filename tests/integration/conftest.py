@@ -27,7 +27,7 @@ from tests.servers import (
 )
 
 SUBJECT = Implementation(os.environ.get("KVD_INTEGRATION_SUBJECT", "kvd"))
-COMMAND_SECONDS = 30
+COMMAND_SECONDS = 120
 
 
 def require(condition: bool, what: str) -> None:

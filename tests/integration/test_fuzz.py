@@ -108,11 +108,16 @@ def test_idle_watchers_survive_a_connection_flood(member):
             item.sendall(b"GET /v2/keys/w?wait=true HTTP/1.1\r\nHost: h\r\n\r\n")
         for item in watchers:
             assert item.recv(4096).startswith(b"HTTP/1.1 200")
-        flood = [
-            socket.create_connection((HOST, member.port), timeout=WAIT_TIMEOUT_SECONDS)
-            for _ in range(400)
-        ]
-        rejected = 0
+        flood, rejected = [], 0
+        for _ in range(400):
+            try:
+                flood.append(
+                    socket.create_connection(
+                        (HOST, member.port), timeout=WAIT_TIMEOUT_SECONDS
+                    )
+                )
+            except ConnectionResetError:  # The reset can arrive before connect returns.
+                rejected += 1
         for item in flood:
             try:
                 item.sendall(GET)

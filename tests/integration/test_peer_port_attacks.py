@@ -80,6 +80,8 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
         with PeerAttacker(first) as stranger:
             assert stranger.fetch(Hello, **hello, folder=directory)["refusal"]
     # An attacker who knows the directory ID gets in, but cannot exhaust the terms.
+    # Stop the real member, whose immediate redial would replace that connection.
+    second.stop()
     with PeerAttacker(first) as insider:
         assert not insider.fetch(Hello, **hello, folder=read_directory_id(second))[
             "refusal"
@@ -88,6 +90,7 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
         insider.socket.sendall(encode_batch_box(frame_message(encode_message(vote))))
         log = first.location.directory / "log"
         until(lambda: "term rejected" in log.read_text(), first.log_tail)
+    second.start()
     check_writable(servers, "1")
     kill_all(servers)
     start_all(servers)

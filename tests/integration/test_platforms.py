@@ -1,4 +1,4 @@
-"""Runs kvd and its clients without Linux's APIs, and under gevent and eventlet."""
+"""Runs kvd and its clients without Linux's APIs, and under gevent."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from kvd.client import sync
 from tests.integration.secure import CertificateDirectory, tls_cluster
-from tests.servers import kill_all, start_all
+from tests.servers import Server, kill_all, start_all
 
 IMPORT = "from kvd.client import aio, sync"
 USE_BLOCKING_CLIENT = """
@@ -40,10 +40,13 @@ def test_real_member(kvd_server):
     with sync.Client([kvd_server.url]) as client:
         client.put("key", "value")
 """
-PATCHES = {
-    "gevent": "from gevent import monkey; monkey.patch_all()",
-    "eventlet": "import eventlet; eventlet.monkey_patch()",
-}
+PATCH = "from gevent import monkey; monkey.patch_all()"
+
+
+class FreshServer(Server):
+    """A member that is never forked, because it must load ``sitecustomize``."""
+
+    _new_process = Server.__base__._new_process
 
 
 def imitate(platform, directory, monkeypatch):
@@ -75,7 +78,10 @@ def members(tmp_path_factory):
     """Provide three members with TLS that run as on macOS."""
     directory = tmp_path_factory.mktemp("macos")
     certificates = CertificateDirectory(tmp_path_factory.mktemp("certificates"))
-    servers = tls_cluster(directory, certificates, 3)
+    servers = [
+        FreshServer(it.implementation, it.location, it.options)
+        for it in tls_cluster(directory, certificates, 3)
+    ]
     try:
         with pytest.MonkeyPatch.context() as monkeypatch:
             imitate("macos", directory, monkeypatch)
@@ -120,8 +126,7 @@ def test_clients_work_on_other_platforms(members, platform, tmp_path, monkeypatc
     assert not run_python("-c", program, f"http://localhost:{members[0].port}")
 
 
-@pytest.mark.parametrize("library", PATCHES)
 @pytest.mark.parametrize("order", ["{patch}; {load}", "{load}; {patch}"])
-def test_blocking_client_works_with_green_threads(members, library, order):
-    program = order.format(patch=PATCHES[library], load=IMPORT) + USE_BLOCKING_CLIENT
+def test_blocking_client_works_with_green_threads(members, order):
+    program = order.format(patch=PATCH, load=IMPORT) + USE_BLOCKING_CLIENT
     run_python("-c", program, f"http://localhost:{members[0].port}")

@@ -36,28 +36,24 @@ CALM = "calm"
 """Name of the file whose existence signals that fault injection has stopped."""
 
 
-class LossyHttpClient:
+def drop_responses(client: Client, rng: random.Random, share: float) -> None:
     """
-    An HTTP client wrapper that drops some responses to writes that were executed.
+    Make a client lose some responses to writes that were executed.
 
     :param share: the fraction of write responses to drop.
     """
+    read_response = client._transport._read_response
 
-    def __init__(self, http, rng: random.Random, share: float) -> None:
-        self._http = http
-        self._random = rng
-        self._share = share
-
-    def request(self, method: str, url: str, **options: object) -> Deferred:
-        requested = self._http.request(method, url, **options)
-        if method != "GET" and self._random.random() < self._share:
-            requested.addCallback(self._lose)
-        return requested
-
-    @staticmethod
-    def _lose(response: IResponse) -> None:
+    def lose(response: IResponse) -> None:
         response.deliverBody(Protocol())
         raise ResponseNeverReceived([Failure(ConnectionLost())])
+
+    def read_or_lose(endpoint, request, pending):
+        if request.method != "GET" and rng.random() < share:
+            pending.addCallback(lose)
+        return read_response(endpoint, request, pending)
+
+    client._transport._read_response = read_or_lose
 
 
 class WorkerStopping(Exception):
@@ -163,9 +159,7 @@ def main(settings: dict) -> None:
     history = WorkerLog(Path(settings["directory"]), settings["who"])
     client = Client(reactor, settings["urls"], limits=LIMITS)
     rng = random.Random(f"{settings['seed']} {settings['who']} answers")
-    client._transport._http = LossyHttpClient(
-        client._transport._http, rng, settings["lost_share"]
-    )
+    drop_responses(client, rng, settings["lost_share"])
     works = [RoleContext(client, history, settings, role) for role in settings["roles"]]
     ended = []
 
