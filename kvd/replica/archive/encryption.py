@@ -31,6 +31,7 @@ _ID_BYTES: Final = 8
 _SALT_BYTES: Final = 32
 _TAG_BYTES: Final = 16
 _KEY_FILE_BYTES_MAX: Final = 1024
+_KEY: Final = re.compile(rb"[0-9a-fA-F]{64}")
 _SUFFIX: Final = ".key-"
 # An archive's own directories, as opposed to others such as lost+found.
 _DIRECTORY: Final = re.compile(r"claims|[0-9][0-9TZ]*+-[-0-9a-f]++")
@@ -111,7 +112,7 @@ def load_key(path: str) -> BackupKey | None:
             digits = file.read(_KEY_FILE_BYTES_MAX).strip()
     except OSError as error:
         raise ArchiveError(f"backup-key-file: {path}: {error.strerror}") from None
-    if not re.fullmatch(rb"[0-9a-fA-F]{64}", digits):
+    if not _KEY.fullmatch(digits):
         raise ArchiveError(
             f"backup-key-file: {path}: expected 64 hexadecimal digits, as printed by "
             "openssl rand -hex 32"

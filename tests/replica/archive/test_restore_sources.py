@@ -32,7 +32,8 @@ def kvd_restore(*words):
 @pytest.mark.parametrize("key", ["", "key"])
 def test_saved_backup_is_readable_only_with_its_own_key(live, store, where, key):
     store.objects.clear()
-    assert kvctl("save", where, f"--backup-key-file={key}")[0] == 0
+    flags = [f"--backup-key-file={key}"] if key else []
+    assert kvctl("save", where, *flags)[0] == 0
     for wrong in {"", "key", "other", "missing"} - {key}:
         words = where, f"--backup-key-file={wrong}"
         for status, output in (kvctl("verify", *words), kvd_restore(*words)):

@@ -785,6 +785,7 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         "auth-token": "jwt,sign-method=RS256,pub-key=some.pem,ttl=1h",
         "cipher-suites": "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
         "backup-url": "file:///backups",
+        "restore-from": "file:///backups",
         "backup-key-file": "/backup.key",
         "backup-retention": "24h",
     }.get(option.name)
@@ -802,6 +803,8 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
     for pair in OPTION_PAIRS:
         if option.name in pair:
             base |= pair
+    if option.name == "restore-from":
+        base |= {"autopilot": "true", "initial-cluster": "default=http://a:1"}
     base.pop(option.name, None)
     variable = "KVD_" + option.name.upper().replace("-", "_")
     file = yaml.safe_dump({option.name: text, **base})
