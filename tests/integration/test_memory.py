@@ -14,7 +14,8 @@ from tests.polling import until
 from tests.servers import HOST, Server, start_all
 
 MIB = 1 << 20
-SECONDS = 60
+# A large write queues behind all stalled uploads from its own address.
+SECONDS = 600
 ALLOWED_BYTES = 128 * MIB
 """
 Allowed growth, for the Raft log tail, the event history (each has its own byte limit),
