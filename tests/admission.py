@@ -29,7 +29,7 @@ def assert_nothing_is_charged(admission: AdmissionControl) -> None:
     ledger = admission.ledger
     assert ledger.used_bytes == 0
     assert not (ledger._by_flow or ledger._watched or ledger._shared)
-    for pool in (ledger._bodies, ledger._responses):
+    for pool in ledger._pools:
         assert not (pool.waiting or pool.held or pool.lapsed or pool.owned_bytes)
     assert not (admission.apply_budget._admitted or admission.apply_budget._waiting)
     assert not admission.scheduler.root.queue

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import sys
+import time
 from http.client import HTTPConnection
 
 import pytest
@@ -14,8 +15,7 @@ from tests.polling import until
 from tests.servers import HOST, Server, start_all
 
 MIB = 1 << 20
-# A large write queues behind all stalled uploads from its own address.
-SECONDS = 600
+SECONDS = 60
 ALLOWED_BYTES = 128 * MIB
 """
 Allowed growth, for the Raft log tail, the event history (each has its own byte limit),
@@ -111,5 +111,6 @@ def test_stalled_clients_use_bounded_memory(member):
             hostile.send_more()
             write(member, "/watched", b"w" * 100_000, 1)
             assert member.resident_bytes() < allowed
+            time.sleep(0.3)  # Let grants lapse, which admits further uploads.
     finally:
         hostile.close()

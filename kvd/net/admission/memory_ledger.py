@@ -14,6 +14,7 @@ See ``docs/design/admission.rst``.
 from __future__ import annotations
 
 import gc
+import sys
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from enum import Enum, auto
@@ -37,10 +38,10 @@ argument is True if the goal is to free memory, and False if the client has stal
 SMALL_BYTES: Final = 16 << 10
 """Memory reservations up to this size are always granted without waiting."""
 
-BODIES_BYTES_MAX: Final = 24 << 20
+BODIES_BYTES_MAX: Final = 64 << 20
 """
-The largest pool for request bodies. A slow cluster must be able to commit this much
-within the request timeout, which does not run while a body waits for its grant.
+The most that the pools for request bodies hold together, whatever the budget. A slow
+cluster must be able to commit the admitted writes within the request timeout.
 """
 
 STALL_SECONDS: Final = 5.0
@@ -52,7 +53,7 @@ class Stage(Enum):
     """
     The phases in which a request needs memory, in the order in which they occur.
 
-    Each stage has its own pool. A request keeps the memory of one stage while it
+    Each stage has its own pools. A request keeps the memory of one stage while it
     waits for that of the next, so a shared pool could deadlock.
     """
 
@@ -76,7 +77,7 @@ class MemoryReservation:
 
     :param cancel: ends the owning request or connection. None if the owner cannot be
         canceled, as with a write in the Raft log.
-    :param pool: the pool in which :meth:`request` waits.
+    :param stage: selects the pools in which :meth:`request` waits.
     :ivar size: the reserved bytes.
     :ivar closes_flow: whether canceling this reservation also ends the connection's
         other requests. It is then canceled after theirs, so that they get an error that
@@ -91,12 +92,12 @@ class MemoryReservation:
         ledger: MemoryLedger,
         flow: Flow,
         cancel: Cancel | None,
-        pool: _Pool,
+        stage: Stage,
     ) -> None:
         self._ledger: Final = ledger
         self.flow: Final = flow
         self.cancel = cancel
-        self.pool: Final = pool
+        self.stage: Final = stage
         self.size = 0
         self.closes_flow = False
         self.progress_at: float | None = None
@@ -143,7 +144,14 @@ class MemoryReservation:
 
     def take(self, size: int) -> None:
         """Get a grant for memory already in use, so that later requests wait for it."""
-        self.pool.grant(_Grant(self, size))
+        self._ledger.take(self, size)
+
+    def complete(self, size: int) -> None:
+        """Record that a request has arrived, and reduce any grant to its real size."""
+        self.stop_stall_timer()
+        if self.grant is not None and self.grant.is_transferring:
+            self.take(size)
+        self.resize(size)
 
     def acquire(self, size: int) -> Deferred[None]:
         """
@@ -194,7 +202,7 @@ class MemoryReservation:
         """
         self.stop_stall_timer()
         if self.grant is not None:
-            self.pool.withdraw(self.grant)
+            self.grant.pool.withdraw(self.grant)
         self.resize(0)
 
     def close(self) -> None:
@@ -221,11 +229,15 @@ class _Grant:
 
     :ivar notify: the requester's callback, until it is called or no longer wanted.
     :ivar owners: the nodes of the fair-share tree whose shares it uses while held.
+    :ivar is_transferring: False for a request that has arrived in full. It may block
+        forever, so other traffic on its connection must not count as its progress.
+    :ivar held_seconds: the time since it was granted, rounded up to a whole check.
     :ivar stalled_seconds: the time since the connection had transferred ``mark_bytes``.
     """
 
-    def __init__(self, reservation: MemoryReservation, size: int) -> None:
+    def __init__(self, reservation: MemoryReservation, pool: _Pool, size: int) -> None:
         self.reservation: Final = reservation
+        self.pool: Final = pool
         self.size: Final = size
         self.flow: Final = reservation.flow
         # The connection's principal changes if the client authenticates meanwhile.
@@ -233,13 +245,22 @@ class _Grant:
         self.notify: Task | None = None
         self.owners: list[FairShareNode] = []
         self.mark_bytes = reservation.flow.transferred_bytes
+        self.is_transferring = True
+        self.held_seconds = 0.0
         self.stalled_seconds = 0.0
 
     @property
     def has_progressed(self) -> bool:
         """Whether the connection has transferred enough, or waits for the CPU."""
         moved_bytes = self.flow.transferred_bytes - self.mark_bytes
-        return moved_bytes >= STALL_BYTES or bool(self.flow.tasks)
+        is_active = moved_bytes >= STALL_BYTES or bool(self.flow.tasks)
+        return self.is_transferring and is_active
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the transfer has outlasted a check, and not for lack of CPU time."""
+        is_overdue = self.held_seconds > _SWEEP_SECONDS
+        return self.is_transferring and is_overdue and not self.flow.tasks
 
     def notify_requester(self) -> None:
         notify, self.notify = self.notify, None
@@ -249,21 +270,18 @@ class _Grant:
 
 class _Pool:
     """
-    The memory that can be granted for one :class:`Stage`, and the queue for it.
+    The memory for one :class:`Stage` and size class, and the queue for it.
 
-    :param memory_bytes: the pool's part of the budget.
-    :param bytes_max: a further limit, toward which no grant counts more than a sixth,
-        so that a few very large requests cannot use it up.
+    :param size: the pool's part of the budget, in bytes.
+    :param request_bytes_max: the upper limit of the size class.
     :ivar waiting: the queue. Principals take turns, and so do their connections.
     :ivar owned_bytes: the held grants of each principal and group of principals.
-    :ivar lapsed: the grants of stalled connections, in the order in which they lapsed.
+    :ivar lapsed: the grants that the queue no longer waits for, oldest first.
     """
 
-    def __init__(self, scheduler: Scheduler, memory_bytes: int, bytes_max: int) -> None:
-        size = min(memory_bytes, bytes_max)
+    def __init__(self, scheduler: Scheduler, size: int, request_bytes_max: int) -> None:
         self._scheduler: Final = scheduler
-        self._memory_bytes: Final = memory_bytes
-        self._size: Final = size
+        self.request_bytes_max: Final = request_bytes_max
         self._free_bytes = size
         # A larger grant counts as this much, so that it does not block all others.
         self._grant_bytes_max: Final = size // 2
@@ -292,10 +310,7 @@ class _Pool:
         return False
 
     def _counted_bytes(self, grant: _Grant) -> int:
-        """Return a grant's share of the memory or of the further limit, if larger."""
-        of_memory = grant.size * self._size // self._memory_bytes
-        of_limit = min(grant.size, self._size // 6)
-        return min(max(of_memory, of_limit), self._grant_bytes_max)
+        return min(grant.size, self._grant_bytes_max)
 
     def _is_within_share(self, grant: _Grant) -> bool:
         """Return False if a further grant would give a client more than it leaves."""
@@ -369,21 +384,40 @@ class _Pool:
             if principal in self.waiting:
                 turns.append(principal)
 
-    def lapse_stalled_grants(self, elapsed_seconds: float) -> None:
-        """Stop waiting for the memory of stalled connections, which still keep it."""
-        for grant in list(self.held):
+    def lapse_grants(self, elapsed_seconds: float, spare_bytes: int) -> int:
+        """
+        Stop waiting for stalled grants, and for up to ``spare_bytes`` of slow ones.
+
+        :returns: what is left of ``spare_bytes``.
+        """
+        for grant in [*self.lapsed, *self.held]:
+            grant.held_seconds += elapsed_seconds
             grant.stalled_seconds += elapsed_seconds
             if grant.has_progressed:
                 grant.mark_bytes = grant.flow.transferred_bytes
                 grant.stalled_seconds = 0.0
-            elif grant.stalled_seconds >= STALL_SECONDS and self._is_awaited(grant):
+        for grant in list(self.held):
+            is_stalled = grant.stalled_seconds >= STALL_SECONDS
+            can_spare = grant.is_slow and grant.size <= spare_bytes
+            if (is_stalled or can_spare) and self._is_awaited(grant):
                 self._take_back(grant)
                 self.lapsed[grant] = None
+                spare_bytes -= grant.size
+        return spare_bytes
 
     def _is_awaited(self, grant: _Grant) -> bool:
         if self._is_exhausted or len(grant.owners) > 1:
             return bool(self.waiting)
         return grant.owners[0] in self.waiting or grant.queued_as in self.waiting
+
+
+def _size_classes(scheduler: Scheduler, total_bytes: int) -> list[_Pool]:
+    """Divide a stage's memory, so that no request waits behind much larger ones."""
+    return [
+        _Pool(scheduler, total_bytes // 8, total_bytes // 256),
+        _Pool(scheduler, total_bytes * 3 // 8, total_bytes // 16),
+        _Pool(scheduler, total_bytes // 2, sys.maxsize),
+    ]
 
 
 def _owners(flow: Flow) -> list[FairShareNode]:
@@ -416,8 +450,10 @@ class MemoryLedger:
         self._report: Final = report
         self._by_flow: dict[Flow, dict[MemoryReservation, None]] = {}
         # The other half of the budget is for memory that cannot wait.
-        self._bodies: Final = _Pool(scheduler, budget_bytes // 4, BODIES_BYTES_MAX)
-        self._responses: Final = _Pool(scheduler, budget_bytes // 4, budget_bytes)
+        bodies = _size_classes(scheduler, min(budget_bytes // 4, BODIES_BYTES_MAX))
+        responses = _size_classes(scheduler, budget_bytes // 4)
+        self._by_stage: Final = {Stage.BODY: bodies, Stage.RESPONSE: responses}
+        self._pools: Final = bodies + responses
         # The size of each piece of shared memory, and the number of its holders.
         self._shared: Final[dict[Hashable, tuple[int, int]]] = {}
         # What the principals' totals count more than once.
@@ -444,8 +480,7 @@ class MemoryLedger:
         stage: Stage = Stage.BODY,
     ) -> MemoryReservation:
         """Create an empty :class:`MemoryReservation` for a connection."""
-        pool = self._bodies if stage is Stage.BODY else self._responses
-        return MemoryReservation(self, flow, cancel, pool)
+        return MemoryReservation(self, flow, cancel, stage)
 
     def resize(self, reservation: MemoryReservation, size: int) -> None:
         """
@@ -510,16 +545,27 @@ class MemoryLedger:
         """
         Grant ``size`` bytes and return True, or queue the request and return False.
         """
-        pool = reservation.pool
-        # A request that waited while it held a grant could deadlock.
-        if reservation.grant is not None:
-            pool.withdraw(reservation.grant)
-        if pool.grant_or_queue(_Grant(reservation, size), granted):
+        grant = self._replace_grant(reservation, size)
+        if grant.pool.grant_or_queue(grant, granted):
             return True
         reservation.stop_stall_timer()
         self._report(reservation.flow.principal, "throttled")
         self._schedule_stall_check(_SWEEP_SECONDS)
         return False
+
+    def take(self, reservation: MemoryReservation, size: int) -> None:
+        """Grant ``size`` bytes that are already in use, even if the pool is full."""
+        grant = self._replace_grant(reservation, size)
+        grant.is_transferring = False
+        grant.pool.grant(grant)
+
+    def _replace_grant(self, reservation: MemoryReservation, size: int) -> _Grant:
+        # A request that waited while it held a grant could deadlock.
+        if reservation.grant is not None:
+            reservation.grant.pool.withdraw(reservation.grant)
+        pools = self._by_stage[reservation.stage]
+        fitting = [pool for pool in pools if size <= pool.request_bytes_max]
+        return _Grant(reservation, fitting[0], size)
 
     # -- Stalled clients ---------------------------------------------------------------
 
@@ -546,8 +592,9 @@ class MemoryLedger:
     def _check_stalled_clients(self, elapsed_seconds: float) -> None:
         self._sweep_call = None
         now = self._clock.seconds()
-        self._bodies.lapse_stalled_grants(elapsed_seconds)
-        self._responses.lapse_stalled_grants(elapsed_seconds)
+        spare_bytes = self.budget_bytes // 2 - self.used_bytes
+        for pool in self._pools:
+            spare_bytes = pool.lapse_grants(elapsed_seconds, spare_bytes)
         while self._watched:
             oldest = next(iter(self._watched))
             if now - (oldest.progress_at or 0.0) < self._progress_seconds:
@@ -556,7 +603,7 @@ class MemoryLedger:
             if self._clock.seconds() >= now + _CANCEL_SECONDS:
                 self._schedule_stall_check(0.0)
                 break
-        if self._watched or self._bodies.waiting or self._responses.waiting:
+        if self._watched or any(pool.waiting for pool in self._pools):
             self._schedule_stall_check(_SWEEP_SECONDS)
 
     def stop(self) -> None:
@@ -610,45 +657,47 @@ class MemoryLedger:
     def _shedding_order(self) -> Iterator[MemoryReservation]:
         """Yield the reservations of stalled connections, then of the largest users."""
         stalled: dict[Flow, list[MemoryReservation]] = {}
-        for grant in [*self._bodies.lapsed, *self._responses.lapsed]:
-            if not grant.has_progressed:
+        grants = [grant for pool in self._pools for grant in pool.lapsed]
+        for grant in sorted(grants, key=lambda grant: -grant.stalled_seconds):
+            if grant.stalled_seconds >= STALL_SECONDS and not grant.has_progressed:
                 stalled.setdefault(grant.flow, []).append(grant.reservation)
         for flow, lapsed in stalled.items():
             # A response's grant is freed by canceling the stream that is sending it.
             yield from [it for it in self._by_flow.get(flow, ()) if it in self._watched]
             yield from lapsed
-        usage = partial(self._memory_usage, self._overcharged_bytes())
+        usage = partial(self._memory_usage, self._exempt_bytes())
         for flow in sorted(self._by_flow, key=usage, reverse=True):
             yield from sorted(self._by_flow.get(flow, ()), key=_cancellation_sort_key)
 
-    def _overcharged_bytes(self) -> dict[FairShareNode, int]:
-        """Return what clients are charged beyond all the shared memory that exists."""
+    def _exempt_bytes(self) -> dict[FairShareNode, int]:
+        """
+        Return the memory that is no reason to shed a client: its grants, and what it is
+        charged beyond all the shared memory that exists.
+        """
         existing = sum(self._shared_by_flow.values()) - self._duplicate_bytes
         charged: dict[FairShareNode, int] = {}
         for flow, size in self._shared_by_flow.items():
             for owner in _owners(flow):
                 charged[owner] = charged.get(owner, 0) + size
-        return {owner: max(size - existing, 0) for owner, size in charged.items()}
+        exempt = {owner: max(size - existing, 0) for owner, size in charged.items()}
+        for pool in self._pools:
+            for grant in pool.held:
+                for owner in grant.owners:
+                    exempt[owner] = exempt.get(owner, 0) + grant.size
+        return exempt
 
     def _memory_usage(
-        self, overcharged: dict[FairShareNode, int], flow: Flow
+        self, exempt: dict[FairShareNode, int], flow: Flow
     ) -> tuple[bool, int, int, int]:
         principal = flow.principal
         group = principal.memory_limit_owner
-        group_bytes = self._ungranted_bytes(group) - overcharged.get(group, 0)
+        group_bytes = group.reserved_bytes - exempt.get(group, 0)
         # Unauthenticated clients go first, unless they hold too little to be the cause.
         return (
             group is not principal and 8 * group_bytes > self.budget_bytes,
             group_bytes,
-            self._ungranted_bytes(principal) - overcharged.get(principal, 0),
+            principal.reserved_bytes - exempt.get(principal, 0),
             flow.reserved_bytes,
-        )
-
-    def _ungranted_bytes(self, owner: FairShareNode) -> int:
-        """Return the memory that a client did not wait its turn for."""
-        granted = self._bodies.owned_bytes.get(owner, 0)
-        return (
-            owner.reserved_bytes - granted - self._responses.owned_bytes.get(owner, 0)
         )
 
     def _cancel_reservation(

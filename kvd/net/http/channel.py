@@ -476,8 +476,7 @@ class Connection:
         head_bytes = self._parser.head_bytes
         if self._is_large or head_bytes > SMALL_BYTES:
             self._is_large = True
-            self._request_memory.stop_stall_timer()
-            self._request_memory.resize(head_bytes + len(request.body))
+            self._request_memory.complete(head_bytes + len(request.body))
         if self._parser.continue_due:
             self._parser.continue_due = False
             self._buffer.put(CONTINUE)

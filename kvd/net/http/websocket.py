@@ -226,8 +226,7 @@ class WebSocket:
             if not event.message_finished:
                 self._reserve_rest_of_message(len(data))
                 return
-            self._memory.resize(len(self._message))
-            self._memory.stop_stall_timer()
+            self._memory.complete(len(self._message))
             self._flow.requests += 1
             message, self._message = bytes(self._message), bytearray()
             wanted, self._wanted = self._wanted, None

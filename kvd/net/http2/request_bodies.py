@@ -96,7 +96,7 @@ class RequestBodies:
         if memory is None:
             return
         if not size:
-            memory.stop_stall_timer()
+            memory.complete(memory.size)
             return
         memory.start_stall_timer()
         if size > stream.receive_window:
@@ -112,10 +112,7 @@ class RequestBodies:
         self.incomplete.pop(stream, None)
         memory = stream.request_memory
         if memory is not None:
-            if memory.is_waiting:
-                memory.release()
-            memory.stop_stall_timer()
-            memory.resize(size)
+            memory.complete(size)
 
     def reserve_extra_memory(self, stream: Stream, size: int) -> MemoryReservation:
         """

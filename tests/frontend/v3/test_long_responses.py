@@ -24,7 +24,7 @@ class ResponseHarness:
 
     def __init__(self):
         self.clock = Clock()
-        self.admission = admission_control(self.clock, client_memory_bytes=20 * SIZE)
+        self.admission = admission_control(self.clock, client_memory_bytes=40 * SIZE)
         self.ledger = self.admission.ledger
         self.responses = LongResponses(self.admission, self.clock)
         self.begun = []
@@ -135,7 +135,7 @@ def test_error_for_a_response_dropped_for_memory_says_if_the_write_was_applied(
 ):
     errors = []
     harness.admission.scheduler.queue_task = lambda *_: None  # The steps never finish.
-    for number in range(21):
+    for number in range(41):
         harness.request(f"a{number}", written=written).addErrback(
             lambda failure: errors.append(translate_error(failure.value))
         )

@@ -41,8 +41,12 @@ class Store(ServiceHarness):
         """Make ranges wait until the returned reservation is released."""
         ledger = self.context.admission.ledger
         memory = ledger.reserve(self.scheduler.current_flow, None, stage=Stage.RESPONSE)
-        memory.acquire(ledger.budget_bytes // 2)
-        return memory
+        # Fill the pool for short lists, and leave no spare memory for a slow reader.
+        for _ in range(16):
+            last = ledger.reserve(memory.flow, None, stage=Stage.RESPONSE)
+            assert last.acquire(ledger.budget_bytes // 1024).called
+        memory.resize(ledger.budget_bytes // 2)
+        return last
 
     def hold_steps(self):
         """Simulate a long scheduler queue; return the list of the tasks that wait."""

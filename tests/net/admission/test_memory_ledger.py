@@ -14,7 +14,9 @@ from kvd.net.admission.memory_ledger import (
 )
 from tests.net.admission.harness import BUDGET, MIB, PROGRESS_SECONDS
 
-POOL = BUDGET // 4
+POOL = 6 * MIB
+"""The pool for requests of 64 KiB to 1 MiB."""
+HUGE = 8 * MIB
 
 
 def request(member, flow, label, size):
@@ -30,8 +32,8 @@ def test_single_client_must_wait_once_it_holds_half_of_the_pool(member):
     assert member.ledger.used_bytes == POOL // 2
     granted[0].release()
     member.iterate()
-    assert member.ran == list(range(9))
-    assert flow.principal.throttled == 92
+    assert member.ran == list(range(4))
+    assert flow.principal.throttled == 97
 
 
 def test_other_clients_do_not_wait_for_memory_behind_a_heavy_client(member):
@@ -62,7 +64,7 @@ def test_connections_of_one_client_are_granted_memory_round_robin(member):
 def test_memory_request_canceled_while_waiting_is_never_granted(member):
     flow = member.flow("10.0.0.1")
     first = request(member, flow, "first", BUDGET // 2)
-    second = request(member, flow, "second", MIB)
+    second = request(member, flow, "second", HUGE)
     first.release()
     second.release()
     member.iterate()
@@ -137,31 +139,85 @@ def test_client_that_trickles_single_bytes_is_canceled_as_stalled(member):
     assert member.canceled == [("trickle", False)]
 
 
+def use_up_spare_memory(member):
+    member.reserve(member.flow("watchers"), "watchers", BUDGET // 2)
+
+
 def test_requests_stop_waiting_for_a_stalled_client_without_canceling_it(member):
+    use_up_spare_memory(member)
     flow = member.flow("10.0.0.1")
-    request(member, flow, "stalled", POOL // 2).start_stall_timer()
-    request(member, flow, "waiting", MIB)
+    request(member, flow, "stalled", HUGE).start_stall_timer()
+    request(member, flow, "waiting", HUGE)
     member.wait(int(STALL_SECONDS) - 1)
     assert member.ran == ["stalled"]
     member.wait(2)
     assert (member.ran, member.canceled) == (["stalled", "waiting"], [])
 
 
-def test_requests_keep_waiting_for_a_slow_client(member):
-    flow = member.flow("10.0.0.1")
-    slow = request(member, flow, "slow", POOL // 2)
-    request(member, flow, "waiting", MIB)
-    for _ in range(30):
-        slow.record_bytes_transferred(STALL_BYTES // 4)
+def trickle(member, reservations, seconds):
+    for _ in range(seconds):
+        for reservation in reservations:
+            reservation.record_bytes_transferred(STALL_BYTES // 4)
         member.wait(1)
-    assert (member.ran, member.canceled) == (["slow"], [])
+
+
+def test_requests_wait_for_a_slow_client_only_if_no_memory_is_spare(member):
+    slow = [request(member, member.flow(f"10.0.0.{n}"), n, MIB) for n in range(100)]
+    trickle(member, slow, 3)
+    assert len(member.ran) == 2 * POOL // MIB
+    trickle(member, slow, 30)
+    assert (member.ledger.used_bytes, member.canceled) == (BUDGET // 2, [])
+
+
+def test_slow_client_is_not_shed_as_stalled(member):
+    slow = [request(member, member.flow(f"10.0.0.{n}"), n, MIB) for n in range(12)]
+    trickle(member, slow, 10)
+    member.reserve(member.flow("hoarder"), "hoarder", BUDGET)
+    member.iterate()
+    assert member.canceled == [("hoarder", True)]
+
+
+@pytest.mark.parametrize("stage", Stage)
+@pytest.mark.parametrize(("queued", "size"), [(HUGE, MIB), (MIB, 50_000)])
+def test_request_does_not_wait_behind_much_larger_ones(member, stage, queued, size):
+    for number in range(40):
+        member.reserve(member.flow(f"10.0.0.{number}"), "", stage=stage).acquire(queued)
+    assert member.reserve(member.flow("10.0.0.1"), "", stage=stage).acquire(size).called
+
+
+def test_blocked_calls_on_busy_connections_cannot_keep_the_pool(member):
+    use_up_spare_memory(member)
+    blocked = [request(member, member.flow(f"10.0.0.{n}"), n, MIB) for n in range(6)]
+    request(member, member.flow("other"), "other", MIB)
+    for _ in range(int(STALL_SECONDS) + 1):
+        for reservation in blocked:
+            reservation.complete(MIB)
+        trickle(member, blocked, 1)
+    assert (member.ran[-1], member.canceled) == ("other", [])
+
+
+def test_complete_writes_keep_the_pool_while_they_commit(member):
+    for number in range(6):
+        request(member, member.flow(f"10.0.0.{number}"), number, MIB).complete(MIB)
+    request(member, member.flow("other"), "other", MIB)
+    member.wait(int(STALL_SECONDS) - 1)
+    assert "other" not in member.ran
+
+
+def test_body_of_unknown_length_returns_the_unused_part_of_its_grant(member):
+    flow = member.flow("10.0.0.1")
+    first = request(member, flow, "first", HUGE)
+    request(member, flow, "second", HUGE)
+    first.complete(20_000)
+    member.iterate()
+    assert member.ran == ["first", "second"]
 
 
 def test_longest_stalled_clients_are_shed_before_a_larger_active_one(member):
     member.reserve(member.flow("active"), "active", BUDGET // 3)
     for number in range(12):
         request(member, member.flow(f"10.0.0.{number}"), number, 4 * MIB)
-    member.wait(3 * int(STALL_SECONDS))
+    member.wait(6 * int(STALL_SECONDS))
     assert member.canceled == [(number, True) for number in range(4)]
 
 
@@ -175,17 +231,18 @@ def test_many_clients_wait_in_order_even_for_their_first_request(member):
 
 
 def test_smaller_requests_do_not_starve_a_large_one(member):
-    held = [request(member, member.flow(f"10.0.0.{n}"), n, MIB) for n in range(16)]
-    request(member, member.flow("large"), "large", 4 * MIB)
+    size = MIB // 4
+    held = [request(member, member.flow(f"10.0.0.{n}"), n, size) for n in range(24)]
+    request(member, member.flow("large"), "large", MIB)
     for number in range(4):
         held[number].release()
         member.iterate()
-        request(member, member.flow(f"10.0.1.{number}"), "later", MIB)
-    assert member.ran[16:] == ["large"]
+        request(member, member.flow(f"10.0.1.{number}"), "later", size)
+    assert member.ran[24:] == ["large"]
 
 
 def test_client_is_not_shed_for_memory_that_it_was_granted(member):
-    request(member, member.flow("patient"), "patient", POOL // 2)
+    request(member, member.flow("patient"), "patient", HUGE)
     for number in range(64):
         member.reserve(member.flow(f"10.0.0.{number}"), "hoarder", MIB)
     member.iterate()
@@ -217,7 +274,7 @@ def test_client_that_stalls_many_requests_cannot_get_a_paused_client_canceled(me
     request(member, member.flow("10.0.0.2"), "other", MIB).start_stall_timer()
     flow = member.flow("10.0.0.1")
     for _ in range(20):
-        request(member, flow, "own", POOL // 2)
+        request(member, flow, "own", HUGE)
     member.wait(int(PROGRESS_SECONDS) - 1)
     assert set(member.canceled) == {("own", True)}
     member.wait(2)
@@ -252,6 +309,10 @@ def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member
             live.append(member.reserve(flow, number, size))
         elif action < 0.6:
             member.control.attribute_to_user(flow, chance.choice("abc"))
+        elif action < 0.7 and live:
+            reservation = chance.choice(live)
+            waiting.discard(reservation)
+            reservation.complete(size // 8)
         elif live:
             reservation = live.pop(chance.randrange(len(live)))
             waiting.discard(reservation)
@@ -283,10 +344,10 @@ def test_responses_and_request_bodies_wait_for_memory_in_separate_queues(
 ):
     flow = member.flow("10.0.0.1")
     for _ in range(100):
-        request(member, flow, "body", MIB)
+        request(member, flow, "body", HUGE)
     first, second = (member.reserve(flow, "", stage=Stage.RESPONSE) for _ in range(2))
-    assert first.acquire(POOL // 2).called
-    granted = second.acquire(MIB)
+    assert first.acquire(HUGE).called
+    granted = second.acquire(HUGE)
     assert not granted.called
     first.release()
     member.iterate()

@@ -35,7 +35,7 @@ GET = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n"
 def test_large_request_bodies_wait_for_free_memory_and_small_ones_do_not(
     make_port, read
 ):
-    port, size = make_port(client_memory_bytes=200 * MIB), 8 * MIB
+    port, size = make_port(), 5 * MIB
     first = [port.connect().send(head(size) + START) for _ in range(3)]
     waiting = port.connect().send(head(size) + START)
     assert all(client.wire.reading for client in first)
@@ -88,7 +88,7 @@ def test_stalled_bodies_do_not_delay_the_body_of_another_client(make_port, read)
 
 
 def test_reading_large_incomplete_headers_pauses_until_memory_is_available(make_port):
-    port = make_port(client_memory_bytes=4 * 23 * Config().header_bytes_max)
+    port = make_port(client_memory_bytes=250 * Config().header_bytes_max)
     started = "GET /version HTTP/1.1\r\nX: " + "y" * 20_000
     clients = [port.connect().send(started) for _ in range(12)]
     assert [client.wire.reading for client in clients] == [True] * 11 + [False]
@@ -218,4 +218,7 @@ def test_default_memory_budget_admits_several_requests_of_the_maximum_size(port)
     clients = [
         port.connect().send(head(Config().request_bytes_max) + START) for _ in range(3)
     ]
+    # One address gets one such grant at a time, until its transfer proves slow.
+    port.clock.pump([1] * 4)
+    port.settle()
     assert all(client.wire.reading for client in clients)

@@ -88,7 +88,7 @@ def test_settings_do_not_make_the_window_of_a_first_request_negative():
 
 
 def test_large_messages_of_all_clients_share_a_memory_budget():
-    port = GrpcPort(client_memory_bytes=4 * POOL_MIB * MIB)
+    port = GrpcPort()
     clients = [RawClient(port) for _ in range(POOL_MIB)]
     granted = [
         window_growth(start_rpc(item, 1, MIB, WINDOW), 1) > 0 for item in clients
@@ -122,7 +122,7 @@ def test_many_partial_messages_count_against_the_memory_budget():
 
 
 def test_stalled_large_requests_delay_the_next_ones_only_briefly():
-    port = GrpcPort(client_memory_bytes=4 * POOL_MIB * MIB)
+    port = GrpcPort()
     clients = [RawClient(port) for _ in range(POOL_MIB - 4)]
     for client in clients:
         start_rpc(client, 1, MIB, WINDOW)
