@@ -41,7 +41,7 @@ class Client:
     ``get`` returns the values in a directory (a key prefix in v3). ``watch`` yields an
     empty list once the watch exists, and then the values of each response.
 
-    :ivar bytes_per_second: how fast the client reads; 0 for no limit.
+    :ivar bytes_per_second: how fast the client reads and sends; 0 for no limit.
     """
 
     bytes_per_second = 0
@@ -50,6 +50,7 @@ class Client:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self._reader, self._writer = reader, writer
+        self._unsent = bytearray()
         self._start()
 
     @classmethod
@@ -65,7 +66,19 @@ class Client:
     def _start(self) -> None:
         raise NotImplementedError
 
+    def _write(self, data: bytes) -> None:
+        if self.bytes_per_second or self._unsent:
+            self._unsent += data
+        else:
+            self._writer.write(data)
+
     async def _read(self) -> bytes:
+        while self._unsent:
+            size = self.bytes_per_second // 4 or len(self._unsent)
+            self._writer.write(self._unsent[:size])
+            del self._unsent[:size]
+            if self._unsent:
+                await asyncio.sleep(0.25)
         rate = self.bytes_per_second
         data = await self._reader.read(_SLOW_READ_BYTES if rate else _WINDOW_BYTES)
         if not data:
@@ -86,7 +99,7 @@ class GrpcClient(Client):
         self._http.initiate_connection()
         self._http.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: _WINDOW_BYTES})
         self._http.increment_flow_control_window(_WINDOW_BYTES)
-        self._writer.write(self._http.data_to_send())
+        self._write(self._http.data_to_send())
 
     def _send_body(self, stream: int, body: memoryview, *, end: bool) -> memoryview:
         """Send as much as flow control allows, and return the rest."""
@@ -113,7 +126,7 @@ class GrpcClient(Client):
         while True:
             while not self._events:
                 unsent = self._send_body(stream, unsent, end=not method.client_streams)
-                self._writer.write(http.data_to_send())
+                self._write(http.data_to_send())
                 self._events += http.receive_data(await self._read())
             event = self._events.popleft()
             if getattr(event, "stream_id", stream) != stream:
@@ -190,7 +203,8 @@ class _Http1Client(Client):
             ("Content-Length", str(len(body))),
         ]
         request = h11.Request(method=method, target=target, headers=headers)
-        self._writer.writelines([self._http.send(request), body])
+        self._write(self._http.send(request))
+        self._write(body)
         status = (await self._next_event()).status_code
         if status >= 300:
             text = getattr(await self._next_event(), "data", b"")[:70]
@@ -250,7 +264,7 @@ class WebSocketClient(Client):
         self._socket = wsproto.WSConnection(wsproto.ConnectionType.CLIENT)
 
     def _send(self, event: wsproto.events.Event) -> None:
-        self._writer.write(self._socket.send(event))
+        self._write(self._socket.send(event))
 
     async def watch(self, directory: bytes) -> AsyncIterator[list[bytes]]:
         self._send(wsproto.events.Request(HOST, "/v3/watch"))

@@ -23,6 +23,8 @@ SLOW_READERS = 10  # of each kind: ranges and watches
 SLOW_VALUES = 12  # enough to fill the kernel's buffers
 SLOW_BYTES_PER_SECOND = 125_000
 SLOW_SECONDS = 15.0
+SLOW_WRITERS = 60
+UPLOAD_BYTES_PER_SECOND = 25_000
 # etcd's own client retries these, and any cluster returns them during an election.
 _ELECTION_ERRORS = ("etcdserver: leader changed", "etcdserver: no leader")
 
@@ -192,6 +194,22 @@ async def slow_readers(crowd: Crowd) -> None:
     await asyncio.gather(crowd.gather(reads), load())
 
 
+async def slow_writers(crowd: Crowd) -> None:
+    """Some clients upload at 200 kbit/s until the crowd has written."""
+    slow = await crowd.gather(map(crowd.connect, range(SLOW_WRITERS)))
+    for client in slow:
+        client.bytes_per_second = UPLOAD_BYTES_PER_SECOND
+
+    async def load() -> None:
+        await asyncio.sleep(SLOW_SECONDS / 2)
+        await write(crowd)
+        for client in slow:
+            client.bytes_per_second = 0
+
+    uploads = [client.put(b"/slow", crowd.value) for client in slow]
+    await asyncio.gather(crowd.gather(uploads), load())
+
+
 async def _retry_during_election(request: Callable[[], Awaitable]) -> None:
     while True:
         try:
@@ -267,6 +285,7 @@ def _workloads() -> Iterator[Workload]:
             yield Workload(run, protocol, few, 1024, target="follower")
     for protocol in ("grpc", "gateway", "v2"):
         yield Workload(slow_readers, protocol, 200, 1024)
+        yield Workload(slow_writers, protocol, 200, 1024)
     yield Workload(failover_tokens, "grpc", 3000, 100, target="follower")
     yield Workload(failover_password, "grpc", 400, 100, target="follower")
     yield Workload(failover_users, "grpc", 300, 100, "one", "follower")
