@@ -113,3 +113,23 @@ def test_leftover_restore_from_is_not_preferred_to_the_backup_url(members, tmp_p
     shutil.rmtree(tmp_path / "archive")
     start(members)
     wait_ready(members)
+
+
+def test_drill_leaves_the_archive_to_a_cluster_that_writes_to_it(members, tmp_path):
+    start(members)
+    wait_for_log(members, "started backup timeline")
+    (drill,) = cluster(Implementation.KVD, tmp_path / "drill", 1)
+    drill.options = members[0].options | drill.options
+    drill.options["restore-from"] = drill.options["backup-url"]
+
+    def decision():
+        client.put("key", "production")
+        log = (drill.location.directory / "log").read_text()
+        return [text for text in ("not taking over", "took over") if text in log]
+
+    try:
+        with sync.Client([members[0].url]) as client:
+            drill.start()
+            assert until(decision) == ["not taking over"]
+    finally:
+        kill_all([drill])

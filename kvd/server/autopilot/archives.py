@@ -6,6 +6,7 @@ import gc
 import os
 import shutil
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final, TypeVar
 
 import attrs
@@ -17,7 +18,7 @@ from kvd.config import Config
 from kvd.errors import StorageError, Unavailable, UpgradeRequired
 from kvd.replica.archive.encryption import load_key
 from kvd.replica.archive.stores import ArchiveError
-from kvd.replica.archive.timelines import archive_exists
+from kvd.replica.archive.timelines import archive_exists, read_timelines
 from kvd.replica.archive.uploader import Uploader
 from kvd.replica.storage.data_dir import replace_file, storage_error_from, take_lock
 from kvd.replica.storage.disk import RealDisk
@@ -27,7 +28,10 @@ from kvd.server.bootstrap.restore import Source, create_data_dir, load_backup
 
 _log: Final = Logger(__name__)
 _RETRY_SECONDS: Final = 5.0
+# The time that a running owner of the archive gets to reveal itself with an upload.
+_QUIET_SECONDS: Final = 3.0
 # This file exists from a restore until the restored cluster has taken over the archive.
+# It names the archive's newest position before the download.
 _TAKE_OVER_MARKER: Final = "member/take-over"
 _T = TypeVar("_T")
 
@@ -81,18 +85,28 @@ class StartupArchives:
         finally:
             gc.collect()  # Free the downloaded state before the member loads it again.
         _log.warn("autopilot: restored {what}", what=restored.replace("\n", "; "))
+        if self._restores_backup_url:
+            await deferLater(self._reactor, _QUIET_SECONDS)
         self.is_staged = True
         return "checking that the other members are still empty"
 
     def _download(self) -> str:
         config = self._config
         shutil.rmtree(self._path("restore"), ignore_errors=True)
+        position = self._newest_position() if self._restores_backup_url else b""
         backup = load_backup(self._source(config.restore_from))
         staged = attrs.evolve(storage_settings(config), data_dir=self._path("restore"))
         create_data_dir(backup, staged)
         if self._restores_backup_url:
-            replace_file(RealDisk(), self._path(f"restore/{_TAKE_OVER_MARKER}"), b"")
+            marker = self._path(f"restore/{_TAKE_OVER_MARKER}")
+            replace_file(RealDisk(), marker, position)
         return backup.describe()
+
+    def _newest_position(self) -> bytes:
+        """Return a value that changes with every upload to ``backup-url``."""
+        store = self._source(self._config.backup_url).open_archive()
+        timelines = read_timelines(store) if store is not None else []
+        return repr([tuple(timeline.last) for timeline in timelines]).encode()
 
     def install(self) -> None:
         """
@@ -119,7 +133,16 @@ class StartupArchives:
         while uploader is not None and RealDisk().exists(marker):
             await deferLater(self._reactor, 0.5)
             try:
-                await uploader.take_over()
+                position = await self._in_thread(self._newest_position)
+                if position == await self._in_thread(Path(marker).read_bytes):
+                    await uploader.take_over()
+                else:
+                    _log.error(
+                        "autopilot: not taking over the archive, because it has "
+                        "changed since the restore. If the original cluster is still "
+                        "running, change this one's backup-url. Otherwise, run kvctl "
+                        "backup take-over"
+                    )
             except (ArchiveError, Unavailable) as error:
                 _log.warn("autopilot: cannot take over the archive: {why}", why=error)
                 await deferLater(self._reactor, _RETRY_SECONDS)
