@@ -170,7 +170,7 @@ class Soak:
         """Wait for most of the round, then kill the leader or stall a member's disk."""
         load, servers = self.loads[make], self.servers[make]
         victim = random.Random(f"{self._seed} {number}").choice(servers[1:])
-        await asyncio.sleep(seconds - FAULT_SECONDS - AFTER_SECONDS)
+        await load.count_elections(seconds - FAULT_SECONDS - AFTER_SECONDS)
         load.disturbed = True
         if number % 2:
             log(f"{make.value}: stalling the disk of {victim.name}")

@@ -14,6 +14,7 @@ from array import array
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import grpc
@@ -425,6 +426,13 @@ class ControlPlane:
         for watcher in kind.watchers:
             watcher.check_complete(kind.acknowledged)
         kind.acknowledged.clear()
+
+    async def count_elections(self, seconds: float) -> None:
+        """Wait for some seconds without a fault, and count the new Raft terms."""
+        read = partial(self._call_with_retries, self._members[0], "KV/Range", key=b"0")
+        before = (await read()).header.raft_term
+        await asyncio.sleep(seconds)
+        self._counts["unprovoked elections"] += (await read()).header.raft_term - before
 
     async def transfer_leadership(self, to: int) -> None:
         """
