@@ -54,7 +54,7 @@ $(TESTS): $(ENVIRONMENT_INPUTS)
 	@$(ENVIRONMENT) --tests
 	@touch $@ $(SERVER)
 
-# The native build of the hot paths (docs/design/compiled.rst), used unless a source is
+# The native build of the hot paths (docs/design/native-build.rst), used unless a source is
 # newer.
 NATIVE := build/compiled
 CURRENT = $(shell [ -e $(NATIVE)/stamp ] && \
@@ -137,12 +137,12 @@ unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
 	@echo "100 % branch coverage in $(COMPLETE)"
 	@$(PYTEST) -n $(WORKERS) -m slow $(COMPLETE:%=tests/%)
 	@$(PYTEST) -n $(WORKERS) $(COMPLETE:%=--ignore=tests/%) \
-		--ignore=tests/simulation --ignore=tests/conformance --ignore=tests/integration \
+		--ignore=tests/simulator/scenarios --ignore=tests/conformance --ignore=tests/integration \
 		--ignore=tests/browser --ignore=tests/fresh --ignore=tests/s3 \
 		--ignore=tests/kubernetes --ignore=tests/upgrade
 
 simulation: $(TESTS) ## run whole clusters on a simulated clock, network and disk
-	@$(PYTEST) -n $(WORKERS) tests/simulation $(ELSEWHERE)
+	@$(PYTEST) -n $(WORKERS) tests/simulator/scenarios $(ELSEWHERE)
 
 conformance: $(TESTS) tools ## compare kvd's responses with those of etcd 3.4
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/conformance
@@ -156,7 +156,7 @@ browser: $(TESTS) ## test the web UI in Debian's Chromium
 # The tests that cover what compilation could break: requests, responses, whole members,
 # the process and the disk. Planted bugs run on the source, because compiled code cannot
 # be patched. Run all integration tests natively before a release.
-ON_NATIVE = tests/simulation/test_seeds.py tests/conformance tests/integration/test_process.py \
+ON_NATIVE = tests/simulator/scenarios/test_seeds.py tests/conformance tests/integration/test_process.py \
 	tests/replica/storage/test_disk.py
 # make test runs those tests only on the native build, which also finds bugs in the
 # source.
@@ -217,15 +217,15 @@ news: $(TESTS) ## preview the release notes of the next release
 # keys. BENCHMARK=/opt/etcd/benchmark runs the workloads of etcd's own tool instead.
 # FLAGS="--quick --only watch" is passed on.
 bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES, BENCHMARK=PATH
-	@$(BIN)/python $(if $(BENCHMARK),bench/official.py $(BENCHMARK),bench/run.py $(LARGE:%=--large)) \
+	@$(BIN)/python -m bench $(if $(BENCHMARK),official $(BENCHMARK),run $(LARGE:%=--large)) \
 		--build '$(CURRENT)' $(ETCD:%=--etcd %) $(FLAGS)
 
 bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
-	@$(BIN)/python bench/instructions.py --build '$(CURRENT)'
+	@$(BIN)/python -m bench instructions --build '$(CURRENT)'
 
 .PHONY: bench-wrappers lock-contention bad-network
 bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio clients add
-	@$(BIN)/python bench/client_wrappers.py
+	@$(BIN)/python -m bench wrappers
 
 bad-network: $(TESTS) tools ## run every recipe behind one address while members fail; needs root and nft
 	@unshare --net --mount --pid --fork --kill-child --mount-proc \
@@ -235,19 +235,19 @@ lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and e
 	@$(PYTEST) tests/integration/contention/mixed_clients.py
 
 bench-neighbors: $(TESTS) tools ## measure an ordinary client under each attack, beside etcd 3.5
-	@$(BIN)/python bench/neighbors.py --build '$(CURRENT)'
+	@$(BIN)/python -m bench neighbors --build '$(CURRENT)'
 
 .PHONY: bench-crowd
 bench-crowd: $(TESTS) tools ## serve thousands of well-behaved clients, beside etcd 3.5; ONLY=EXPRESSION
-	@$(BIN)/python bench/crowd.py --build '$(CURRENT)' --only '$(ONLY)' $(FLAGS)
+	@$(BIN)/python -m bench crowd --build '$(CURRENT)' --only '$(ONLY)' $(FLAGS)
 
 .PHONY: bench-replicas
 bench-replicas: $(TESTS) tools ## measure the leader's CPU time per read and event with read replicas
-	@$(BIN)/python bench/replicas.py --build '$(CURRENT)'
+	@$(BIN)/python -m bench replicas --build '$(CURRENT)'
 
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
-	@$(BIN)/python bench/soak.py --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
+	@$(BIN)/python -m bench soak --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
 
 # Continues after a finding, and saves its case in build/fuzz.
 fuzz: $(TESTS) ## search for clients that stall or exhaust a member; MINUTES=60, SEED=N

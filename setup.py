@@ -40,7 +40,7 @@ VERSION = (
 )
 
 # With KVD_COMPILE=1, mypyc compiles these hot-path modules to native code.
-# docs/design/compiled.rst explains their coding rules and why others are left out.
+# docs/design/native-build.rst explains their coding rules and why others are left out.
 COMPILED = {
     "": "errors",
     "base": "completion fsync histogram sorted_map after_reading value_class",

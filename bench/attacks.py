@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable
 
 import attrs
-from v3_loads import PREFIX, PREFIX_END, key_of
 
+from bench.v3_loads import PREFIX, PREFIX_END, key_of
 from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import varint

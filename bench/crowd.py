@@ -4,8 +4,8 @@ Measure how kvd and etcd serve hundreds or thousands of well-behaved clients at 
 Run from the root of the project::
 
     make bench-crowd
-    .venv/bin/python bench/crowd.py --list
-    .venv/bin/python bench/crowd.py --only 'watch grpc|failover' --server kvd
+    .venv/bin/python -m bench crowd --list
+    .venv/bin/python -m bench crowd --only 'watch grpc|failover' --server kvd
 
 Each row is a new cluster with default options. The command exits with status 1 if kvd
 returns an error in a workload, unless etcd ran and returned one too.
@@ -18,16 +18,15 @@ import asyncio
 import os
 import re
 import resource
-import sys
 import tempfile
 from collections import Counter
 from datetime import UTC, datetime
 from pathlib import Path
 
 import attrs
-from conditions import CpuTime, Machine, use_build
-from crowd_workloads import WORKLOADS, Crowd, Workload
 
+from bench.conditions import CpuTime, Machine, use_build
+from bench.crowd_workloads import WORKLOADS, Crowd, Workload
 from kvd.net.tls.generate import generate
 from kvd.testing.servers import free_ports
 from tests.servers import HOST, Implementation, cluster, kill_all, start_all
@@ -103,7 +102,9 @@ def measure(
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__.strip().partition("\n")[0])
+    parser = argparse.ArgumentParser(
+        prog="python -m bench crowd", description=__doc__.strip().partition("\n")[0]
+    )
     add = parser.add_argument
     add("--only", default="", help="run the workloads that match this expression")
     add("--list", action="store_true", help="print the workloads' names and exit")
@@ -153,7 +154,3 @@ def main() -> int:
     machine = Machine(os.cpu_count() or 1, load, CpuTime.now().others_share(before))
     print("", *failures, f"machine  {machine}", sep="\n")
     return 1 if failures else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -13,9 +13,9 @@ from functools import partial
 from random import Random
 
 import attrs
-from crowd_clients import PROTOCOLS, Client, GrpcClient, RequestFailed, V2Client
 from h2.exceptions import ProtocolError
 
+from bench.crowd_clients import PROTOCOLS, Client, GrpcClient, RequestFailed, V2Client
 from tests.servers import HOST, Server
 
 DIRECTORY = b"/crowd"

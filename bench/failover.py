@@ -19,8 +19,8 @@ from statistics import median
 from typing import Any
 
 import attrs
-from table import BenchFailed
 
+from bench.table import BenchFailed
 from tests.servers import HOST, Server
 
 FAULTS = {"crash": signal.SIGKILL, "restart": signal.SIGTERM, "silence": signal.SIGSTOP}

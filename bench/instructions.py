@@ -4,7 +4,7 @@ Counts CPU instructions per request on the hot paths, and compares with a baseli
 Run from the root of the project::
 
     make bench-check
-    .venv/bin/python bench/instructions.py --write
+    .venv/bin/python -m bench instructions --write
 
 A member runs under valgrind, which counts its user-mode instructions. Unlike timings,
 these counts barely depend on other load on the machine. Counting starts after a
@@ -23,11 +23,10 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-import v3_loads
-from baseline import Baseline, Comparison
-from conditions import use_build
-from loads import VALUE, Clients, fan_out, path_of
-
+from bench import v3_loads
+from bench.baseline import Baseline, Comparison
+from bench.conditions import use_build
+from bench.loads import VALUE, Clients, fan_out, path_of
 from kvd.testing import ServerFailed, servers
 from tests.servers import Implementation, Server, missing_tools, single_member
 
@@ -163,7 +162,10 @@ def measure(directory: Path) -> dict[str, int]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="count instructions per request")
+    parser = argparse.ArgumentParser(
+        prog="python -m bench instructions",
+        description="count instructions per request",
+    )
     parser.add_argument("--write", action="store_true", help="record a new baseline")
     parser.add_argument(
         "--build",
@@ -190,7 +192,3 @@ def main() -> int:
     comparison = Comparison(baseline.builds[build], counts)
     print(comparison)
     return int(bool(comparison.regressions))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

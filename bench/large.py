@@ -1,8 +1,8 @@
 """
 Benchmarks maintenance operations and write latency with a million v3 keys.
 
-``run.py --large`` runs this. Each server runs alone and goes through the same phases,
-while another process puts one key every 20 ms to measure latency.
+``python -m bench run --large`` runs this. Each server runs alone and goes through the
+same phases, while another process puts one key every 20 ms to measure latency.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from typing import TypeAlias
 
 import attrs
 import grpc
-from conditions import iteration_counts, longest_iteration
-from table import Measurement
-from v3_loads import PREFIX_END, V3Client, key_of, load_keys, new_put
 
+from bench.conditions import iteration_counts, longest_iteration
+from bench.table import Measurement
+from bench.v3_loads import PREFIX_END, V3Client, key_of, load_keys, new_put
 from kvd.store.mvcc import messages as pb
 from tests.servers import Server
 

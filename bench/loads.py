@@ -11,8 +11,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from table import BenchFailed, Measurement, read_wrk
-
+from bench.table import BenchFailed, Measurement, read_wrk
 from tests.servers import HOST, Server
 
 KEYS = 10_000

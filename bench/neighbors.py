@@ -4,7 +4,7 @@ Measure what an ordinary client sees while another client attacks the leader.
 Run from the root of the project::
 
     make bench-neighbors
-    .venv/bin/python bench/neighbors.py --only watchers --auth on --seconds 3
+    .venv/bin/python -m bench neighbors --only watchers --auth on --seconds 3
 
 Each row is a new cluster of three members. The command exits with status 1 if kvd
 misses one of the goals in ``Result.missed_goals``. etcd's results are only reported.
@@ -16,7 +16,6 @@ import argparse
 import itertools
 import multiprocessing
 import os
-import sys
 import tempfile
 import threading
 import time
@@ -25,12 +24,18 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-import attacks
 import attrs
 import grpc
-from conditions import CpuTime, Machine, iteration_counts, longest_iteration, use_build
-from v3_loads import PREFIX, PREFIX_END, V3Client, load_keys
 
+from bench import attacks
+from bench.conditions import (
+    CpuTime,
+    Machine,
+    iteration_counts,
+    longest_iteration,
+    use_build,
+)
+from bench.v3_loads import PREFIX, PREFIX_END, V3Client, load_keys
 from kvd.config import Config
 from kvd.store.mvcc import messages as pb
 from tests.servers import Implementation, Server, cluster, kill_all, start_all
@@ -323,7 +328,9 @@ def _measure_new_cluster(
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__.strip().partition("\n")[0])
+    parser = argparse.ArgumentParser(
+        prog="python -m bench neighbors", description=__doc__.strip().partition("\n")[0]
+    )
     add = parser.add_argument
     add("--only", default="", help="run the attacks whose names contain this text")
     add("--auth", choices=("off", "on"), help="run only with or without authentication")
@@ -363,7 +370,3 @@ def main() -> int:
         "", *notes, f"machine  {Machine(os.cpu_count() or 1, load, others)}", sep="\n"
     )
     return status
-
-
-if __name__ == "__main__":
-    sys.exit(main())

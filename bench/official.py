@@ -4,8 +4,8 @@ Compare kvd with etcd under the workloads of etcd's own ``benchmark`` tool.
 Run from the root of the project::
 
     make bench BENCHMARK=/opt/etcd/benchmark ETCD=/opt/etcd
-    .venv/bin/python bench/official.py /opt/etcd/benchmark --quick
-    .venv/bin/python bench/official.py /opt/etcd/benchmark --only watch --members 1
+    .venv/bin/python -m bench official /opt/etcd/benchmark --quick
+    .venv/bin/python -m bench official /opt/etcd/benchmark --only watch --members 1
 
 The workloads are those of etcd's performance page (256-byte values, and either one
 client or 1,000 on 100 connections), plus the tool's other commands. They send fewer
@@ -33,10 +33,10 @@ from pathlib import Path
 from statistics import median
 
 import attrs
-from conditions import CpuTime, Machine, use_build
-from table import BenchFailed, align_columns
-from v3_loads import V3Client
 
+from bench.conditions import CpuTime, Machine, use_build
+from bench.table import BenchFailed, align_columns
+from bench.v3_loads import V3Client
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
 from tests.servers import HOST, Implementation, Server, cluster, kill_all
@@ -338,7 +338,8 @@ def _run(
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        description="compare kvd with etcd under etcd's benchmark tool"
+        prog="python -m bench official",
+        description="compare kvd with etcd under etcd's benchmark tool",
     )
     add = parser.add_argument
     add("benchmark", metavar="PATH", help="the path of etcd's benchmark program")
@@ -425,7 +426,3 @@ def main() -> int:
         for size, rows in results.items():
             print(f"\n{table(SIZES[size], rows, build)}")
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -4,7 +4,7 @@ Measure the leader's CPU time per linearizable read and per watch event with rep
 Run from the root of the project::
 
     make bench-replicas
-    .venv/bin/python bench/replicas.py --replicas 0 1 --seconds 2
+    .venv/bin/python -m bench replicas --replicas 0 1 --seconds 2
 
 Three voters get more and more read replicas. Without replicas the leader serves the
 whole load, and otherwise each replica serves an equal load. The exit status
@@ -24,9 +24,8 @@ from pathlib import Path
 from statistics import median
 from threading import Lock
 
-from conditions import CpuTime, Machine, use_build
-from v3_loads import V3Client, fan_out, h2load, key_of, new_put
-
+from bench.conditions import CpuTime, Machine, use_build
+from bench.v3_loads import V3Client, fan_out, h2load, key_of, new_put
 from kvd.store.mvcc import messages as pb
 from tests.servers import Implementation, Server, cluster, kill_all, start_all
 
@@ -127,7 +126,9 @@ def run(servers: Sequence[Server], options: argparse.Namespace) -> dict[int, flo
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.strip().splitlines()[0])
+    parser = argparse.ArgumentParser(
+        prog="python -m bench replicas", description=__doc__.strip().splitlines()[0]
+    )
     parser.add_argument("--build", default="", help="the directory of a native build")
     parser.add_argument("--replicas", type=int, nargs="+", default=[0, 1, 2, 4])
     parser.add_argument("--streams", type=int, default=256, help="reads per server")
@@ -148,7 +149,3 @@ def main() -> int:
     share = costs[1] / costs[0]
     print(f"a read through one replica costs the leader {share:.2f} of a direct read")
     return share > GOAL
-
-
-if __name__ == "__main__":
-    sys.exit(main())

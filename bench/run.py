@@ -4,11 +4,11 @@ Benchmark kvd against etcd on the same machine.
 Run from the root of the project::
 
     make bench
-    .venv/bin/python bench/run.py --quick
-    .venv/bin/python bench/run.py --only put --rounds 5
-    .venv/bin/python bench/run.py --etcd /usr/bin --etcd /opt/etcd-3.5
-    .venv/bin/python bench/run.py --large
-    .venv/bin/python bench/run.py --sizing 0.5 2 4
+    .venv/bin/python -m bench run --quick
+    .venv/bin/python -m bench run --only put --rounds 5
+    .venv/bin/python -m bench run --etcd /usr/bin --etcd /opt/etcd-3.5
+    .venv/bin/python -m bench run --large
+    .venv/bin/python -m bench run --sizing 0.5 2 4
 
 Both servers run on the loopback interface and are loaded in alternating rounds, so
 background activity affects them about equally. They keep their data in ``--data-dir``,
@@ -35,15 +35,11 @@ from itertools import product
 from pathlib import Path
 
 import attrs
-import failover
-import large
-import secure
-import sizing
-import v3_loads
-from conditions import CpuTime, Machine, use_build
-from loads import KEYS, fan_out, load_keys, wrk
-from table import BenchFailed, BenchResult, Measurement, align_columns, table
 
+from bench import failover, large, secure, sizing, v3_loads
+from bench.conditions import CpuTime, Machine, use_build
+from bench.loads import KEYS, fan_out, load_keys, wrk
+from bench.table import BenchFailed, BenchResult, Measurement, align_columns, table
 from kvd.net.tls.generate import generate
 from kvd.testing import ServerFailed
 from tests.servers import (
@@ -488,7 +484,9 @@ def _restart(server: Server) -> Measurement:
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="benchmark kvd against etcd")
+    parser = argparse.ArgumentParser(
+        prog="python -m bench run", description="benchmark kvd against etcd"
+    )
     parser.add_argument("--quick", action="store_true", help="run a shorter benchmark")
     parser.add_argument(
         "--large", action="store_true", help="run only the million-key benchmark"
@@ -597,7 +595,3 @@ def main() -> int:
     for name, seconds in bench.longest_iterations.items():
         print(f"Longest event-loop iteration ({name}): under {seconds * 1e3:g} ms")
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -16,11 +16,11 @@ from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-import v3_loads
 from hpack import Decoder, Encoder
-from loads import TIMEOUT_SECONDS
-from table import BenchFailed, Measurement
 
+from bench import v3_loads
+from bench.loads import TIMEOUT_SECONDS
+from bench.table import BenchFailed, Measurement
 from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.net.http2 import frames
 from kvd.net.tls.generate import generate

@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import grpc
-from table import BenchFailed
-from v3_loads import V3Client, key_of
 
+from bench.table import BenchFailed
+from bench.v3_loads import V3Client, key_of
 from kvd.store.mvcc import messages as pb
 from tests.servers import Server
 

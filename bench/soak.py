@@ -5,7 +5,7 @@ Run from the root of the project::
 
     make soak
     MINUTES=5 make soak
-    .venv/bin/python bench/soak.py --minutes 5 --seed 7
+    .venv/bin/python -m bench soak --minutes 5 --seed 7
 
 Each round loads kvd for some minutes, and then etcd with the same load and fault. The
 first violation by kvd ends the run with exit status 1, and prints the details and the
@@ -23,7 +23,6 @@ import random
 import shutil
 import signal
 import statistics
-import sys
 import tempfile
 import time
 import traceback
@@ -31,17 +30,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from conditions import (
+from bench.conditions import (
     CpuTime,
     Machine,
     iteration_counts,
     longest_iteration,
     use_build,
 )
-from soak_checker import Violation
-from soak_load import ControlPlane
-from table import align_columns
-
+from bench.soak_checker import Violation
+from bench.soak_load import ControlPlane
+from bench.table import align_columns
 from kvd.testing import ServerFailed
 from tests.servers import (
     Implementation,
@@ -257,7 +255,8 @@ def log(text: str) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        description="run three members under load and inject faults"
+        prog="python -m bench soak",
+        description="run three members under load and inject faults",
     )
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
@@ -304,7 +303,3 @@ def main() -> int:
     else:
         shutil.rmtree(directory)
     return status
-
-
-if __name__ == "__main__":
-    sys.exit(main())

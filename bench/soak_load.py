@@ -18,14 +18,14 @@ from functools import partial
 from typing import Any, Final
 
 import grpc
-from soak_checker import (
+
+from bench.soak_checker import (
     GuardedKey,
     Violation,
     WatchChecker,
     check_range_result,
     record_of,
 )
-
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
 from tests.servers import HOST, Implementation, Server

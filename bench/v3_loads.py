@@ -15,9 +15,9 @@ from typing import Any, Self
 
 import grpc
 from hpack import Encoder
-from loads import TIMEOUT_SECONDS, VALUE, Clients
-from table import BenchFailed, Measurement
 
+from bench.loads import TIMEOUT_SECONDS, VALUE, Clients
+from bench.table import BenchFailed, Measurement
 from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.net.http2 import frames
 from kvd.store.mvcc import messages as pb

@@ -1,5 +1,6 @@
 # Every kvd option with its default value. Copy only the options that you change.
-# docs/configuration.rst explains how the file, the environment and flags combine.
+# docs/reference/configuration.rst explains how the file, the environment and flags
+# combine.
 
 # human-readable name of this member; must be unique in the cluster
 name: default

@@ -1,5 +1,5 @@
 # Prometheus alerting rules for kvd. Severity "page" needs immediate attention; "ticket"
-# can wait until working hours. docs/monitoring.rst explains each alert and what to do.
+# can wait until working hours. docs/operations/monitoring.rst explains each alert and what to do.
 groups:
   - name: kvd
     rules:

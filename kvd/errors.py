@@ -109,7 +109,7 @@ MISSING_DATA_ADVICE: Final = (
     ", but this member has no data. Check that data-dir is correct and mounted. If "
     "the data is lost, remove the member, add it again, and start it with "
     "initial-cluster-state: existing. Never start it from an older copy of its data "
-    "(docs/clusters.rst, Replacing a lost disk)"
+    "(docs/operations/cluster-setup.rst, Replacing a lost disk)"
 )
 """Advice for the operator of a member that has run before but now has no data."""
 

@@ -20,7 +20,7 @@ from tests.servers import missing_tools
 
 ROOT = Path(__file__).parent.parent
 DEPLOY = ROOT / "deploy"
-MONITORING = (ROOT / "docs" / "monitoring.rst").read_text(encoding="utf-8")
+MONITORING = (ROOT / "docs/operations/monitoring.rst").read_text(encoding="utf-8")
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
 IMAGE_ENVIRONMENT = dict(re.findall(r"(KVD_\w+)=(\S+)", DOCKERFILE))
 ALERTS = yaml.safe_load((DEPLOY / "alerts.yml").read_text(encoding="utf-8"))

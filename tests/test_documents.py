@@ -40,7 +40,8 @@ PLAIN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:/,=-]*")
 NO_OPTIONS = ("on-failure",)
 EXAMPLE_HEAD = """\
 # Every kvd option with its default value. Copy only the options that you change.
-# docs/configuration.rst explains how the file, the environment and flags combine.
+# docs/reference/configuration.rst explains how the file, the environment and flags
+# combine.
 """
 
 
@@ -206,7 +207,7 @@ def check(path: Path, expected: str) -> None:
 
 
 def test_the_configuration_page_lists_every_option_and_every_limit():
-    page = ROOT / "docs" / "configuration.rst"
+    page = ROOT / "docs/reference/configuration.rst"
     tables = {
         "options": options_table(),
         "options not honored": unhonored_table(),
@@ -218,14 +219,19 @@ def test_the_configuration_page_lists_every_option_and_every_limit():
 
 def test_monitoring_page_lists_every_metric():
     """tests/frontend/metrics/test_exposition.py checks that no others are served."""
-    page = ROOT / "docs" / "monitoring.rst"
+    page = ROOT / "docs/operations/monitoring.rst"
     tables = {"metrics": metrics_table()}
     check(page, with_tables(page.read_text(encoding="utf-8"), tables))
 
 
 @pytest.mark.parametrize(
     "name",
-    ["differences", "quickstart", "v2-api", "kvctl"],
+    [
+        "reference/differences",
+        "tutorials/quick-start",
+        "reference/v2-api",
+        "reference/kvctl",
+    ],
 )
 def test_docs_show_the_etcd_version_reported_to_clients(name):
     page = ROOT / "docs" / f"{name}.rst"
@@ -245,7 +251,7 @@ def test_docs_show_the_etcd_version_reported_to_clients(name):
 def test_readme_performance_claims_match_the_benchmark_page():
     readme = (ROOT / "README.rst").read_text(encoding="utf-8")
     claims = " ".join(readme.partition("**Performance.**")[2].split("\n\n")[0].split())
-    page = (ROOT / "docs" / "benchmark.rst").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/performance.rst").read_text(encoding="utf-8")
     # The first comparison on the page is the one with the newest etcd.
     _, version, section, *_ = re.split(r"compared with etcd (.+)\n-+\n", page)
     ratio = r"\d\.\d+(?: to \d\.\d+)?"
@@ -278,7 +284,7 @@ def test_relative_links_point_to_existing_files(name):
 
 @pytest.mark.parametrize("page", ["monitoring.rst", "tuning.rst"])
 def test_every_metric_mentioned_in_the_docs_exists(page):
-    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
+    text = (ROOT / "docs/operations" / page).read_text(encoding="utf-8")
     names = set(re.findall(r"\b(?:kvd|etcd|os_fd|process)_[a-z_]+", text))
     served = {item.name for item in (*ETCD, *OWN, *PROCESS)}
     assert {name.removesuffix("_bucket") for name in names} <= served | {
@@ -289,10 +295,10 @@ def test_every_metric_mentioned_in_the_docs_exists(page):
 
 
 @pytest.mark.parametrize(
-    "page", ["operating.rst", "clusters.rst", "tuning.rst", "proxy.rst"]
+    "page", ["running-a-member.rst", "cluster-setup.rst", "tuning.rst", "proxy.rst"]
 )
 def test_every_option_mentioned_in_the_docs_exists(page):
-    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
+    text = (ROOT / "docs/operations" / page).read_text(encoding="utf-8")
     known = {option.name for option in OPTIONS}
     words = re.findall(r"``([a-z]+(?:-[a-z]+)+)``", text)
     assert [word for word in words if word not in {*known, *NO_OPTIONS}] == []
@@ -300,7 +306,7 @@ def test_every_option_mentioned_in_the_docs_exists(page):
 
 
 def test_tuning_page_shows_the_actual_defaults():
-    text = (ROOT / "docs" / "tuning.rst").read_text(encoding="utf-8")
+    text = (ROOT / "docs/operations/tuning.rst").read_text(encoding="utf-8")
     defaults = {option.name: option.default_text for option in OPTIONS}
     output = re.findall(r"``([a-z-]+)`` +\(?(\d+|on)\b( MiB)?", text)
     assert len(output) > 6
@@ -310,7 +316,7 @@ def test_tuning_page_shows_the_actual_defaults():
 
 
 def test_v2_api_page_lists_every_error_code():
-    text = (ROOT / "docs" / "v2-api.rst").read_text(encoding="utf-8")
+    text = (ROOT / "docs/reference/v2-api.rst").read_text(encoding="utf-8")
     rows = re.findall(r"^(\d{3})  +(\d{3})  +(.*?)(?:  .*)?$", text, re.MULTILINE)
     # etcd also defines codes 301 and 400, but no server sends them.
     assert {int(code): (int(status), message) for code, status, message in rows} == {
@@ -374,7 +380,7 @@ def test_example_cluster_configs_are_consistent():
 
 
 def test_every_module_and_test_named_in_the_docs_exists():
-    pages = [*(ROOT / "docs").glob("*.rst"), *(ROOT / "docs/design").glob("*.rst")]
+    pages = (ROOT / "docs").rglob("*.rst")
     named = {
         (page.name, *found)
         for page in pages
@@ -390,7 +396,7 @@ def test_every_module_and_test_named_in_the_docs_exists():
 
 
 def test_every_deploy_file_named_in_the_docs_exists():
-    texts = [*(ROOT / "docs").glob("*.rst"), *(ROOT / "deploy").glob("*.*")]
+    texts = [*(ROOT / "docs").rglob("*.rst"), *(ROOT / "deploy").glob("*.*")]
     named = {
         name
         for text in texts

@@ -169,7 +169,7 @@ def test_every_module_listed_for_compilation_exists():
 
 
 def test_compiled_modules_have_no_slice_bounds_with_side_effects():
-    """mypyc may evaluate slice bounds twice (see ``docs/design/compiled.rst``)."""
+    """mypyc may evaluate slice bounds twice (see ``docs/design/native-build.rst``)."""
     harmless = (
         r"len|min|max|bisect_(left|right)|\w+\.(start|end)"
         r"|count_names_fitting_in_response"

@@ -20,7 +20,7 @@ OTHERS = {
 
 def quotes():
     """Return the literals in the first column of the troubleshooting tables."""
-    text = (ROOT / "docs" / "troubleshooting.rst").read_text(encoding="utf-8")
+    text = (ROOT / "docs/operations/troubleshooting.rst").read_text(encoding="utf-8")
     cells = re.findall(r"^   \* - (.*?)(?=^     - )", text, re.MULTILINE | re.DOTALL)
     return [
         " ".join(quote.split())
@@ -70,7 +70,7 @@ def test_doc_sections_cited_in_messages_exist():
     cited = {
         found
         for text in TEMPLATES
-        for found in re.findall(r"\((docs/\w+\.rst), ([^()]+)\)", text)
+        for found in re.findall(r"\((docs/[\w/-]+\.rst), ([^()]+)\)", text)
     }
     assert len(cited) > 6
     assert [(page, title) for page, title in cited if title not in titles(page)] == []

@@ -1,6 +1,6 @@
 # Member 1 of a cluster on the hosts kvd1, kvd2 and kvd3, with TLS.
 # Install this file as /etc/kvd/kvd.yml on kvd1.
-# docs/install.rst shows how to generate the certificates.
+# docs/operations/installation.rst shows how to generate the certificates.
 name: kvd1
 data-dir: /var/lib/kvd/data
 listen-client-urls: https://0.0.0.0:2379

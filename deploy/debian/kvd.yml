@@ -1,5 +1,5 @@
 # Configuration of the local kvd member. For all options, see kvd --help or
-# /usr/share/doc/kvd/docs/configuration.rst. To apply changes: systemctl restart kvd
+# /usr/share/doc/kvd/docs/reference/configuration.rst. To apply changes: systemctl restart kvd
 name: kvd
 data-dir: /var/lib/kvd/data
 
@@ -14,6 +14,6 @@ initial-cluster: kvd=http://127.0.0.1:2380
 initial-cluster-token: kvd
 initial-cluster-state: new
 
-# Continuous backup (docs/backup.rst). Put the credentials in /etc/kvd/backup.env.
+# Continuous backup (docs/operations/backup.rst). Put the credentials in /etc/kvd/backup.env.
 # backup-url: s3://BUCKET/PREFIX
 # backup-retention: 168h

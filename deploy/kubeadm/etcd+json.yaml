@@ -1,4 +1,4 @@
-# A kubeadm patch that runs kvd in the static pod of a stacked etcd (docs/kubernetes.rst).
+# A kubeadm patch that runs kvd in the static pod of a stacked etcd (docs/operations/kubernetes-datastore.rst).
 - op: replace
   path: /spec/containers/0/image
   value: registry.example.com/kvd:1.0.0

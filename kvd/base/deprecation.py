@@ -2,8 +2,8 @@
 Keeps the old names of renamed public classes, attributes and keyword arguments working.
 
 Each use of an old name emits a :class:`DeprecationWarning` that gives the new name.
-``docs/promises.rst`` lists them all. ``twisted.python.deprecate`` is not used because
-it can warn about a name but cannot forward it to another one.
+``docs/reference/stability.rst`` lists them all. ``twisted.python.deprecate`` is not
+used because it can warn about a name but cannot forward it to another one.
 """
 
 from __future__ import annotations

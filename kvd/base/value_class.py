@@ -10,8 +10,8 @@ class ValueClass:
     Adds equality, hashing, ``repr`` and ``_replace`` to a class with ``__slots__``.
 
     A subclass's ``__init__`` must take the slots in order. mypyc compiles such a class
-    to a native class (``docs/design/compiled.rst``), which costs a fifth as much as a
-    named tuple or an attrs class. In pure Python, all three cost about the same.
+    to a native class (``docs/design/native-build.rst``), which costs a fifth as much as
+    a named tuple or an attrs class. In pure Python, all three cost about the same.
     """
 
     __slots__: ClassVar[tuple[str, ...]] = ()

@@ -2,7 +2,7 @@
 Runs the Twisted client in a background thread, for the blocking and asyncio clients.
 
 Only that thread changes the state of Twisted objects. Other threads reach it through a
-:class:`Call`. ``docs/design/client-wrappers.rst`` explains the design.
+:class:`Call`. ``docs/design/blocking-and-asyncio-clients.rst`` explains the design.
 """
 
 # Relax mypy, because Twisted has no type annotations for Failure and its reactors.

@@ -60,8 +60,8 @@ _DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 _REPAIR_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
     "cluster from a backup if the other members have no quorum; without a recent "
-    "backup, kvd backup --salvage builds one from the intact data (docs/recovery.rst, "
-    "A corrupt data directory)"
+    "backup, kvd backup --salvage builds one from the intact data "
+    "(docs/operations/disaster-recovery.rst, A corrupt data directory)"
 )
 
 
@@ -415,7 +415,8 @@ class KvdService(PortService):
         self._log.critical(
             "{reason}; stopping this member permanently. Move its data directory "
             "{data} aside before adding the member again, and keep it until you are "
-            "sure that no data is missing (docs/recovery.rst, Split brain)",
+            "sure that no data is missing "
+            "(docs/operations/disaster-recovery.rst, Split brain)",
             reason=reason,
             data=storage_settings(self.config).data_dir,
         )
@@ -496,14 +497,14 @@ def _recovery_advice(error: BaseException, *, has_autopilot: bool) -> str:
             return (
                 ". No data is lost, because the other members have all of it. Move "
                 "this member's data directory aside and replace the member "
-                "(docs/recovery.rst, Inconsistent data)"
+                "(docs/operations/disaster-recovery.rst, Inconsistent data)"
             )
         case EntriesLost():
             return (
                 ". Do not restart it on this data directory. The other members have "
                 "all the data, so move the directory aside and replace the member "
-                "with kvctl member remove and kvctl member add (docs/clusters.rst, "
-                "Replacing a dead member)"
+                "with kvctl member remove and kvctl member add "
+                "(docs/operations/cluster-setup.rst, Replacing a dead member)"
             )
         case DataLost():
             return ""  # The message of DataLost already includes recovery advice.

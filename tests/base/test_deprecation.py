@@ -1,4 +1,6 @@
-"""Renamed public names keep working, warn, and are listed in docs/promises.rst."""
+"""
+Renamed public names keep working, warn, and are listed in docs/reference/stability.rst.
+"""
 
 import re
 from importlib import import_module
@@ -97,7 +99,7 @@ def test_embedded_member_accepts_the_deprecated_name_of_its_exit_callback():
 
 def test_compatibility_page_lists_exactly_the_deprecated_python_names():
     import_module("kvd.testing.process")
-    page = (Path(__file__).parents[2] / "docs/promises.rst").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/stability.rst").read_text()
     section = page.partition(".. _renamed-python-names:")[2].partition(".. _")[0]
     listed = re.findall(r"\* - .*\n +- ``(\w+)``\n +- ``(\w+)``", section)
     renamed = {(old.rpartition(".")[2], new) for old, new in RENAMED.items()}

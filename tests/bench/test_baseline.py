@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from baseline import Baseline, Comparison
+
+from bench.baseline import Baseline, Comparison
 
 BEFORE = {"GET": 100_000, "PUT": 300_000}
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import math
 
 import pytest
-from conditions import (
+
+from bench.conditions import (
     Build,
     CpuTime,
     Machine,

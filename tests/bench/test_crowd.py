@@ -3,8 +3,9 @@
 import asyncio
 
 import pytest
-from crowd_clients import RequestFailed
-from crowd_workloads import Crowd, Workload, watch
+
+from bench.crowd_clients import RequestFailed
+from bench.crowd_workloads import Crowd, Workload, watch
 
 
 def errors_of_watch(*steps: object) -> dict[str, int]:

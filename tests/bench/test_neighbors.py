@@ -4,7 +4,8 @@ from collections import Counter
 
 import attrs
 import pytest
-from neighbors import Result
+
+from bench.neighbors import Result
 
 HARMLESS = Result([0.01], Counter(), 0, 0, 0.05, 100 << 20, 356 << 20)
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from official import ETCD, Sample, Workload, read_summaries, table
-from table import BenchFailed
+
+from bench.official import ETCD, Sample, Workload, read_summaries, table
+from bench.table import BenchFailed
 
 
 def summary(rate, p99):

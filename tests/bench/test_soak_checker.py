@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from soak_checker import (
+
+from bench.soak_checker import (
     ABSENT,
     GuardedKey,
     Record,
@@ -12,7 +13,6 @@ from soak_checker import (
     check_range_result,
     record_of,
 )
-
 from kvd.store.mvcc import messages as pb
 
 KEY = b"/k"

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from table import BenchFailed, BenchResult, Measurement, read_wrk, table
+
+from bench.table import BenchFailed, BenchResult, Measurement, read_wrk, table
 
 WRK = """\
 Running 1s test @ http://127.0.0.1:40000

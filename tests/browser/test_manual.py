@@ -12,17 +12,17 @@ pytestmark = pytest.mark.slow
 
 DOCS = Path(__file__).parents[2] / "docs"
 FIRST_RESULTS = {
-    "throughput": "benchmark",
-    "latency": "benchmark",
-    "failover": "high-availability",
-    "high availability": "high-availability",
-    "quorum": "high-availability",
-    "RBAC": "authentication",
-    "mTLS": "tls",
-    "WAL": "tuning",
-    "fsync": "tuning",
-    "CPU": "tuning",
-    "Kubernetes": "helm",
+    "throughput": "reference/performance",
+    "latency": "reference/performance",
+    "failover": "operations/high-availability",
+    "high availability": "operations/high-availability",
+    "quorum": "operations/high-availability",
+    "RBAC": "operations/access-control",
+    "mTLS": "operations/tls",
+    "WAL": "operations/tuning",
+    "fsync": "operations/tuning",
+    "CPU": "operations/tuning",
+    "Kubernetes": "operations/helm",
 }
 
 

@@ -1,5 +1,5 @@
 """
-Takes the web UI screenshot for the README and ``docs/web.rst``.
+Takes the web UI screenshot for the README and ``docs/operations/web-ui.rst``.
 
 ``make picture`` regenerates it from a three-member cluster that runs for some minutes
 and loses its leader. Otherwise, the test only checks that a screenshot can be taken.
@@ -23,7 +23,7 @@ from playwright.sync_api import expect
 from tests.browser.palette import with_palette
 from tests.servers import Server
 
-PICTURE = Path(__file__).parents[2] / "docs" / "web.png"
+PICTURE = Path(__file__).parents[2] / "docs/operations/web-ui.png"
 REWRITE = os.environ.get("KVD_REWRITE") == "1"
 SECONDS = 240 if REWRITE else 2
 LEADER_FAILS_AT, LEADER_IS_BACK_AT = 90, 130

@@ -31,7 +31,8 @@ _TYPE = re.compile(r"# TYPE (\S+) (\S+)")
 _SAMPLE = re.compile(r"([a-z_]+)(?:\{(.*)\})? (\S+)")
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
 _PARTS = ("_bucket", "_sum", "_count")
-# etcd 3.4 lacks the first. The others are counters there (see docs/differences.rst).
+# etcd 3.4 lacks the first. The others are counters there (see
+# docs/reference/differences.rst).
 UNLIKE = {
     "etcd_server_request_duration_seconds",
     "etcd_server_health_success",

@@ -12,7 +12,9 @@ def follow_runbook(
     one: DocsRunner, two: DocsRunner, three: DocsRunner, *, has_archive: bool = False
 ) -> None:
     """Create the installation guide's users, and then run every procedure."""
-    client, replace, join, healthy, alone, *rest = steps("docs/recovery.rst")
+    client, replace, join, healthy, alone, *rest = steps(
+        "docs/operations/disaster-recovery.rst"
+    )
     aside, use_archive, use_nightly, restore, take_over, add, put_back, salvage = rest
 
     def rebuild() -> None:
@@ -24,7 +26,7 @@ def follow_runbook(
         one.do(healthy)
 
     one.do(client)
-    one.follow(steps("docs/install.rst", "Creating users"))
+    one.follow(steps("docs/operations/installation.rst", "Creating users"))
     one.type(
         [
             Line("kvctl put /app/limit 100", "OK\n"),

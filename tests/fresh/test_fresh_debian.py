@@ -155,7 +155,7 @@ def test_readme_commands_work_for_a_non_root_user_on_a_fresh_debian_system(newco
 def test_install_guide_works_as_root(newcomer, root):
     reader = newcomer("root")
     for chapter in ("Installing the Debian package", "Adding certificates"):
-        reader.follow(steps("docs/install.rst", chapter))
+        reader.follow(steps("docs/operations/installation.rst", chapter))
     # Run the systemd unit's command on a single machine.
     configuration = root / "etc/kvd/kvd.yml"
     text = configuration.read_text(encoding="utf-8")
@@ -312,7 +312,7 @@ def follow_migration_guide(reader: FreshInstallReader, number: int) -> None:
     )
     ways = [(old, new), (new, old)]
     for chapter in ("Migrating the data", "Back to etcd"):
-        for step in steps("docs/migrating.rst", chapter):
+        for step in steps("docs/operations/migrating.rst", chapter):
             if not isinstance(step, Commands) or "kvctl move" not in str(step):
                 reader.do(step)
                 continue

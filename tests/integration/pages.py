@@ -37,52 +37,64 @@ ROOT = Path(__file__).parent.parent.parent
 _LONG = "measures, for minutes"
 # Documented commands that no test runs, each with the reason.
 NOT_TYPED: dict[tuple[str, str], str] = {
-    ("docs/benchmark.rst", "make soak"): _LONG,
+    ("docs/reference/performance.rst", "make soak"): _LONG,
     (
-        "docs/benchmark.rst",
-        ".venv/bin/python bench/soak.py --minutes 5 --seed 7",
+        "docs/reference/performance.rst",
+        ".venv/bin/python -m bench soak --minutes 5 --seed 7",
     ): _LONG,
     (
-        "docs/clusters.rst",
+        "docs/operations/cluster-setup.rst",
         (
             "kvd --name infra0 --discovery-srv example.com "
             "--initial-advertise-peer-urls http://infra0.example.com:2380 ..."
         ),
     ): "example.com has no such records; test_namespaces.py has a name server",
     (
-        "docs/clusters.rst",
+        "docs/operations/cluster-setup.rst",
         (
             "etcdctl --endpoints http://10.0.0.9:2379 "
             "put /_etcd/registry/my-cluster-2/_config/size 3"
         ),
     ): "uses an example address",
     (
-        "docs/clusters.rst",
+        "docs/operations/cluster-setup.rst",
         (
             "kvd --discovery-endpoints http://10.0.0.9:2379 "
             "--discovery-token my-cluster-2 ..."
         ),
     ): "uses an example address",
-    ("docs/kubernetes.rst", "kvctl move --only 3 \\"): "needs a Kubernetes cluster",
     (
-        "docs/differences.rst",
+        "docs/operations/kubernetes-datastore.rst",
+        "kvctl move --only 3 \\",
+    ): "needs a Kubernetes cluster",
+    (
+        "docs/reference/differences.rst",
         (
             "etcdctl backup --data-dir etcd-1.etcd --backup-dir backup "
             "[--wal-dir W] [--backup-wal-dir BW]"
         ),
     ): "shows which flags there are",
-    ("docs/upgrades.rst", "kvctl cluster-health"): "after an upgrade by two packages",
-    ("docs/install.rst", "python3 -m venv /opt/kvd"): "as in the Dockerfile, which is",
     (
-        "docs/install.rst",
+        "docs/operations/upgrades.rst",
+        "kvctl cluster-health",
+    ): "after an upgrade by two packages",
+    (
+        "docs/operations/installation.rst",
+        "python3 -m venv /opt/kvd",
+    ): "as in the Dockerfile, which is",
+    (
+        "docs/operations/installation.rst",
         "/opt/kvd/bin/pip install .",
     ): "as in the Dockerfile, which is",
-    ("docs/benchmark.rst", "make bench"): _LONG,
-    ("docs/benchmark.rst", 'make bench ETCD="/usr/bin /opt/etcd-3.5"'): _LONG,
-    ("docs/benchmark.rst", "make bench LARGE=yes"): _LONG,
+    ("docs/reference/performance.rst", "make bench"): _LONG,
+    (
+        "docs/reference/performance.rst",
+        'make bench ETCD="/usr/bin /opt/etcd-3.5"',
+    ): _LONG,
+    ("docs/reference/performance.rst", "make bench LARGE=yes"): _LONG,
     **{
         (
-            "docs/benchmark.rst",
+            "docs/reference/performance.rst",
             f"make bench BENCHMARK=/opt/etcd/benchmark{flags}",
         ): _LONG
         for flags in (
@@ -92,20 +104,28 @@ NOT_TYPED: dict[tuple[str, str], str] = {
         )
     },
     (
-        "docs/read-replicas.rst",
+        "docs/operations/read-replicas.rst",
         "kvctl member add --read-replica replica-1 http://replica-1.example.com:2380",
     ): "uses an example address; test_learners.py runs it with a real one",
-    ("docs/benchmark.rst", "make bench-crowd"): _LONG,
-    ("docs/benchmark.rst", "make bench-crowd ONLY='watch grpc|failover'"): _LONG,
-    ("docs/benchmark.rst", "make bench-check"): _LONG,
-    ("docs/benchmark.rst", ".venv/bin/python bench/instructions.py --write"): _LONG,
-    ("docs/benchmark.rst", ".venv/bin/python bench/run.py --quick"): _LONG,
+    ("docs/reference/performance.rst", "make bench-crowd"): _LONG,
     (
-        "docs/benchmark.rst",
-        '.venv/bin/python bench/run.py --only "put, 64" --rounds 5',
+        "docs/reference/performance.rst",
+        "make bench-crowd ONLY='watch grpc|failover'",
     ): _LONG,
-    ("docs/benchmark.rst", ".venv/bin/python bench/run.py --subject etcd"): _LONG,
-    ("docs/benchmark.rst", ".venv/bin/python bench/auth.py --rounds 9"): _LONG,
+    ("docs/reference/performance.rst", "make bench-check"): _LONG,
+    (
+        "docs/reference/performance.rst",
+        ".venv/bin/python -m bench instructions --write",
+    ): _LONG,
+    ("docs/reference/performance.rst", ".venv/bin/python -m bench run --quick"): _LONG,
+    (
+        "docs/reference/performance.rst",
+        '.venv/bin/python -m bench run --only "put, 64" --rounds 5',
+    ): _LONG,
+    (
+        "docs/reference/performance.rst",
+        ".venv/bin/python -m bench run --subject etcd",
+    ): _LONG,
 }
 
 _COMMAND = re.compile(

@@ -1,4 +1,7 @@
-"""Runs every example in docs/client.rst and docs/recipes.rst, with the port changed."""
+"""
+Runs every example in docs/python/twisted-client.rst and docs/python/recipes.rst, with
+the port changed.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,8 @@ from tests.servers import Implementation, kill_all, single_member, start_all
 _BLOCK = re.compile(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", re.MULTILINE)
 EXAMPLES = [
     textwrap.dedent(item)
-    for page in ("client", "recipes")
-    for item in _BLOCK.findall((ROOT / f"docs/{page}.rst").read_text())
+    for page in ("twisted-client", "recipes")
+    for item in _BLOCK.findall((ROOT / f"docs/python/{page}.rst").read_text())
 ]
 EXPECTED_OUTPUT = {
     "KeyNotFound": "hello 60\n/greeting does not exist\n",

@@ -136,6 +136,9 @@ def test_docs_do_not_show_the_unsafe_locks_of_third_party_python_clients():
     untested = re.compile(r"\.lock\(|\betcd\w*\.Lock\(")
     with_locks = [page for page in pages if untested.search(page.read_text())]
     # These two pages show the lock of kvd's own client, which is tested above.
-    assert {page.name for page in with_locks} == {"README.rst", "client-wrappers.rst"}
+    assert {page.name for page in with_locks} == {
+        "README.rst",
+        "scripts-and-asyncio.rst",
+    }
     for page in with_locks:
         assert not re.search(r"(import|from) (etcd3|aetcd)", page.read_text())

@@ -1,4 +1,4 @@
-"""Runs the programs in docs/examples as separate processes."""
+"""Runs the programs in docs/python/examples as separate processes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.servers import (
     start_all,
 )
 
-EXAMPLES = ROOT / "docs" / "examples"
+EXAMPLES = ROOT / "docs/python/examples"
 # The leadership TTL and the part reserved for stopping. Both allow for a one-second
 # scheduling delay on a loaded machine.
 TTL = 6

@@ -1,5 +1,6 @@
 """
-Tests HAProxy and nginx in front of three members, per ``docs/load-balancers.rst``.
+Tests HAProxy and nginx in front of three members, per
+``docs/operations/load-balancing.rst``.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from tests.integration.pages import File, Line, steps
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, missing_tools
 
-PAGE = "docs/load-balancers.rst"
+PAGE = "docs/operations/load-balancing.rst"
 HAPROXY, NGINX, NGINX_GRPC = "2379", "42380", "42379"
 
 

@@ -1,4 +1,4 @@
-"""Runs the commands of "Changing the members" in docs/clusters.rst."""
+"""Runs the commands of "Changing the members" in docs/operations/cluster-setup.rst."""
 
 from __future__ import annotations
 
@@ -29,7 +29,9 @@ def is_healthy(port: str) -> bool:
 
 def test_documented_membership_changes_work(reader):
     needs_clients()
-    chapter = Chapter(reader, "docs/clusters.rst", "Changing the members")
+    chapter = Chapter(
+        reader, "docs/operations/cluster-setup.rst", "Changing the members"
+    )
     one, two, three = reader.three()
     chapter.type("member list")
 

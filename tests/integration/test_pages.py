@@ -26,37 +26,50 @@ DOCS = ROOT / "docs"
 # The (page, chapter) pairs that are run from start to finish. "" means the whole page.
 FOLLOWED = (
     ("README.rst", ""),
-    ("docs/quickstart.rst", ""),
-    ("docs/tutorial-discovery.rst", ""),
-    ("docs/tutorial-locks.rst", ""),
-    ("docs/tutorial-queue.rst", ""),
-    ("docs/tutorial-configuration.rst", ""),
-    ("docs/v2-api.rst", ""),
-    ("docs/v3.rst", ""),
-    ("docs/operating.rst", ""),
-    ("docs/clusters.rst", "Starting a new cluster"),
-    ("docs/high-availability.rst", ""),
-    ("docs/upgrades.rst", ""),
-    ("docs/backup.rst", ""),
-    ("docs/authentication.rst", ""),
-    ("docs/tls.rst", ""),
-    ("docs/kvctl.rst", ""),
-    ("docs/monitoring.rst", ""),
-    ("docs/proxy.rst", ""),
-    ("docs/migrating.rst", ""),
-    ("docs/embedding.rst", ""),
-    ("docs/client-wrappers.rst", ""),
-    ("docs/recipes.rst", "Sharing a lock with Go and etcdctl"),
+    ("docs/tutorials/quick-start.rst", ""),
+    ("docs/tutorials/service-discovery.rst", ""),
+    ("docs/tutorials/distributed-locks.rst", ""),
+    ("docs/tutorials/job-queues.rst", ""),
+    ("docs/tutorials/live-configuration.rst", ""),
+    ("docs/reference/v2-api.rst", ""),
+    ("docs/reference/v3-api.rst", ""),
+    ("docs/operations/running-a-member.rst", ""),
+    ("docs/operations/cluster-setup.rst", "Starting a new cluster"),
+    ("docs/operations/high-availability.rst", ""),
+    ("docs/operations/upgrades.rst", ""),
+    ("docs/operations/backup.rst", ""),
+    ("docs/operations/access-control.rst", ""),
+    ("docs/operations/tls.rst", ""),
+    ("docs/reference/kvctl.rst", ""),
+    ("docs/operations/monitoring.rst", ""),
+    ("docs/operations/proxy.rst", ""),
+    ("docs/operations/migrating.rst", ""),
+    ("docs/python/embedding.rst", ""),
+    ("docs/python/scripts-and-asyncio.rst", ""),
+    ("docs/python/recipes.rst", "Sharing a lock with Go and etcdctl"),
 )
 # Chapters that other tests run, with additional checks.
 ELSEWHERE = (
-    ("docs/clusters.rst", "Changing the members"),  # test_membership_docs.py
-    ("docs/clusters.rst", "Moving a member to another host"),  # test_recovery.py
-    ("docs/recovery.rst", ""),  # test_runbook.py and tests/fresh
-    ("docs/load-balancers.rst", ""),  # test_load_balancers.py
-    ("docs/install.rst", ""),  # tests/fresh
+    (
+        "docs/operations/cluster-setup.rst",
+        "Changing the members",
+    ),  # test_membership_docs.py
+    (
+        "docs/operations/cluster-setup.rst",
+        "Moving a member to another host",
+    ),  # test_recovery.py
+    ("docs/operations/disaster-recovery.rst", ""),  # test_runbook.py and tests/fresh
+    ("docs/operations/load-balancing.rst", ""),  # test_load_balancers.py
+    ("docs/operations/installation.rst", ""),  # tests/fresh
 )
-PAGES = ("README.rst", *(f"docs/{each.name}" for each in sorted(DOCS.glob("*.rst"))))
+PAGES = (
+    "README.rst",
+    *(
+        str(page.relative_to(ROOT))
+        for page in sorted(DOCS.rglob("*.rst"))
+        if page.parent.name != "design"
+    ),
+)
 
 
 def test_backslash_continues_a_command_line_in_a_documented_shell_session():
@@ -157,7 +170,7 @@ def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
     needs_clients()
     reader.environment["PATH"] = f"{newer_etcd}:{reader.environment['PATH']}"
     reader.terminal.type(f"PATH={newer_etcd}:$PATH")
-    reader.follow(steps("docs/migrating.rst"))
+    reader.follow(steps("docs/operations/migrating.rst"))
     reader.type(
         [Line("curl -s http://127.0.0.1:2379/version", '{"etcdserver":"3.5...\n')]
     )
@@ -167,7 +180,7 @@ def test_authentication_guide_works_with_etcdctl_instead_of_kvctl(reader):
     needs_clients()
     patient = "etcdctl --timeout 60s"  # the default is 1 s
     replaced = 0
-    for step in steps("docs/authentication.rst"):
+    for step in steps("docs/operations/access-control.rst"):
         if step.chapter == "Using both APIs":  # etcdctl has no "check" for v2
             break
         if isinstance(step, Commands):

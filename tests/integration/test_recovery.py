@@ -166,7 +166,9 @@ def test_backup_flags_and_exit_statuses_match_etcdctl(
 
 
 def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
-    page = Chapter(operator, "docs/clusters.rst", "Moving a member to another host")
+    page = Chapter(
+        operator, "docs/operations/cluster-setup.rst", "Moving a member to another host"
+    )
     run(operator, "export KVCTL_ENDPOINTS=http://127.0.0.1:12379")
     operator.three()
     put = operator.fetch

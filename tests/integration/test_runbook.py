@@ -84,7 +84,7 @@ def test_disaster_recovery_guide_works_with_v3_auth_enabled_and_the_v2_api_disab
             ports = hosts[0].ports if hosts else None
             hosts.append(LoopbackHost(tmp_path / f"host{number}", number, ports))
             stack.callback(hosts[-1].kill)
-        hosts[0].do(steps("docs/install.rst", "Adding certificates")[0])
+        hosts[0].do(steps("docs/operations/installation.rst", "Adding certificates")[0])
         for host in hosts:
             host.install(hosts[0].directory / "certificates")
             host.type([Line("systemctl start --no-block kvd")])

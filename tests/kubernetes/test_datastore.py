@@ -1,4 +1,7 @@
-"""kvd as the store of the Kubernetes API server, as docs/kubernetes.rst sets it up."""
+"""
+kvd as the store of the Kubernetes API server, as
+docs/operations/kubernetes-datastore.rst sets it up.
+"""
 
 import json
 from contextlib import closing

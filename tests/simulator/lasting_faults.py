@@ -1,4 +1,7 @@
-"""Checks the availability guarantees of ``docs/operating.rst`` during faults."""
+"""
+Checks the availability guarantees of ``docs/operations/running-a-member.rst`` during
+faults.
+"""
 
 from __future__ import annotations
 

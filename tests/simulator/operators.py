@@ -211,7 +211,7 @@ class Operator:
         Restart a joining member that mistook the forced member for its cluster.
 
         The forced member is removed from its ``initial-cluster``
-        (``docs/recovery.rst``, Split brain).
+        (``docs/operations/disaster-recovery.rst``, Split brain).
         """
         known = run.known_at_join & self._cluster.machines.keys()
         if known != {forced.member_id} or _has_data(run):

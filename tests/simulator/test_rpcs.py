@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import succeed
 
 from kvd.errors import PeerError
-from tests.simulation.world import World
+from tests.simulator.scenarios.world import World
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Runs the examples in ``docs/testing.rst`` with pytest, trial and unittest."""
+"""Runs the examples in ``docs/python/testing.rst`` with pytest, trial and unittest."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).parents[2] / "docs/testing.rst"
+PAGE = Path(__file__).parents[2] / "docs/python/testing.rst"
 _BLOCK = re.compile(
     r"^\.\. code-block:: python\n   :caption: (\S+)\n\n((?:   .*\n|\n)+)", re.MULTILINE
 )

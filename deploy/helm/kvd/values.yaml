@@ -1,4 +1,4 @@
-# docs/helm.rst explains how to use these values.
+# docs/operations/helm.rst explains how to use these values.
 
 # The number of voting members: 1, 3, 5 or 7. Change it with helm upgrade, not with
 # kubectl scale. An upgrade can remove two members at a time, down to three.
@@ -22,7 +22,7 @@ imagePullSecrets: []
 # and the termination grace period grow with it.
 electionTimeout: 1000
 
-# More kvd options, by their names in docs/configuration.rst. They override the options
+# More kvd options, by their names in docs/reference/configuration.rst. They override the options
 # that the chart sets.
 config:
   enable-v2: false

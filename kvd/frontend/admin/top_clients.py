@@ -50,7 +50,8 @@ class TopClients:
 
     def report(self) -> Generator[None, None, Row]:
         """
-        Build the client usage report incrementally; see ``docs/monitoring.rst``.
+        Build the client usage report incrementally; see
+        ``docs/operations/monitoring.rst``.
 
         While one report is being built, other callers get the previous one, so that
         concurrent requests do not each allocate a copy of all clients' counters.

@@ -91,7 +91,8 @@ def _check_majority(
             "start the missing members; writes fail until a quorum is back. Only if "
             "their data is permanently lost, restart the most up-to-date member on "
             "its own data directory with --force-new-cluster, which keeps newer "
-            "writes than a backup would (docs/recovery.rst, Majority failure)",
+            "writes than a backup would "
+            "(docs/operations/disaster-recovery.rst, Majority failure)",
         )
     elif len(healthy) < len(voters):
         left = len(healthy) - quorum
@@ -102,7 +103,7 @@ def _check_majority(
             "quorum",
             f"{message}; {more}{if_all}",
             "restart the missing members; replace one only if its data is lost "
-            "(docs/clusters.rst, Replacing a dead member)",
+            "(docs/operations/cluster-setup.rst, Replacing a dead member)",
         )
     else:
         yield ok("quorum", message)
@@ -274,8 +275,8 @@ def _check_data_consistency(
             "state",
             f"the data of {' and '.join(sorted(wrong))} has diverged from the majority",
             "the other members have all the data: move the diverged member's data "
-            "directory aside and replace the member (docs/recovery.rst, "
-            "Inconsistent data)",
+            "directory aside and replace the member "
+            "(docs/operations/disaster-recovery.rst, Inconsistent data)",
         )
     elif odd:
         both = sorted(names.get(id_, id_) for id_ in odd)
@@ -284,5 +285,6 @@ def _check_data_consistency(
             f"the members' data has diverged ({', '.join(both)}), and no majority "
             "agrees on which copy is correct",
             "export the keys from each member, compare them, and replace the "
-            "incorrect member (docs/recovery.rst, Inconsistent data)",
+            "incorrect member "
+            "(docs/operations/disaster-recovery.rst, Inconsistent data)",
         )

@@ -56,7 +56,8 @@ def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
         "quorum",
         "if the missing members' data is permanently lost",
         "do not start them with empty data directories. Follow the "
-        "--force-new-cluster procedure (docs/recovery.rst, Majority failure)",
+        "--force-new-cluster procedure "
+        "(docs/operations/disaster-recovery.rst, Majority failure)",
     )
 
 

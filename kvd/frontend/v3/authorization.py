@@ -1,4 +1,7 @@
-"""Authenticates v3 calls and checks their permissions (``docs/design/v3-auth.rst``)."""
+"""
+Authenticates v3 calls and checks their permissions
+(``docs/design/v3-authentication.rst``).
+"""
 
 from __future__ import annotations
 

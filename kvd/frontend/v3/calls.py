@@ -63,7 +63,7 @@ _UNIT_SECONDS: Final = {
 def parse_grpc_timeout(value: bytes) -> float | None:
     """Parse a ``grpc-timeout`` header into seconds, or return None if it is invalid."""
     # This avoids a regular expression, which measured slower on a mostly idle server
-    # (docs/design/compiled.rst).
+    # (docs/design/native-build.rst).
     if not 1 <= len(value) - 1 <= _TIMEOUT_DIGITS_MAX:
         return None
     number = 0

@@ -178,7 +178,8 @@ class CorruptionCheck:
             _log.error(
                 "the data of member {member_id:x} at Raft index {index} differs from "
                 "the majority's; if a second check confirms this, that member will "
-                "stop and must be replaced (docs/recovery.rst, Inconsistent data)",
+                "stop and must be replaced "
+                "(docs/operations/disaster-recovery.rst, Inconsistent data)",
                 member_id=member_id,
                 index=self.index,
             )
@@ -190,7 +191,8 @@ class CorruptionCheck:
         if not self._finished and not self._majority and len(set(reports)) > 1:
             _log.error(
                 "the members' data differs at Raft index {index}, and no majority "
-                "agrees on one version (docs/recovery.rst, Inconsistent data)",
+                "agrees on one version "
+                "(docs/operations/disaster-recovery.rst, Inconsistent data)",
                 index=self.index,
             )
         self._finished = True

@@ -138,7 +138,7 @@ class Housekeeping:
             _log.info(
                 "the cluster is now at feature level {reached}; members can no longer "
                 "be downgraded to a release that does not support it "
-                "(docs/upgrades.rst, Upgrades and downgrades)",
+                "(docs/operations/upgrades.rst, Upgrades and downgrades)",
                 reached=level,
             )
 
@@ -174,7 +174,7 @@ class Housekeeping:
             _log.warn(
                 "this member {verb} a read replica, despite its read-replica option; "
                 "to change its role, remove it and add it again with an empty data "
-                "directory (docs/read-replicas.rst)",
+                "directory (docs/operations/read-replicas.rst)",
                 verb="is" if is_replica else "is not",
             )
         self._published()

@@ -127,7 +127,8 @@ class MembershipTracker:
             "no quorum: {here} of {voters} voting members are reachable, but {needed} "
             "are needed to elect a leader. Start {missing}. Only if their disks are "
             "permanently lost, restart the most up-to-date member on its own data "
-            "directory with --force-new-cluster (docs/recovery.rst, Majority failure)",
+            "directory with --force-new-cluster "
+            "(docs/operations/disaster-recovery.rst, Majority failure)",
             here=len(voters) - len(missing),
             voters=len(voters),
             needed=needed,
@@ -193,7 +194,7 @@ class MembershipTracker:
                 "removed, but this cluster still has a leader. Two clusters share one "
                 "ID, which force-new-cluster can cause. Stop {member_id:x}, move its "
                 "data directory aside, then remove it from this cluster and add it "
-                "again (docs/recovery.rst, Split brain)",
+                "again (docs/operations/disaster-recovery.rst, Split brain)",
                 member_id=member_id,
             )
         else:
@@ -202,7 +203,7 @@ class MembershipTracker:
                 "cluster; {others} of {voters} voting members have not confirmed "
                 "this, and there is no leader. If the cluster is running without this "
                 "member, stop it and move its data directory aside "
-                "(docs/recovery.rst, Split brain)",
+                "(docs/operations/disaster-recovery.rst, Split brain)",
                 member_id=member_id,
                 others=others,
                 voters=voters,

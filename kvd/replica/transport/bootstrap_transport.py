@@ -31,7 +31,8 @@ _DATA_LOST_ADVICE: Final = {
     RejectionCode.BOOTSTRAPPED: MISSING_DATA_ADVICE,
     RejectionCode.REMOVED: (
         "; add the member again if you have not yet done so, then start it with "
-        "initial-cluster-state: existing (docs/clusters.rst, Replacing a dead member)"
+        "initial-cluster-state: existing "
+        "(docs/operations/cluster-setup.rst, Replacing a dead member)"
     ),
 }
 

@@ -201,7 +201,7 @@ class Autopilot:
                 if leaders:
                     missing = (
                         f"{leaders[0].record.name} leads a different cluster "
-                        "(docs/recovery.rst, Split brain)"
+                        "(docs/operations/disaster-recovery.rst, Split brain)"
                     )
                 return f"the data is unusable ({why}), and {missing}"
             if reported_at - leaderless_at < seconds:

@@ -27,7 +27,7 @@ def describe_missing_leader(survey: SurveyResult) -> str:
     return (
         f"no leader has responded ({'; '.join(survey.problems) or 'all peers have'}). "
         "If the cluster has lost its quorum, start the missing members or follow "
-        "docs/recovery.rst, Majority failure"
+        "docs/operations/disaster-recovery.rst, Majority failure"
     )
 
 
@@ -181,7 +181,7 @@ class NewMemberStartup:
             )
             return (
                 f"the peers belong to different clusters: {clusters} "
-                "(docs/recovery.rst, Split brain)"
+                "(docs/operations/disaster-recovery.rst, Split brain)"
             )
         # The leader may have added and removed this process while it was unreachable,
         # and a removed ID is never admitted again.

@@ -124,7 +124,7 @@ class MembershipManager:
                     f"{components.identity.cluster_id:x}, but {report.record.name} "
                     f"leads cluster {report.cluster_id:x}. To join that cluster, move "
                     "this member's data directory away and restart it "
-                    "(docs/recovery.rst, Split brain)"
+                    "(docs/operations/disaster-recovery.rst, Split brain)"
                 )
             elif report.has_removed_caller and (self.is_removed or is_leaderless):
                 # Discard this member's data only if a leader confirms that the member

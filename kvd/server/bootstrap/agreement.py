@@ -43,7 +43,7 @@ LOG_INTERVAL_SECONDS: Final = 10.0
 _MISSING_MEMBER_ADVICE: Final = (
     ". To start without a member, remove it from initial-cluster on all members and "
     "add it later. If the cluster has run before, this member's data is lost or not "
-    "mounted (docs/clusters.rst, Replacing a lost disk)"
+    "mounted (docs/operations/cluster-setup.rst, Replacing a lost disk)"
 )
 
 

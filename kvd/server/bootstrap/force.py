@@ -31,7 +31,7 @@ from kvd.store.membership.members import MemberRecord
 _READ_BYTES: Final = 1 << 20
 _BACKUP_ADVICE: Final = (
     "; back up its data directory with kvd backup and restore that backup instead "
-    "(docs/backup.rst, Copying a member's data)"
+    "(docs/operations/backup.rst, Copying a member's data)"
 )
 _log = Logger()
 
@@ -42,7 +42,7 @@ def describe_unrestored_backup(config: Config, member: Identity) -> str:
         f"data-dir {storage_settings(config).data_dir}: this is a backup of member "
         f"{member.member_id:x} of cluster {member.cluster_id:x} and cannot rejoin "
         "that cluster; to restore it, pass it to kvd restore "
-        "(docs/recovery.rst, Restoring a cluster)"
+        "(docs/operations/disaster-recovery.rst, Restoring a cluster)"
     )
 
 
@@ -206,7 +206,8 @@ def _log_new_membership(
     (record,) = cluster.members()
     _log.warn(
         "{cause}: the only member is now {name} (ID {member_id:x}) at {urls}; "
-        "{advice}add the other members (docs/recovery.rst, Restoring a cluster)",
+        "{advice}add the other members "
+        "(docs/operations/disaster-recovery.rst, Restoring a cluster)",
         cause=cause,
         name=names[record.member_id],
         member_id=record.member_id,

@@ -1,7 +1,7 @@
 """
 Estimates the highest revision that the clients of a lost cluster may have seen.
 
-See ``docs/design/revision-bump.rst``.
+See ``docs/design/revisions-after-restore.rst``.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ from kvd.server.options.values import (
 _COUNT_MAX: Final = 1_000_000_000
 _HOUR: Final = 3_600_000
 
-# Keep the options in the same order as in Config and docs/configuration.rst.
+# Keep the options in the same order as in Config and docs/reference/configuration.rst.
 OPTIONS: Final = (
     Option(
         "name",

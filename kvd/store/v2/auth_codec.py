@@ -1,4 +1,6 @@
-"""JSON encoding of v2 auth requests and snapshots (``docs/design/auth.rst``)."""
+"""
+JSON encoding of v2 auth requests and snapshots (``docs/design/v2-authentication.rst``).
+"""
 
 from __future__ import annotations
 

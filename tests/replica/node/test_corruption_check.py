@@ -70,7 +70,10 @@ def test_corrupt_member_stops_after_a_second_checksum_mismatch(role, log_lines):
     (error,) = corrupt.fatal
     assert isinstance(error, StateDiverged)
     assert "2 of 3 voting members agree on a different checksum" in str(error)
-    assert corrupt.disk.quarantined == f"{error} (docs/recovery.rst, Inconsistent data)"
+    assert (
+        corrupt.disk.quarantined
+        == f"{error} (docs/operations/disaster-recovery.rst, Inconsistent data)"
+    )
     reported = "\n".join(errors(log_lines))
     assert (
         "is corrupt: 2 of 3 voting members agree on a different checksum; repeating "

@@ -321,7 +321,7 @@ def test_lost_quorum_is_logged_with_recovery_advice():
     assert "Start m2 at http://peer-2:2380, m3 at http://peer-3:2380." in line
     assert line.endswith(
         "restart the most up-to-date member on its own data directory with "
-        "--force-new-cluster (docs/recovery.rst, Majority failure)"
+        "--force-new-cluster (docs/operations/disaster-recovery.rst, Majority failure)"
     )
     assert len(no_quorum_warnings(world, REPEAT_TICKS)) == 1
     second.start()

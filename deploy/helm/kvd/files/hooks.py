@@ -179,7 +179,8 @@ def preflight(target: Target) -> None:
         return
     if problem := change_problem(target, pods):
         sys.exit(
-            f"Nothing was changed: {problem}. See docs/helm.rst, Rejected changes, for "
+            f"Nothing was changed: {problem}. See "
+            "docs/operations/helm.rst, Rejected changes, for "
             "how to skip this check, and how to clear the status pending-rollback."
         )
 

@@ -130,7 +130,7 @@ restore-from: {{ quote . }}
 {{- end }}
 {{- end }}
 {{- if has "force-new-cluster" $given }}
-{{- fail "remove force-new-cluster, which would make each pod form its own cluster (docs/helm.rst, Recover from a lost quorum)" }}
+{{- fail "remove force-new-cluster, which would make each pod form its own cluster (docs/operations/helm.rst, Recover from a lost quorum)" }}
 {{- end }}
 {{- range list "name" "data-dir" "cluster-size" "read-replica" "listen-peer-urls" "initial-advertise-peer-urls" }}
 {{- if has . $given }}

@@ -100,7 +100,8 @@ _NO_QUORUM_HINT: Final = (
     "the endpoint accepted the connection but did not respond. A member that starts "
     "without a quorum does not serve clients, so start the other members. Only if "
     "their data is permanently lost, restart the most up-to-date member on its own "
-    "data directory with --force-new-cluster (docs/recovery.rst, Majority failure)"
+    "data directory with --force-new-cluster "
+    "(docs/operations/disaster-recovery.rst, Majority failure)"
 )
 
 

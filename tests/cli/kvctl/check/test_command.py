@@ -59,7 +59,9 @@ def test_check_gives_advice_about_lost_quorum_for_an_unresponsive_endpoint():
         _, findings = run_check("--endpoints", url, "--timeout", "0.2s", "check")
     (reported,) = findings
     assert reported["message"].endswith("exceeded header timeout")
-    assert "docs/recovery.rst, Majority failure" in reported["advice"]
+    assert (
+        "docs/operations/disaster-recovery.rst, Majority failure" in reported["advice"]
+    )
 
 
 def test_check_reports_no_certificate_problem_for_an_unreachable_https_member():

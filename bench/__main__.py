@@ -1,0 +1,37 @@
+"""The command ``python -m bench NAME``, which runs one benchmark."""
+
+import argparse
+import sys
+from importlib import import_module
+
+# Each name is a module with a function ``main()`` that returns an exit status.
+BENCHMARKS = {
+    "run": "throughput, latency, failover and sizing, compared with etcd",
+    "official": "the workloads of etcd's own benchmark tool",
+    "instructions": "instructions per request, compared with the baseline",
+    "crowd": "thousands of well-behaved clients",
+    "neighbors": "an ordinary client during each known attack",
+    "replicas": "the leader's CPU time with read replicas",
+    "wrappers": "the CPU time that the blocking and asyncio clients add",
+    "soak": "three members under load and faults, for an hour",
+}
+
+
+def main() -> int:
+    listing = (f"  {name:14}{summary}" for name, summary in BENCHMARKS.items())
+    parser = argparse.ArgumentParser(
+        prog="python -m bench",
+        usage="%(prog)s NAME [OPTION ...]",
+        epilog="\n".join(["benchmarks:", *listing]),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument(
+        "name", metavar="NAME", choices=BENCHMARKS, help="NAME --help lists its options"
+    )
+    name = parser.parse_args(sys.argv[1:2] or ["--help"]).name
+    del sys.argv[1]
+    return import_module(f"bench.{name}").main()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,317 @@
+"""Simulated members with leases, their clients, and a checker for lease guarantees."""
+
+from functools import partial
+from random import Random
+
+from kvd.frontend.v3.calls import Caller
+from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
+from kvd.frontend.v3.leases import Leases
+from kvd.frontend.v3.quota import Quota
+from kvd.raft.messages import EntryKind
+from kvd.replica.apply.applier import Applier
+from kvd.replica.apply.request import decode_request
+from kvd.replica.node.node import Node
+from kvd.store.mvcc.messages import (
+    LeaseGrantRequest,
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+    Request,
+)
+from kvd.store.mvcc.results import ApplyResult
+from tests.service_context import service_context
+from tests.simulator.member import Factories
+from tests.simulator.scenarios.world import World
+
+NAME = "etcdserverpb.Lease"
+SERVICE = f"/{NAME}/"
+LATE_SECONDS = 12.0
+"""The longest that a lease may outlive its TTL after all faults are reverted."""
+
+
+class LeaseViolation(AssertionError):
+    """A lease expired too early, or was reported alive after it was revoked."""
+
+
+class LeaseChecker:
+    """
+    Tracks until when each lease is guaranteed, and when it was revoked.
+
+    Both use the timeline's time. A guarantee counts from when the client sent its
+    request.
+    """
+
+    def __init__(self, timeline):
+        self.timeline = timeline
+        self.until, self.ended = {}, {}
+        self.broken = []
+        self.kept = 0
+
+    def promise(self, lease_id, *, requested, ttl):
+        self.kept += 1
+        self.until[lease_id] = max(requested + ttl, self.until.get(lease_id, 0.0))
+        self._check(lease_id)
+
+    def gone(self, lease_id, *, requested):
+        """Record that a client was told that its lease does not exist."""
+        if lease_id in self.until and lease_id not in self.ended:
+            self.broken.append(
+                f"lease {lease_id} is alive, and was said to be gone, "
+                f"asked at {requested:.3f}"
+            )
+
+    def alive(self, lease_id, *, requested):
+        """Record that a client was told that its lease is alive."""
+        if self.ended.get(lease_id, requested) < requested:
+            self.broken.append(
+                f"lease {lease_id} ended at {self.ended[lease_id]:.3f}, and was said to"
+                f" be alive, asked at {requested:.3f}"
+            )
+
+    def end(self, lease_id):
+        """Record the first time that any member applied a lease's revocation."""
+        if lease_id not in self.ended:
+            self.ended[lease_id] = self.timeline.now
+            self._check(lease_id)
+
+    def _check(self, lease_id):
+        until, ended = self.until.get(lease_id, 0.0), self.ended.get(lease_id)
+        if ended is not None and ended < until:
+            self.broken.append(
+                f"lease {lease_id} ended at {ended:.3f}, promised until {until:.3f}"
+            )
+
+
+class Outlet:
+    is_blocked = False
+
+    def __init__(self, ended):
+        self.responses, self._ended = [], ended
+
+    def send(self, response):
+        self.responses.append(LeaseKeepAliveResponse.FromString(response))
+
+    def end(self, rejection=None):
+        self._ended(self.responses, rejection)
+
+
+class LeaseWorld(World):
+    """
+    A simulated cluster in which each member process runs the Lease service.
+
+    :param service: the service class, which mutation tests replace.
+    """
+
+    def __init__(self, members=3, *, service=Leases, checkpoints=False, **options):
+        self.services, self.stores = {}, {}
+        self._service = service
+        self._checkpoints = checkpoints
+        self.random = Random(f"leases {options.get('seed')}")
+        factories = Factories(applier=self._applier, node=self._node)
+        super().__init__(members, factories=factories, **options)
+        self.promises = LeaseChecker(self.timeline)
+        self._first_applied = self.cluster.first_applied
+        self.cluster.first_applied = self._applied
+
+    def _applied(self, entry, value):
+        """Record lease revocations when the first member applies them."""
+        self._first_applied(entry, value)
+        if entry.kind is EntryKind.NORMAL and isinstance(value, ApplyResult):
+            request = Request.FromString(decode_request(entry.data).body)
+            if request.HasField("lease_revoke"):
+                self.promises.end(request.lease_revoke.ID)
+
+    def _applier(self, machines, cluster):
+        (self._store,) = [machine for machine in machines if machine.name == "v3"]
+        return Applier(machines, cluster)
+
+    def _node(self, context, **options):
+        node, clock = Node(context, **options), context.clock
+        of_services = service_context(
+            node,
+            self._store,
+            clock,
+            parts={
+                "after_reading": context.after_reading,
+                "randbelow": self.random.randrange,
+            },
+            election_timeout=500,
+            experimental_enable_lease_checkpoint=self._checkpoints,
+        )
+        quota = Quota(of_services)
+        service = self._service(of_services, quota, lambda _caller, _request: None)
+        service.start()
+        self.services[node.member_id] = service
+        self.stores[node.member_id] = self._store
+        return node
+
+    # -- calls ---------------------------------------------------------------
+
+    def call(self, run, method, request):
+        """
+        Call a Lease method, and return a list that will hold the response or error.
+        """
+        rpc = coroutine_rpcs(NAME, self.services[run.member_id])[SERVICE + method]
+        results = self.submit(run, lambda _: rpc.unary(Caller(), request))
+
+        class Decoded(list):
+            def __init__(self):
+                self.raw = results
+
+            def __bool__(self):
+                return bool(results)
+
+            def __getitem__(self, at):
+                response = results[at]
+                if isinstance(response, bytes):
+                    return rpc.method.response.FromString(response)
+                return response
+
+        return Decoded()
+
+    def result(self, run, method, request):
+        results = self.call(run, method, request)
+        self.until(lambda: results)
+        return results[0]
+
+    def grant(self, run, ttl, lease_id=0):
+        requested = self.timeline.now
+        response = self.result(
+            run, "LeaseGrant", LeaseGrantRequest(TTL=ttl, ID=lease_id)
+        )
+        self.promises.promise(response.ID, requested=requested, ttl=response.TTL)
+        return response.ID
+
+    def keep_alive(self, run, lease_id):
+        """Renew a lease once, and return a list that will hold the TTL or the error."""
+        results = []
+        requested = self.timeline.now
+
+        def ended(responses, rejection):
+            for response in responses:
+                if response.TTL:
+                    self.promises.alive(lease_id, requested=requested)
+                    self.promises.promise(
+                        lease_id, requested=requested, ttl=response.TTL
+                    )
+                else:
+                    self.promises.gone(lease_id, requested=requested)
+                results.append(response.TTL)
+            if rejection is not None:
+                results.append(rejection)
+
+        def begin():
+            rpc = coroutine_rpcs(NAME, self.services[run.member_id])[
+                SERVICE + "LeaseKeepAlive"
+            ]
+            stream = rpc.open(Caller(), Outlet(ended))
+            stream.on_request(LeaseKeepAliveRequest(ID=lease_id))
+            stream.on_half_close()
+
+        run.process.after(0, begin)
+        return results
+
+    def renew(self, run, lease_id):
+        results = self.keep_alive(run, lease_id)
+        return self.until(lambda: results)[0]
+
+    def members_with_lease(self, lease_id):
+        """Return the IDs of the members on which the lease exists."""
+        return [
+            run.member_id
+            for run in self.cluster.serving()
+            if lease_id in self.stores[run.member_id].leases
+        ]
+
+    def check(self):
+        if self.promises.broken:
+            raise LeaseViolation(self.promises.broken[0])
+
+
+class Client:
+    """A client that repeatedly grants a lease and renews it through random members."""
+
+    def __init__(self, world, random):
+        self.world, self.random = world, random
+        self.stopped = False
+        self._later(self._grant)
+
+    def _later(self, function, *args, seconds=0.3):
+        self.world.timeline.after(seconds, function, *args)
+
+    def _any(self):
+        runs = self.world.cluster.serving()
+        return self.random.choice(runs) if runs else None
+
+    def _grant(self):
+        run = self._any()
+        if self.stopped:
+            return
+        if run is None:
+            self._later(self._grant)
+            return
+        world, requested = self.world, self.world.timeline.now
+        ttl = self.random.randrange(2, 6)
+        lease_id = self.random.randrange(1, 2**63)
+        request = LeaseGrantRequest(TTL=ttl, ID=lease_id)
+        rpc = coroutine_rpcs(NAME, world.services[run.member_id])[
+            SERVICE + "LeaseGrant"
+        ]
+
+        def granted(_):
+            world.promises.promise(lease_id, requested=requested, ttl=ttl)
+            self._later(self._renew, lease_id, ttl, self.random.randrange(12))
+
+        def begin():
+            rpc.unary(Caller(), request).addCallbacks(granted, lambda _: None)
+
+        run.process.after(0, begin)
+        self._later(self._grant, seconds=2.0 + 4.0 * self.random.random())
+
+    def _renew(self, lease_id, ttl, times):
+        run = self._any()
+        if times and run is not None and not self.stopped:
+            self.world.keep_alive(run, lease_id)
+            seconds = ttl * self.random.random()
+            self._later(self._renew, lease_id, ttl, times - 1, seconds=seconds)
+
+
+def run_lease_scenario(seed, *, nemesis, names, seconds=40.0, clients=6, **options):
+    """
+    Run lease clients under faults, then heal and wait for all leases to expire.
+
+    :raises LeaseViolation: a lease expired early, or never expires.
+    """
+    world = LeaseWorld(3, seed=f"leases {seed}", **options)
+    world.lead()
+    world.level()
+    random = Random(f"lease clients {seed}")
+    running = [Client(world, random) for _ in range(clients)]
+    faults = nemesis(world.cluster, random, names=names, pause_seconds=2.0)
+    faults.start()
+    world.run(seconds)
+    faults.stop()
+    for client in running:
+        client.stopped = True
+    world.cluster.heal()
+    world.check()
+    world.run(6.0 + LATE_SECONDS)
+    world.check()
+    world.settle()
+    for member_id, store in world.stores.items():
+        if store.leases:
+            raise LeaseViolation(f"leases of member {member_id} do not end")
+    return world
+
+
+run_with_faults = partial(
+    run_lease_scenario,
+    names=(
+        "partition",
+        "one_way_cut",
+        "pause",
+        "kill",
+        "transfer",
+        "drop",
+        "slow_disk",
+    ),
+)

@@ -1,0 +1,160 @@
+"""
+Slow disks and paused processes: scenarios, and planted bugs that ordinary seeds find.
+"""
+
+import re
+
+import pytest
+
+from kvd.frontend.v3.lease_clock import LeaseClock
+from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.leader_contact import LeaderContact
+from kvd.replica.node.node import Node
+from kvd.store.v2.commands import Op
+from tests.simulator.scenarios.test_seeds import ENOUGH_TO_COUNT
+from tests.simulator.scenarios.world import World
+from tests.simulator.simulation import plan_of, simulate
+
+
+def first_problem():
+    """Run those seeds of ``make test`` that check delays, until one fails."""
+    for seed in range(ENOUGH_TO_COUNT):
+        if plan_of(seed).delays and (problem := simulate(seed).problem):
+            return problem
+    return "no seed failed"
+
+
+def test_simulator_catches_bug_where_lease_renewals_wait_for_entries_to_be_applied(
+    monkeypatch,
+):
+    monkeypatch.setattr(Node, "confirm_leadership", Node.read_index)
+    assert re.search("slow disks: a keep-alive", first_problem())
+
+
+def test_simulator_finds_leases_that_do_not_expire_while_apply_is_lagging(
+    monkeypatch,
+):
+    tick = LeaseClock._tick
+
+    def stop_while_lagging(self):
+        if self._member.applied_index < self._member.last_index:
+            self._paused_seconds += 0.1
+        tick(self)
+
+    monkeypatch.setattr(LeaseClock, "_tick", stop_while_lagging)
+    assert "an abandoned lease does not expire" in first_problem()
+
+
+def test_random_simulation_finds_writes_lost_after_a_process_pause(monkeypatch):
+    monkeypatch.setattr(LeaderContact, "may_send_proposals", lambda _self, now: True)
+    assert "a write that queued failed" in first_problem()
+
+
+def settled_world(members=3):
+    # Use a long timeout, because a save that exceeds it also triggers a transfer.
+    world = World(members, request_timeout_seconds=7.0)
+    world.lead()
+    world.settle()
+    return world, world.lead()
+
+
+def write_for(world, seconds, run):
+    for _ in range(round(seconds * 10)):
+        world.begin(run, Op.SET, "/load", "")
+        world.run(0.1)
+
+
+def test_a_leader_with_a_slow_disk_transfers_leadership_once(log_lines):
+    world, leader = settled_world()
+    term = leader.raft.term
+    leader.machine.disk.sync_seconds = 0.35
+    write_for(world, 20, leader)
+    assert world.cluster.leader() is not leader
+    assert world.cluster.leader().raft.term == term + 1
+    assert sum("check this member's disk" in line for line in log_lines) == 1
+
+
+def test_reelected_leader_with_a_slow_disk_delays_its_next_leadership_transfer():
+    world, leader = settled_world()
+    leader.machine.disk.sync_seconds = 0.15
+    write_for(world, 5, leader)
+    successor = world.cluster.leader()
+    assert successor is not leader
+    world.submit(successor, lambda run: run.node.transfer_leadership(leader.member_id))
+    world.until(lambda: leader.node.is_leader)
+    write_for(world, 15, leader)
+    assert leader.node.is_leader
+    write_for(world, 20, leader)
+    assert not leader.node.is_leader
+
+
+@pytest.mark.parametrize(
+    ("members", "slow_followers"), [(2, 0), (3, 1), (3, 2), (5, 2)]
+)
+def test_leader_with_a_slow_disk_stays_leader_unless_a_quorum_has_faster_disks(
+    members, slow_followers
+):
+    world, leader = settled_world(members)
+    term = leader.raft.term
+    for run in (leader, *world.others(leader)[:slow_followers]):
+        run.machine.disk.sync_seconds = 0.35
+    write_for(world, 15, leader)
+    assert leader.node.is_leader
+    assert leader.raft.term == term
+
+
+def test_isolated_disk_stalls_do_not_move_leadership():
+    world, leader = settled_world()
+    term = leader.raft.term
+    for _ in range(5):
+        leader.machine.disk.sync_seconds = 1.5
+        write_for(world, 0.1, leader)
+        leader.machine.disk.heal()
+        write_for(world, 3, leader)
+    assert leader.node.is_leader
+    assert leader.raft.term == term
+
+
+@pytest.mark.parametrize("seconds", [0.4, 1.2, 2.5])
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_writes_sent_to_a_paused_member_succeed_after_it_resumes(role, seconds):
+    world, leader = settled_world()
+    paused = leader if role == "leader" else world.others(leader)[0]
+    resume = paused.pause()
+    results = [world.begin(paused, Op.SET, f"/{number}", "") for number in range(3)]
+    world.run(seconds)
+    resume()
+    world.until(lambda: all(results))
+    assert [type(result) for (result,) in results] == [AppliedResult] * 3
+
+
+def test_write_forwarded_to_a_paused_leader_succeeds_after_a_new_leader_is_elected():
+    world, leader = settled_world()
+    resume = leader.pause()
+    results = world.begin(world.others(leader)[0], Op.SET, "/key", "value")
+    world.run(2)
+    resume()
+    assert isinstance(world.until(lambda: results)[0], AppliedResult)
+
+
+def test_follower_that_lost_its_leader_queues_writes_for_the_next_leader():
+    world, leader = settled_world()
+    follower = world.others(leader)[0]
+    world.isolate(leader.member_id)
+    follower.process.after(0, follower.node.peer_unreachable, leader.member_id)
+    results = world.begin(follower, Op.SET, "/key", "value")
+    assert isinstance(world.until(lambda: results)[0], AppliedResult)
+
+
+def test_write_succeeds_although_the_leader_is_paused_repeatedly():
+    world = World(3, election_ticks=20)
+    world.lead()
+    world.settle()
+    leader = world.lead()
+    world.timeline.after(0.5, world.begin, leader, Op.SET, "/k")
+    for _ in range(4):
+        resume = leader.pause()
+        world.run(1.15)
+        resume()
+        world.run(0.0005)
+    assert world.get(world.others(leader)[0], "/k") is not None
