@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from OpenSSL import SSL
@@ -17,6 +18,8 @@ _CONTENT_BYTES_MAX: Final = 1 << 14
 # An upper bound for the bytes that OpenSSL adds to a record's content, including a key
 # update.
 _OVERHEAD_BYTES: Final = 512
+# Twisted encrypts longer writes, so that their ciphertext is not held in memory twice.
+_WRITE_BYTES_MAX: Final = 128 << 10
 
 
 class RecordLayer:
@@ -137,8 +140,8 @@ def record_layer(
 
 class RecordFastPath:
     """
-    A fast path around Twisted's TLS transport, for requests and responses that each fit
-    in one TLS record.
+    A fast path around Twisted's TLS transport, for reads of one TLS record and for
+    writes of a few.
 
     ::
 
@@ -206,23 +209,34 @@ class RecordFastPath:
         Encrypt and send data immediately if it is the first write since data was
         received, as a response is. Otherwise, let Twisted buffer it.
         """
+        if self.expects_response:
+            self.write_now(data, self._below.write)
+        else:
+            self._transport.write_aggregator.write(data)
+
+    def write_now(self, data: bytes, send: Callable[[bytes], None]) -> None:
+        """
+        Encrypt data without waiting for further writes.
+
+        :param send: writes ciphertext to the underlying transport.
+        """
         transport = self._transport
-        if not self.expects_response:
-            transport.write_aggregator.write(data)
-            return
         self.expects_response = False
         # send earlier buffered writes first, to keep the order
         transport.write_aggregator.flush()
-        if 0 < len(data) <= _CONTENT_BYTES_MAX and self._can_use_fast_path():
+        if 0 < len(data) <= _WRITE_BYTES_MAX and self._can_use_fast_path():
+            records, at = [], 0
             try:
-                record, size = self._layer.encrypt(data)
+                while at < len(data):
+                    content = data[at : at + _CONTENT_BYTES_MAX]
+                    record, size = self._layer.encrypt(content)
+                    records.append(record)
+                    at += size
             except SSL.Error:
                 # Fall back to Twisted's write, which fails too and closes the
                 # connection.
                 pass
             else:
-                self._below.write(record)
-                if size == len(data):
-                    return
-                data = data[size:]
+                send(b"".join(records))
+                return
         TLSMemoryBIOProtocol.write(transport, data)  # type: ignore[no-untyped-call]

@@ -5,7 +5,8 @@
 
 from __future__ import annotations
 
-from typing import Final, cast
+from functools import partial
+from typing import Any, Final, cast
 
 from OpenSSL import SSL
 from twisted.internet.interfaces import (
@@ -15,10 +16,11 @@ from twisted.internet.interfaces import (
     ITransport,
 )
 from twisted.internet.protocol import connectionDone
+from twisted.internet.tcp import Client
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
-from kvd.base.twisted_compat import TLSTransport
+from kvd.base.twisted_compat import TLSTransport, has_unsent_data
 from kvd.net.tls.handshake import Handshake
 from kvd.net.tls.records import HEADER_BYTES, RecordFastPath, record_layer
 
@@ -107,6 +109,10 @@ class RecordTransport(TLSTransport):
         # reference cycle.
         del self.dataReceived, self._path
 
+    def write_now(self, data: bytes) -> None:
+        """Encrypt and send data without waiting for the next reactor iteration."""
+        self._path.write_now(data, partial(write_now, self.transport))
+
     def receive_slow_path(self, data: bytes) -> None:
         """
         Let Twisted decrypt any input that is not exactly one complete TLS data record.
@@ -183,3 +189,29 @@ class OutboundTransport(RecordTransport):
         super().loseConnection()
         if self.transport is not None:
             self.transport.loseConnection()
+
+
+def write_now(transport: Any, data: bytes) -> None:  # noqa: ANN401 -- any transport
+    """
+    Write to a TCP or TLS transport, and straight to its socket if that is possible.
+
+    Twisted's outbound TCP transport and its TLS transport would each delay the write
+    until the next reactor iteration.
+    """
+    if isinstance(transport, RecordTransport):
+        transport.write_now(data)
+        return
+    if (
+        isinstance(transport, Client)
+        and transport.connected
+        and not has_unsent_data(transport)
+    ):
+        try:
+            sent = transport.socket.send(data)
+        except OSError:
+            # The socket is full or broken. Leave the data to Twisted's transport,
+            # which handles both.
+            sent = 0
+        data = data[sent:]
+    if data:
+        transport.write(data)

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IPushProducer, IReactorTime
-from twisted.internet.tcp import Client
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvd.base.twisted_compat import has_unsent_data
 from kvd.errors import PeerError
+from kvd.net.tls.transports import write_now
 from kvd.raft.codec import Data, decode_message
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.transport.box_connection import AmpPeerConnection, sanitize_for_log
@@ -214,24 +213,7 @@ class MessageConnection(AmpPeerConnection):
         """
         Send up to ``PAYLOAD_BYTES_MAX`` bytes of Raft messages as one AMP ``Batch``.
         """
-        data = encode_batch_box(chunk)
-        transport = self.transport
-        if (
-            isinstance(transport, Client)
-            and transport.connected
-            and not has_unsent_data(transport)
-        ):
-            # Write to the socket directly, which nearly always succeeds. Twisted would
-            # delay the write until the next reactor iteration.
-            try:
-                sent = transport.socket.send(data)
-            except OSError:
-                # The socket is full or broken. Leave the data to Twisted's transport,
-                # which handles both.
-                sent = 0
-            data = data[sent:]
-        if data:
-            transport.write(data)
+        write_now(self.transport, encode_batch_box(chunk))
 
     def pauseProducing(self) -> None:
         self.full = True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import weakref
 from itertools import pairwise
 from types import SimpleNamespace
@@ -24,7 +25,7 @@ from kvd.net.tls.records import (
     record_layer,
 )
 from kvd.net.tls.settings import TlsSettings
-from kvd.net.tls.transports import RECORDS_MAX, RecordBoundary
+from kvd.net.tls.transports import RECORDS_MAX, RecordBoundary, write_now
 from tests.net.tls.helpers import Certificates, TlsSession
 
 
@@ -234,6 +235,19 @@ def test_response_of_any_size_is_delivered(conversation, size):
     while not response.endswith(b"end"):
         response += conversation.client.recv(1 << 16)
     assert response == bytes(size) + b"end"
+
+
+@pytest.mark.parametrize("size", [1, 16_384, 16_385, 65_536, 128 << 10, 200_000])
+def test_immediate_write_follows_earlier_writes_in_the_same_iteration(
+    conversation, size
+):
+    data = random.Random(size).randbytes(size)
+    conversation.server.write(b"earlier ")
+    write_now(conversation.server, data)
+    conversation.client.bio_write(conversation.below.value())
+    count = records(conversation.below.value())
+    received = b"".join(conversation.client.recv(1 << 16) for _ in range(count))
+    assert received == b"earlier " + data
 
 
 def test_response_is_complete_with_a_reduced_record_size(conversation):

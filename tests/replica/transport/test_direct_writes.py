@@ -6,12 +6,15 @@ import socket
 
 import pytest
 from twisted.internet.abstract import FileDescriptor
+from twisted.internet.task import Clock
 from twisted.internet.tcp import Client
 
+from kvd.net.tls.settings import TlsSettings
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.message_stream import encode_batch_box
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
+from tests.net.tls.helpers import Certificates, TlsSession
 
 
 class Reactor:
@@ -56,6 +59,24 @@ def test_message_is_written_without_waiting_for_the_reactor(
 ):
     connection.send_batch(b"hello")
     assert sockets[1].recv(1000) == encode_batch_box(b"hello")
+    assert reactor.writers == set()
+
+
+def test_message_is_encrypted_and_written_without_waiting_for_the_reactor(
+    connection, reactor, sockets
+):
+    certificates, clock = Certificates(), Clock()
+    session = TlsSession(
+        certificates.port(certificates.settings("server"), clock),
+        certificates.port(TlsSettings(trusted_ca_file="ca.pem"), clock),
+    )
+    (server, _), (client, _) = session.wire.ends
+    client.transport, connection.transport = connection.transport, client
+    for chunk in (b"short", bytes(PAYLOAD_BYTES_MAX), b"last"):
+        session.received.clear()
+        connection.send_batch(chunk)
+        server.dataReceived(sockets[1].recv(1 << 20))
+        assert b"".join(session.received) == encode_batch_box(chunk)
     assert reactor.writers == set()
 
 
