@@ -36,11 +36,14 @@ from kvd.replica.transport.settings import (
 
 RECEIVED_BYTES = 32 << 10
 """
-Send the peer a keepalive each time this many bytes of Raft messages have arrived.
+Send the peer a keepalive once this many bytes of messages or snapshot have arrived.
 
 On a slow link, the peer's pings are queued behind its own messages, so without the
 keepalive it would time out waiting for a response.
 """
+
+RECEIVED_SECONDS = 0.05
+"""The shortest interval between those keepalives, each of which wakes the sender."""
 
 UNREAD_MAX = 100
 """Disconnect a peer once this many responses to it are stuck in a full write buffer."""
@@ -68,6 +71,7 @@ class MessageConnection(AmpPeerConnection):
         self._identity = identity
         self._messages = MessageReassembler(settings.message_bytes_max)
         self._unreported_bytes = 0
+        self._next_report_at = 0.0
         # True while the write buffer is full. It is not named "paused", because
         # Twisted's AMP parser stops when that attribute is set.
         self.full = False
@@ -108,10 +112,7 @@ class MessageConnection(AmpPeerConnection):
             raise PeerError(
                 "the peer sent Raft messages on a connection opened for another purpose"
             )
-        self._unreported_bytes += len(chunk)
-        if self._unreported_bytes >= RECEIVED_BYTES:
-            self.send_one_way(BytesReceived, size=self._unreported_bytes)
-            self._unreported_bytes = 0
+        self.report_received(len(chunk))
         for encoded in self._messages.add(chunk):
             message = self.decode_and_validate(encoded)
             if isinstance(message, InstallSnapshot):
@@ -121,6 +122,16 @@ class MessageConnection(AmpPeerConnection):
             self.message_received(message)
             if self.closed:
                 return
+
+    def report_received(self, size: int) -> None:
+        """Count received bytes of bulk data, and send a keepalive if one is due."""
+        self._unreported_bytes += size
+        if self._unreported_bytes >= RECEIVED_BYTES:
+            now = self._clock.seconds()
+            if now >= self._next_report_at:
+                self._next_report_at = now + RECEIVED_SECONDS
+                self.send_one_way(BytesReceived, size=self._unreported_bytes)
+                self._unreported_bytes = 0
 
     def urgent_received(self, encoded: bytes) -> None:
         """Handle a heartbeat or vote message that bypassed the peer's send queue."""

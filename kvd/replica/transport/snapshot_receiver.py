@@ -19,7 +19,6 @@ from kvd.replica.transport.box_connection import sanitize_for_log
 from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
     AmpValues,
-    BytesReceived,
     RpcDeclined,
 )
 from kvd.replica.transport.inbound_connection import InboundConnection
@@ -102,7 +101,7 @@ class SnapshotStream:
             # Tell the sender that data is arriving, so that it does not time out. On a
             # slow link, its pings are stuck behind the snapshot chunks that are still
             # in flight.
-            self._connection.send_one_way(BytesReceived, size=len(content))
+            self._connection.report_received(len(content))
         self._write_or_commit_snapshot()
 
     def finish_transfer(self, checksum: bytes, response: Deferred[AmpValues]) -> None:

@@ -266,6 +266,17 @@ def test_long_stream_of_messages_from_the_accepting_side_causes_no_idle_timeout(
     assert b"Received" in client.written
 
 
+def test_burst_of_messages_on_a_fast_link_causes_only_one_keepalive():
+    world = leader_and_newcomer()
+    one, two = world.members
+    (client, _) = world.streams(one, two)[0]
+    for bursts in (1, 2):
+        two.transport.send([STORED] * 4000)
+        world.run(0.2)
+        assert len(one.messages) == 4000 * bursts
+        assert client.written.count(b"Received") == bursts
+
+
 def test_wrong_url_of_a_new_member_does_not_disturb_other_peers(log_lines):
     # The URLs are unreachable, or lead to another member or a web server.
     world = World(3).start()
