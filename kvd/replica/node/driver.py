@@ -626,9 +626,9 @@ class Driver:
         log, last = self.raft.log, self._compact_to
         before = log.offset
         if before < last:
-            self.raft.compact(
-                log.last_index_within_bytes(before + 1, last, COMPACTED_BYTES_MAX)
-            )
+            index = log.last_index_within_bytes(before + 1, last, COMPACTED_BYTES_MAX)
+            if not self._snapshots.is_needed_for_catchup(index):
+                self.raft.compact(index)
         if log.offset >= last:
             self._compact_to = 0
         if log.offset > before:

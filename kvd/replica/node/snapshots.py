@@ -14,6 +14,7 @@ from kvd.base.completion import completion_of
 from kvd.base.histogram import Histogram, exponential_bounds
 from kvd.errors import InsufficientDiskSpace
 from kvd.raft.messages import SnapshotMeta
+from kvd.raft.progress import ProgressState
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import SnapshotWriter
 
@@ -37,7 +38,7 @@ entries written since the previous snapshot.
 """
 SMALL_SNAPSHOT_BYTES: Final = 256 << 10
 """
-Snapshots up to this size are exempt from the limit on write amplification.
+Snapshots up to this size are so cheap that no rule tries to avoid them.
 
 A small store is therefore snapshotted every ``snapshot_count`` entries.
 """
@@ -91,6 +92,7 @@ class Snapshotter:
         # mypyc-compiled code would have to look them up on the settings object by name.
         self._entries_max: Final[int] = context.settings.snapshot_count
         self._log_bytes_max: Final[int] = context.settings.snapshot_log_bytes
+        self._recovered_commit: Final = context.raft.commit
         self._persistence = context.persistence
         self._clock = context.clock
         self._has_space = has_space
@@ -118,6 +120,30 @@ class Snapshotter:
         """
         return max(self._settings.catchup_bytes, self.newest_bytes // 8)
 
+    def is_needed_for_catchup(self, index: int) -> bool:
+        """
+        Return whether a responsive follower still needs an entry up to ``index``.
+
+        Discarding it would cost that follower a snapshot transfer, during which the
+        same could happen again. A follower whose missing entries are larger than the
+        snapshot does not count, which bounds the leader's memory.
+        """
+        if self.newest_bytes <= SMALL_SNAPSHOT_BYTES:
+            return False
+        log = self._raft.log
+        for progress in self._raft.progress.values():
+            if progress.state is ProgressState.PROBE:
+                stored = progress.next - 1
+            else:
+                stored = max(progress.match, progress.snapshot_index)
+            if (
+                progress.recently_active
+                and log.offset <= stored < index
+                and log.bytes_between(stored, log.last) <= self.newest_bytes
+            ):
+                return True
+        return False
+
     def is_due(self) -> bool:
         """Return whether a new snapshot should be started now."""
         since = self.newest.index if self.newest is not None else 0
@@ -133,6 +159,12 @@ class Snapshotter:
                 size <= limit and not self._is_log_idle(since, size)
             ):
                 return False
+        if (
+            self._raft.applied_index < self._recovered_commit
+            and self.newest_bytes > SMALL_SNAPSHOT_BYTES
+        ):
+            # A snapshot would slow down the replay of the WAL, and be outdated by it.
+            return False
         if self._clock.seconds() < self._not_before:
             return False
         if self._has_space(self.newest_bytes):

@@ -773,6 +773,88 @@ def test_long_raft_log_is_freed_over_several_reactor_iterations(monkeypatch):
     assert [later - first for first, later in pairwise(firsts[1:-1])] == [2, 2, 2]
 
 
+def overwrite_large_store(world: World, keys: int = 40) -> None:
+    """Write ``keys`` of the 40 values of a store that holds about 800 kB."""
+    for n in range(keys):
+        world.result(put(world.leader, f"/{n % 40}", "x" * 20_000))
+
+
+def write_until_next_snapshot(world: World) -> None:
+    before = world.leader.node.snapshots.newest
+    while world.leader.node.snapshots.newest == before:
+        overwrite_large_store(world, 1)
+
+
+@pytest.fixture
+def large_world():
+    world = World(3, snapshot_log_bytes=100_000, catchup_entries=1).start()
+    overwrite_large_store(world)
+    write_until_next_snapshot(world)
+    return world
+
+
+def test_follower_needs_one_snapshot_although_the_leader_takes_another(large_world):
+    world, leader, follower = large_world, large_world.leader, large_world.followers[0]
+    follower.stop()
+    world.run(3.0)
+    write_until_next_snapshot(world)
+    sent = []
+    world.network.lost = lambda m: isinstance(m, InstallSnapshot) and not sent.append(m)
+    follower.start()
+    world.run_until(lambda: bool(sent))
+    follower.disk.received[sent[0].meta.index] = leader.disk.snapshot
+    write_until_next_snapshot(world)  # The transfer takes this long.
+    world.run(1.0)
+    leader.node.snapshot_sent(follower.member_id, ok=True)
+    follower.node.message_received(sent[0])
+    world.run(2.0)
+    assert len(sent) == 1
+    assert follower.node.applied_index == leader.node.applied_index
+    assert log_bytes_in_memory(leader) < 100_000
+
+
+@pytest.mark.parametrize("outcome", ["catches up", "stops", "falls further behind"])
+def test_leader_keeps_entries_for_a_lagging_follower_within_limits(
+    large_world, outcome
+):
+    world, leader, follower = large_world, large_world.leader, large_world.followers[0]
+    world.network.lost = lambda m: (
+        m.to == follower.member_id and isinstance(m, AppendEntries | InstallSnapshot)
+    )
+    needed = leader.node.applied_index + 1
+    write_until_next_snapshot(world)
+    world.run(3.0)
+    assert leader.node.status().raft.first_index <= needed
+    if outcome == "catches up":
+        world.network.lost = lambda m: isinstance(m, InstallSnapshot)
+        world.run_until(lambda: follower.node.applied_index > needed)
+    elif outcome == "stops":
+        follower.stop()
+    else:
+        for _ in range(leader.node.snapshots.newest_bytes // 200_000):
+            # These writes fail, so they grow the log but not the store.
+            assert world.result(put(leader, "/0/below-a-key", "x" * 200_000))
+    world.run(3.0)
+    assert leader.node.status().raft.first_index > needed
+
+
+def test_large_store_takes_no_snapshot_until_its_log_is_replayed(monkeypatch):
+    world = World(1, snapshot_log_bytes=100_000).start()
+    one = world[1]
+    overwrite_large_store(world)
+    one.disk.quota = True  # Snapshots fail, so the log grows.
+    overwrite_large_store(world, 120)
+    one.stop()
+    world.run(1.0)
+    one.disk.quota = False
+    made, commit = one.disk.writers, one.disk.hard_state.commit
+    monkeypatch.setattr(driver, "APPLY_SECONDS", 0)  # One entry per iteration.
+    one.start()
+    world.run(3.0)
+    assert one.disk.writers == made + 1
+    assert one.disk.snapshot[0].index >= commit
+
+
 def test_snapshots_become_less_frequent_as_the_store_grows():
     world = World(1, snapshot_log_bytes=100_000, catchup_bytes=25_000).start()
     one = world[1]
