@@ -49,9 +49,9 @@ def shrink_transport_buffers(transport: object) -> None:
         transport.bufferSize = _BUFFER_BYTES
 
 
-def limit_kernel_send_queue(transport: object) -> None:
+def limit_kernel_send_queue(transport: object, size: int = _UNSENT_BYTES) -> None:
     """
-    Keep the kernel's send queue short with ``TCP_NOTSENT_LOWAT``, if available.
+    Limit the kernel's send queue to ``size`` bytes, if it has ``TCP_NOTSENT_LOWAT``.
 
     Linux would otherwise queue megabytes of a large response, and later writes would
     have to wait behind them. A slow reader would also seem to be stalled.
@@ -61,7 +61,7 @@ def limit_kernel_send_queue(transport: object) -> None:
     handle = transport.getHandle() if ISystemHandle.providedBy(transport) else None
     if isinstance(handle, socket.socket) and _UNSENT_OPTION is not None:
         with suppress(OSError):  # setting the option fails if this is not a TCP socket
-            handle.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, _UNSENT_BYTES)
+            handle.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, size)
 
 
 def blocked_write_bytes(written_bytes: int) -> int:

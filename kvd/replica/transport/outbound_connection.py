@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable
 
 import attrs
@@ -14,6 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.protocols import amp
 
 from kvd.errors import PeerError
+from kvd.net.http.write_buffer import limit_kernel_send_queue
 from kvd.raft.messages import Message
 from kvd.replica.transport.box_connection import sanitize_for_log
 from kvd.replica.transport.commands import (
@@ -41,7 +41,7 @@ from kvd.store.membership.directory_ids import BootstrapState, InitialMembers
 from kvd.store.membership.feature_level import FIRST
 
 UNSENT_BYTES = 64 << 10
-"""The limit on unsent data in the kernel's socket buffer (``TCP_NOTSENT_LOWAT``)."""
+"""The limit on unsent data that the kernel may queue in front of a heartbeat."""
 
 
 class HelloRejected(PeerError):
@@ -100,7 +100,7 @@ class OutboundConnection(MessageConnection):
 
     def connectionMade(self) -> None:
         self.set_tcp_options()
-        _limit_unsent_bytes(self.transport)
+        limit_kernel_send_queue(self.transport, UNSENT_BYTES)
         self.transport.registerProducer(self, True)
         self.callRemote(
             Hello,
@@ -216,23 +216,6 @@ def _parse_rejection_code(values: AmpValues) -> RejectionCode | None:
     # one.
     except ValueError:
         return None
-
-
-def _limit_unsent_bytes(transport: object) -> None:
-    """
-    Limit the unsent data in the kernel's socket buffer, where supported (Linux).
-
-    The default is megabytes, which would delay heartbeats on a slow link.
-    """
-    get_handle = getattr(transport, "getHandle", None)
-    handle = get_handle() if get_handle is not None else None
-    option = getattr(socket, "TCP_NOTSENT_LOWAT", None)
-    if (
-        option is not None
-        and isinstance(handle, socket.socket)
-        and handle.family != socket.AF_UNIX
-    ):
-        handle.setsockopt(socket.IPPROTO_TCP, option, UNSENT_BYTES)
 
 
 @attrs.define(kw_only=True, eq=False)

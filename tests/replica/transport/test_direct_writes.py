@@ -10,9 +10,10 @@ from twisted.internet.task import Clock
 from twisted.internet.tcp import Client
 
 from kvd.net.tls.settings import TlsSettings
-from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
+from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, ConnectionPurpose
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.message_stream import encode_batch_box
+from kvd.replica.transport.outbound_connection import UNSENT_BYTES, OutboundConnection
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from tests.net.tls.helpers import Certificates, TlsSession
 
@@ -54,6 +55,14 @@ def connection(reactor, sockets):
     return made
 
 
+def tls_session():
+    certificates, clock = Certificates(), Clock()
+    return TlsSession(
+        certificates.port(certificates.settings("server"), clock),
+        certificates.port(TlsSettings(trusted_ca_file="ca.pem"), clock),
+    )
+
+
 def test_message_is_written_without_waiting_for_the_reactor(
     connection, reactor, sockets
 ):
@@ -65,11 +74,7 @@ def test_message_is_written_without_waiting_for_the_reactor(
 def test_message_is_encrypted_and_written_without_waiting_for_the_reactor(
     connection, reactor, sockets
 ):
-    certificates, clock = Certificates(), Clock()
-    session = TlsSession(
-        certificates.port(certificates.settings("server"), clock),
-        certificates.port(TlsSettings(trusted_ca_file="ca.pem"), clock),
-    )
+    session = tls_session()
     (server, _), (client, _) = session.wire.ends
     client.transport, connection.transport = connection.transport, client
     for chunk in (b"short", bytes(PAYLOAD_BYTES_MAX), b"last"):
@@ -103,3 +108,23 @@ def test_socket_error_on_an_immediate_write_is_left_for_the_reactor_to_handle(
     sockets[1].close()
     connection.send_batch(b"hello")
     assert reactor.writers == {connection.transport}
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_kernel_queues_little_data_in_front_of_a_heartbeat(connection, has_tls):
+    transport = plain = connection.transport
+    if has_tls:
+        transport = tls_session().wire.ends[1][0]
+        transport.transport = plain
+    outbound = OutboundConnection(
+        clock=Clock(),
+        settings=PeerSettings(),
+        identity=PeerIdentity(1, 2, 3),
+        expected=4,
+        expected_directory_id=0,
+        purpose=ConnectionPurpose.MESSAGES,
+    )
+    with socket.socket() as plain.socket:
+        outbound.makeConnection(transport)
+        limit = plain.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT)
+    assert limit == UNSENT_BYTES
