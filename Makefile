@@ -203,7 +203,7 @@ deb: compiled ## build a Debian package for this machine's Debian release
 release: $(SERVER) ## build the source archive, wheels and Debian packages in dist
 	@bash tools/release.sh $(BIN)/python $(VERSIONS)
 
-# Run this after adding or changing an option in kvd/server/options.
+# Run this after adding or changing an option in kvd/config/options.py.
 tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
 	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
 

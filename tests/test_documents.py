@@ -15,20 +15,18 @@ import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 
-import attrs
 import pytest
 
 from kvd.config import Config
+from kvd.config.options import DEPRECATED_NAMES, OPTIONS
 from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.frontend.metrics.table import DEPRECATED_NAMES as DEPRECATED_METRICS
 from kvd.frontend.metrics.table import ETCD, OWN, PROCESS
 from kvd.frontend.v2.key_responses import ERRORS
 from kvd.server.options.config_file import SECTIONS
 from kvd.server.options.load import load
-from kvd.server.options.table import DEPRECATED_NAMES, OPTIONS
 from kvd.server.options.unsupported_options import (
     UNSUPPORTED,
-    UNSUPPORTED_BY_NAME,
     UnsupportedOption,
 )
 
@@ -326,13 +324,6 @@ def test_v2_api_page_lists_every_error_code():
 
 def test_example_config_lists_every_option():
     check(ROOT / "conf" / "all-options.yml", example())
-
-
-def test_options_are_declared_in_the_same_order_as_the_config_class_fields():
-    assert [option.config_field for option in OPTIONS] == [
-        field.name for field in attrs.fields(Config)
-    ]
-    assert not {option.name for option in OPTIONS} & set(UNSUPPORTED_BY_NAME)
 
 
 def test_example_config_equals_the_defaults():

@@ -7,7 +7,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
 PACKAGES = sorted((ROOT / "kvd").glob("*/**/__init__.py"))
-PUBLIC = {"client", "embedding", "testing"}
+PUBLIC = {"client", "config", "embedding", "testing"}
 
 
 def test_architecture_diagram_shows_the_layers_that_the_import_linter_enforces():

@@ -27,6 +27,7 @@ from kvd.base.gocompat.flags import FlagError, NotAFlag, pop_flag, undefined_fla
 from kvd.base.process.cgroup import memory_limit_bytes
 from kvd.base.process.logs import Logs
 from kvd.base.process.systemd import EXIT_NO_RESTART, notify
+from kvd.config.options import OPTIONS
 from kvd.errors import ConfigError, StorageError
 from kvd.replica.storage.disk import RealDisk
 from kvd.replica.storage.etcd_files import reject_etcd_files
@@ -38,7 +39,6 @@ from kvd.server.options.load import (
     current_option_name,
     load,
 )
-from kvd.server.options.table import OPTIONS
 from kvd.server.options.unsupported_options import UNSUPPORTED
 
 _PROBLEMS_SHOWN_MAX: Final = 100

@@ -20,9 +20,9 @@ from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.process.logs import stderr_log_observer, version_string
 from kvd.cli import command, tap
 from kvd.cli.tap import Options, check_data_dir_owner, makeService, split_flags
+from kvd.config.options import OPTIONS
 from kvd.errors import ConfigError
 from kvd.frontend.admin.versions import SERVER_VERSION
-from kvd.server.options.table import OPTIONS
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ import json
 import attrs
 import pytest
 
-from kvd.server.options.values import Version
+from kvd.config.values import Version
 from tests.server.test_service import CONFIG, METRICS, MemberHarness
 
 KUBEADM_MINIMUM = (3, 5, 24)  # kubeadm 1.34's preflight check for an external etcd

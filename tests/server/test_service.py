@@ -21,6 +21,7 @@ from kvd.base.histogram import Histogram
 from kvd.base.process.descriptors import ConnectionLimits
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.config import Config, TokenSigning
+from kvd.config.options import BY_NAME
 from kvd.errors import (
     MISSING_DATA_ADVICE,
     DataLost,
@@ -53,7 +54,6 @@ from kvd.server.bootstrap.identity import (
     initial_member_records,
 )
 from kvd.server.components import node_settings
-from kvd.server.options.table import BY_NAME
 from kvd.server.service import KvdService
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.directory_ids import InitialMembers

@@ -24,15 +24,15 @@ from twisted.logger import Logger
 from kvd.base.after_reading import AfterReading
 from kvd.base.gocompat.urls import parse_address
 from kvd.base.reactor import Reactor
-from kvd.net.listeners.poll_set import PollSet
-from kvd.net.listeners.tcp import TcpListener
-from kvd.net.listeners.unix import (
+from kvd.base.unix_sockets import (
     MODE,
     PREFIX,
     remove_stale_socket,
     restore_socket_file,
     socket_path,
 )
+from kvd.net.listeners.poll_set import PollSet
+from kvd.net.listeners.tcp import TcpListener
 from kvd.net.tls.port import TlsPort
 
 _log: Final = Logger(__name__)

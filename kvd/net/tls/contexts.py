@@ -10,9 +10,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from OpenSSL import SSL, crypto
 
+from kvd.config.ciphers import SUITES_1_3, openssl_cipher_list
 from kvd.errors import ConfigError
 from kvd.net.certificate_names import PARSE_ERRORS, NameKey, normalize_name
-from kvd.net.tls.ciphers import SUITES_1_3, openssl_cipher_list
 from kvd.net.tls.material import TlsMaterial, utc_now
 from kvd.net.tls.rejections import (
     SELF_SIGNED_ERROR,

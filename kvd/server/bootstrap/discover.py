@@ -11,6 +11,7 @@ from twisted.logger import Logger
 
 from kvd.base.reactor import Reactor
 from kvd.config import Config
+from kvd.config.values import Members
 from kvd.errors import ConfigError
 from kvd.replica.storage.persistence import Storage
 from kvd.server.bootstrap.identity import cluster_token
@@ -23,7 +24,6 @@ from kvd.server.discovery.failures import (
 from kvd.server.discovery.registry import RegistryV2, RequestSender
 from kvd.server.discovery.srv import DnsLookup, SrvDiscovery
 from kvd.server.discovery.token import MemberRegistry, TokenDiscovery
-from kvd.server.options.values import Members
 from kvd.store.membership.members import derive_member_id
 
 

@@ -16,8 +16,11 @@ from urllib.parse import urlsplit
 
 from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
 from kvd.config import Config
-from kvd.server.options.option import Setting, format_problem
+from kvd.config.values import check_url
+from kvd.net.client_core import parse_endpoint
+from kvd.replica.archive.stores import ArchiveError, open_store
 from kvd.server.options.schemes import scheme_problems
+from kvd.server.options.setting import Setting, format_problem
 
 ResolvedUrls: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
 """Maps each URL to the addresses that it resolves to."""
@@ -56,6 +59,7 @@ def cross_option_problems(
             f"--{advertises} is required when --{listens} is set explicitly",
             source=listens,
         )
+    yield from _service_url_problems(config, given)
     yield from _discovery_problems(config, given)
     yield from _option_pair_problems(given)
     if not unreliable & _AUTOPILOT_OPTIONS:
@@ -71,6 +75,24 @@ def cross_option_problems(
         )
     if not proxy:
         yield from _listen_conflict_problems(config, given, unreliable)
+
+
+def _service_url_problems(
+    config: Config, given: Mapping[str, Setting]
+) -> Iterator[str]:
+    """Check the URLs of other services with the code that will connect to them."""
+    archives = {"backup-url": config.backup_url, "restore-from": config.restore_from}
+    for name, url in archives.items():
+        try:
+            if url:
+                open_store(url)
+        except ArchiveError as error:
+            yield format_problem(given, name, str(error))
+    try:
+        for endpoint in config.discovery_endpoints:
+            check_url(parse_endpoint(endpoint).url, bind=False)
+    except ValueError as error:
+        yield format_problem(given, "discovery-endpoints", str(error))
 
 
 def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:

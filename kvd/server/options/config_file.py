@@ -16,7 +16,7 @@ from typing import Final, Protocol
 import yaml
 
 from kvd.errors import ConfigError
-from kvd.server.options.option import Setting, quote_for_log
+from kvd.server.options.setting import Setting, quote_for_log
 
 BYTES_MAX: Final = 64 << 10
 _DEPTH_MAX: Final = 8

@@ -15,6 +15,13 @@ from typing import Final
 import attrs
 
 from kvd.config import Config
+from kvd.config.options import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS
+from kvd.config.values import (
+    Integer,
+    Milliseconds,
+    UnusableValueError,
+    ValueType,
+)
 from kvd.errors import ConfigError
 from kvd.server.options.advertised_urls import replace_localhost_defaults
 from kvd.server.options.checks import (
@@ -24,19 +31,12 @@ from kvd.server.options.checks import (
 )
 from kvd.server.options.config_file import parse_config_file
 from kvd.server.options.memory_limit import fit_memory_limit
-from kvd.server.options.option import Setting, format_problem, quote_for_log
 from kvd.server.options.schemes import scheme_warnings
-from kvd.server.options.table import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS
+from kvd.server.options.setting import Setting, format_problem, quote_for_log
 from kvd.server.options.unsupported_options import (
     NO_SUCH_FEATURE,
     UNSUPPORTED_BY_NAME,
     UnsupportedOption,
-)
-from kvd.server.options.values import (
-    Integer,
-    Milliseconds,
-    UnusableValueError,
-    ValueType,
 )
 
 FILE_FLAGS: Final = ("config", "config-file")
@@ -228,7 +228,7 @@ class _SettingsCollector:
     def _add_setting(self, name: str, given: Setting) -> None:
         if name in DEPRECATED_NAMES:
             self.warnings.append(
-                f"option {name} is deprecated and will be removed in kvd 2.0; use "
+                f"option {name} is deprecated; use "
                 f"{DEPRECATED_NAMES[name]} instead ({given.where})"
             )
         name = current_option_name(name)
@@ -347,7 +347,7 @@ def current_option_name(name: str) -> str:
     For example, etcd 3.6 dropped the ``experimental-`` prefix from most options. An
     unknown name is returned unchanged.
     """
-    name = DEPRECATED_NAMES.get(name) or OLD_NAMES.get(name, name)
+    name = OLD_NAMES.get(name, name)
     plain = name.removeprefix(_EXPERIMENTAL)
     option = BY_NAME.get(plain)
     is_known = plain in UNSUPPORTED_BY_NAME or (
@@ -359,5 +359,5 @@ def current_option_name(name: str) -> str:
 def closest_option_name(name: str) -> str:
     """Return the option that a misspelled name most resembles, or an empty string."""
     # Suggest only options that kvd supports.
-    names = [*BY_NAME, *OLD_NAMES, *FILE_FLAGS]
+    names = [*BY_NAME, *(OLD_NAMES.keys() - DEPRECATED_NAMES.keys()), *FILE_FLAGS]
     return next(iter(difflib.get_close_matches(name, names, n=1, cutoff=0.75)), "")

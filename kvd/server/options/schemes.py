@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.config import Config
 from kvd.net.tls.settings import TlsSettings, tls_settings
-from kvd.server.options.option import Setting, format_problem
+from kvd.server.options.setting import Setting, format_problem
 
 
 def scheme_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:

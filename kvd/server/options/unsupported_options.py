@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from kvd.server.options.values import (
+from kvd.config.values import (
     Boolean,
     Choice,
     Integer,

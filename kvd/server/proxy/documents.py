@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from kvd.server.options.values import check_url
+from kvd.config.values import check_url
 
 BYTES_MAX: Final = 1 << 20
 _PEER_URLS: Final = "PeerURLs"

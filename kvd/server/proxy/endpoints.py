@@ -18,8 +18,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from kvd.config.values import check_url
 from kvd.errors import PeerError, StorageError
-from kvd.server.options.values import check_url
 from kvd.server.proxy.documents import MemberUrls
 
 _FAST_RETRY_THRESHOLD_SECONDS: Final = 30.0

@@ -9,6 +9,7 @@ from twisted.internet.task import Clock
 
 from kvd.base.histogram import Histogram
 from kvd.config import Config
+from kvd.config.options import OPTIONS
 from kvd.frontend.metrics.collector import (
     MemberCollector,
     RuntimeMetricSources,
@@ -16,7 +17,6 @@ from kvd.frontend.metrics.collector import (
 )
 from kvd.frontend.metrics.exposition import MetricsPage
 from kvd.frontend.metrics.table import ETCD
-from kvd.server.options.table import OPTIONS
 from kvd.store.mvcc import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
 from tests.server.test_service import MemberHarness

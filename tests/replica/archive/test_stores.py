@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.replica.archive.stores import ArchiveError, open_store, write_atomically
-from kvd.server.options.option import quote_for_log
+from kvd.server.options.setting import quote_for_log
 
 
 def check_store_contract(store):

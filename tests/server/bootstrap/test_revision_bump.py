@@ -5,10 +5,10 @@ import json
 import attrs
 import pytest
 
+from kvd.config.values import AutoOrInteger
 from kvd.errors import ConfigError
 from kvd.server import service
 from kvd.server.bootstrap.forced_log import replay_membership
-from kvd.server.options.values import AutoOrInteger
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from tests.replica.apply.conftest import NOW, SECOND

@@ -5,9 +5,9 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
+from kvd.config.values import Members
 from kvd.server.discovery.failures import DiscoveryFailed, LookupFailed, Unreachable
 from kvd.server.discovery.srv import TARGETS_MAX, SrvDiscovery, SrvTarget
-from kvd.server.options.values import Members
 
 HTTP = "_etcd-server._tcp.example.com"
 HTTPS = "_etcd-server-ssl._tcp.example.com"

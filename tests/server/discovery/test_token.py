@@ -7,10 +7,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
+from kvd.config.values import Members
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed, Unreachable
 from kvd.server.discovery.registry import WATCH_SECONDS, DiscoveryResponse, RegistryV2
 from kvd.server.discovery.token import REREAD_DELAY_SECONDS, TokenDiscovery
-from kvd.server.options.values import Members
 from tests.server.discovery.service import TOKEN_PATH, URL, FakeDiscoveryService
 
 A, B, C, D = (f"{name}=http://10.0.0.{n}:2380" for n, name in enumerate("abcd", 1))

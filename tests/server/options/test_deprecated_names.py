@@ -1,11 +1,10 @@
 """Options that were renamed keep working under their old names, with a warning."""
 
-import attrs
 import pytest
 
 from kvd.cli.tap import split_flags
-from kvd.config import DEPRECATED_FIELDS, Config
-from kvd.server.options.table import BY_NAME, DEPRECATED_NAMES
+from kvd.config import Config
+from kvd.config.options import BY_NAME, DEPRECATED_NAMES
 from tests.server.options.test_load import load_config
 
 
@@ -38,15 +37,3 @@ def test_deprecated_name_sets_the_option_and_warns(source, old, current):
 @pytest.mark.parametrize("old", DEPRECATED_NAMES)
 def test_etcd_environment_variable_does_not_set_a_deprecated_kvd_option(old):
     assert load_config(environ={f"ETCD_{variable(old)}": "4096"}).config == Config()
-
-
-@pytest.mark.parametrize(("old", "current"), DEPRECATED_FIELDS.items())
-def test_deprecated_config_field_works_and_warns(old, current):
-    expected = Config(**{current: 4096})
-    with pytest.deprecated_call(match=f"use {current}") as caught:
-        assert Config(**{old: 4096}) == expected
-    assert caught[0].filename == __file__
-    with pytest.deprecated_call():
-        assert attrs.evolve(Config(), **{old: 4096}) == expected
-    with pytest.deprecated_call():
-        assert getattr(expected, old) == 4096

@@ -6,14 +6,14 @@ import attrs
 import pytest
 
 from kvd.config import Config
-from kvd.server.options.advertised_urls import replace_localhost_defaults
-from kvd.server.options.discovery_types import (
+from kvd.config.discovery_values import (
     DiscoveryUrl,
     Domain,
     NameServers,
     ProxyUrl,
     SrvSuffix,
 )
+from kvd.server.options.advertised_urls import replace_localhost_defaults
 from tests.server.options.test_load import load_config, problems
 
 TOKEN = "http://d.example:2379/v2/keys/_etcd/registry/1"

@@ -7,15 +7,15 @@ import pytest
 import yaml
 
 from kvd.config import Config
+from kvd.config.options import BY_NAME, OPTIONS
+from kvd.config.values import Boolean, Text
 from kvd.errors import ConfigError
 from kvd.server.options.load import closest_option_name, load
-from kvd.server.options.table import BY_NAME, OPTIONS
 from kvd.server.options.unsupported_options import (
     NO_SUCH_FEATURE,
     UNSUPPORTED,
     UNSUPPORTED_BY_NAME,
 )
-from kvd.server.options.values import Boolean, Text
 
 
 def load_config(file="", *, flags=(), environ=None, new=True):
@@ -698,10 +698,7 @@ initial-cluster-state: new
     ]
 
 
-def test_option_table_matches_the_config_fields():
-    assert [option.config_field for option in OPTIONS if option.config_field != ""] == [
-        field.name for field in attrs.fields(Config)
-    ]
+def test_no_option_is_also_listed_as_unsupported():
     assert not set(BY_NAME) & set(UNSUPPORTED_BY_NAME)
 
 

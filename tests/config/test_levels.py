@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.server.options.values import PackageLevels
+from kvd.config.values import PackageLevels
 
 
 def test_package_levels_accept_etcd_level_names():

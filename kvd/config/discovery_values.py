@@ -7,14 +7,8 @@ import re
 from typing import Final
 from urllib.parse import urlsplit
 
-from kvd.net.client_core import parse_endpoint
-from kvd.server.options.option import Option
-from kvd.server.options.values import (
-    Boolean,
-    StringList,
-    Text,
+from kvd.config.values import (
     ValueType,
-    check_url,
     split_list,
 )
 
@@ -146,58 +140,3 @@ def _check_url(url: str, expected: str) -> None:
         raise ValueError(
             f"expected a URL like {expected}, without a user name or password"
         )
-
-
-class DiscoveryEndpoints(StringList):
-    """
-    Parses the URLs in ``discovery-endpoints``. As in etcdctl, the scheme is optional.
-    """
-
-    def parse(self, text: str) -> tuple[str, ...]:
-        endpoints = super().parse(text)
-        for endpoint in endpoints:
-            check_url(parse_endpoint(endpoint).url, bind=False)
-        return endpoints
-
-
-_FILE: Final = Text("FILE", path=True)
-
-V3_DISCOVERY: Final = (
-    Option(
-        "discovery-endpoints",
-        DiscoveryEndpoints(),
-        "client URLs of the v3 discovery service, which is an etcd or kvd cluster",
-        difference="The service must have its JSON gateway enabled (the default)",
-    ),
-    Option(
-        "discovery-token",
-        Text("TOKEN"),
-        "name of the new cluster in the v3 discovery service",
-    ),
-    Option(
-        "discovery-insecure-transport",
-        Boolean(),
-        "use plain HTTP for discovery-endpoints without a scheme, unless a discovery "
-        "certificate option is set",
-    ),
-    Option(
-        "discovery-insecure-skip-tls-verify",
-        Boolean(),
-        "do not verify the certificate of the v3 discovery service",
-    ),
-    Option("discovery-cert", _FILE, "client certificate for the v3 discovery service"),
-    Option("discovery-key", _FILE, "unencrypted private key for discovery-cert"),
-    Option(
-        "discovery-cacert",
-        _FILE,
-        "CA certificates used to verify the v3 discovery service; empty uses the "
-        "system's",
-    ),
-    Option(
-        "discovery-user",
-        Text("NAME"),
-        "user for the v3 discovery service, as NAME or NAME:PASSWORD",
-    ),
-    Option("discovery-password", Text("PASSWORD"), "password of discovery-user"),
-)
-"""The options of etcd 3.6 for discovery through the v3 API."""

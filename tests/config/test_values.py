@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, strategies
 
 from kvd.config import Config, TokenSigning
-from kvd.server.options.table import BY_NAME
-from kvd.server.options.values import (
+from kvd.config.options import BY_NAME
+from kvd.config.values import (
     AuthToken,
     Boolean,
     Choice,

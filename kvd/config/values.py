@@ -17,10 +17,8 @@ import attrs
 from kvd.base.gocompat.flags import parse_duration_seconds
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.process.logs import ETCD_LEVELS
-from kvd.config import TokenSigning
-from kvd.net.listeners.unix import PATH_BYTES_MAX, PREFIX, socket_path
-from kvd.net.tls.ciphers import INSECURE_SUITES, SUITES, SUITES_1_3
-from kvd.replica.archive.stores import ArchiveError, open_store
+from kvd.base.unix_sockets import PATH_BYTES_MAX, PREFIX, socket_path
+from kvd.config.ciphers import INSECURE_SUITES, SUITES, SUITES_1_3
 
 _DIGITS = re.compile(r"-?[0-9]{1,18}", re.ASCII)
 _TRUE = frozenset({"1", "t", "true", "y", "yes", "on"})
@@ -60,6 +58,24 @@ _GATES = frozenset(
         "TxnModeWriteWithSharedBuffer",
     }
 )
+
+
+@attrs.frozen
+class TokenSigning:
+    """
+    The settings for signing JWT auth tokens of the v3 API.
+
+    :ivar method: the JWT signing algorithm, for example ``RS256``.
+    :ivar public_key: the path of a PEM file. If empty, the public key is derived from
+        the private key.
+    :ivar private_key: the path of a PEM file, or of the secret for an HS algorithm. If
+        empty, this member verifies tokens but cannot issue them.
+    """
+
+    method: str
+    public_key: str = ""
+    private_key: str = ""
+    ttl_seconds: float = 300.0
 
 
 class UnusableValueError(ValueError):
@@ -224,20 +240,6 @@ class Choice(ValueType):
             if self.unknown:
                 raise UnusableValueError(f'{self.unknown} "{text}", {expected}')
             raise ValueError(expected)
-        return text
-
-
-class ArchiveUrl(ValueType):
-    """Parses the URL of a backup archive, which may be empty."""
-
-    metavar = "URL"
-
-    def parse(self, text: str) -> str:
-        try:
-            if text:
-                open_store(Text().parse(text))
-        except ArchiveError as error:
-            raise ValueError(error) from None
         return text
 
 
@@ -522,3 +524,11 @@ def check_unix_url(url: str) -> None:
 def split_list(text: str) -> tuple[str, ...]:
     """Split a comma-separated list, ignoring blanks and empty items."""
     return tuple(filter(None, map(str.strip, text.split(","))))
+
+
+def bytes_type(minimum: int, maximum: int) -> Integer:
+    return Integer(minimum, maximum, "bytes")
+
+
+def milliseconds_type(minimum: int, maximum: int) -> Integer:
+    return Integer(minimum, maximum, "ms")

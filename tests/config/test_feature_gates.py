@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.config import Config
-from kvd.server.options.values import FeatureGates
+from kvd.config.values import FeatureGates
 
 
 def test_feature_gates_are_parsed():

@@ -1,0 +1,1011 @@
+"""
+Declares each option once, with its type, default, parser and documentation.
+
+The flags, the environment variables, the file keys, ``--help`` and the reference all
+derive from these declarations. Run ``make tables`` after changing one.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from kvd.base.gocompat.flags import parse_duration_seconds
+from kvd.config.declarations import declared_options, etcd_option, kvd_option
+from kvd.config.discovery_values import (
+    DiscoveryUrl,
+    Domain,
+    NameServers,
+    ProxyUrl,
+    SrvSuffix,
+)
+from kvd.config.values import (
+    AuthToken,
+    AutoOrInteger,
+    Boolean,
+    Choice,
+    CipherSuites,
+    FeatureGates,
+    Integer,
+    MemberName,
+    Members,
+    Milliseconds,
+    PackageLevels,
+    Retention,
+    StringList,
+    Text,
+    TokenSigning,
+    Urls,
+    Version,
+    bytes_type,
+    milliseconds_type,
+)
+
+DEFAULT_QUOTA_BYTES: Final = 2 << 30
+"""The storage quota if ``quota_backend_bytes`` is 0, as in etcd."""
+
+
+BUMP_REVISION_MAX = 1 << 50
+"""The highest ``bump-revision``, which keeps revisions exact as JSON numbers."""
+
+
+_COUNT_MAX: Final = 1_000_000_000
+_HOUR: Final = 3_600_000
+_GIBIBYTE: Final = 1 << 30
+_FILE: Final = Text("FILE", path=True)
+_VERSIONS: Final = Choice(("", "TLS1.2", "TLS1.3"))
+
+
+@attrs.frozen(kw_only=True)
+class Config:
+    """
+    The configuration of a member or a proxy.
+
+    Each field corresponds to the option of the same name, with underscores instead of
+    hyphens and in the same units. URLs are strings, and lists are tuples. The
+    constructor does not validate its arguments, but :func:`load` does.
+    """
+
+    # -- Member and cluster ------------------------------------------------------------
+
+    name: str = etcd_option(
+        "default",
+        MemberName(),
+        "human-readable name of this member; must be unique in the cluster",
+        difference=(
+            "The name must not contain an equals sign, a comma or a control character"
+        ),
+    )
+    data_dir: str = etcd_option(
+        "default.kvd",
+        Text("DIR", empty=False, path=True),
+        "data directory, which holds this member's write-ahead log (WAL), snapshots "
+        "and identity",
+        default_text="${name}.kvd",
+        difference=(
+            "The default in etcd is ${name}.etcd; kvd uses a different on-disk format"
+        ),
+    )
+    wal_dir: str = etcd_option(
+        "",
+        Text("DIR", path=True),
+        "dedicated directory for the write-ahead log (WAL); if empty, the WAL is "
+        "stored in data-dir",
+    )
+    snapshot_count: int = etcd_option(
+        100_000,
+        Integer(0, _COUNT_MAX, zero=100_000),
+        "number of applied Raft entries that triggers a snapshot, once they also add "
+        "up to a quarter of the previous snapshot's size; 0 selects the default",
+    )
+    snapshot_catchup_entries: int = etcd_option(
+        5_000,
+        Integer(0, _COUNT_MAX),
+        "number of Raft entries kept after a snapshot, so that slow followers can "
+        "catch up without one",
+        old_names=("experimental-snapshot-catch-up-entries",),
+        difference="This option does not exist in etcd 3.4",
+    )
+    heartbeat_interval: int = etcd_option(
+        100,
+        milliseconds_type(0, 60_000),
+        "time between the leader's heartbeats, in milliseconds",
+    )
+    election_timeout: int = etcd_option(
+        1_000,
+        milliseconds_type(0, _HOUR),
+        "election timeout in milliseconds; a follower starts an election after this "
+        "long without a heartbeat; must be at least 5 times heartbeat-interval and at "
+        "most 50000",
+    )
+    max_snapshots: int = etcd_option(
+        5,
+        Integer(0, 10_000),
+        "maximum number of snapshot files to keep, or 0 for no limit; more than two "
+        "are kept only while all fit in 64 MiB",
+    )
+    max_wals: int = etcd_option(
+        5,
+        Integer(0, 10_000),
+        "maximum number of WAL segment files to keep; 0 keeps all",
+    )
+    listen_client_urls: tuple[str, ...] = etcd_option(
+        ("http://localhost:2379",),
+        Urls(bind=True, unix=True),
+        "URLs to listen on for client traffic; the host must be an IP address or "
+        "localhost; use unix:///path for a Unix socket",
+        difference="For Unix sockets, etcd accepts only unix://host:port",
+    )
+    listen_client_http_urls: tuple[str, ...] = etcd_option(
+        (),
+        Urls(bind=True, empty=True),
+        "additional URLs to listen on for client traffic",
+        difference=(
+            "In etcd these URLs serve only HTTP, and listen-client-urls then serves "
+            "only gRPC; in kvd both serve the whole API"
+        ),
+    )
+    advertise_client_urls: tuple[str, ...] = etcd_option(
+        ("http://localhost:2379",),
+        Urls(unix=True, any_port=True),
+        "URLs at which clients can reach this member; required if listen-client-urls "
+        "is set",
+    )
+    listen_peer_urls: tuple[str, ...] = etcd_option(
+        ("http://localhost:2380",),
+        Urls(bind=True, peer=True),
+        "URLs to listen on for peer traffic; the host must be an IP address or "
+        "localhost; unix://host:port is a Unix socket in the current directory",
+    )
+    initial_advertise_peer_urls: tuple[str, ...] = etcd_option(
+        ("http://localhost:2380",),
+        Urls(peer=True),
+        "URLs at which the other members can reach this member; used only at bootstrap",
+    )
+    initial_cluster: tuple[tuple[str, tuple[str, ...]], ...] = etcd_option(
+        (("default", ("http://localhost:2380",)),),
+        Members(),
+        "initial members of the cluster, as name=peer-URL pairs; used only at "
+        "bootstrap",
+        default_text="${name}=http://localhost:2380",
+    )
+    initial_cluster_token: str = etcd_option(
+        "etcd-cluster",
+        Text("TOKEN"),
+        "token that distinguishes clusters that have the same peer URLs; used only at "
+        "bootstrap",
+    )
+    initial_cluster_state: str = etcd_option(
+        "new",
+        Choice(("new", "existing")),
+        "use new to bootstrap a cluster, or existing to join a running one",
+    )
+
+    # -- Discovery ---------------------------------------------------------------------
+
+    discovery: str = etcd_option(
+        "",
+        DiscoveryUrl(),
+        "discovery service URL, including the token, through which the initial members "
+        "find each other",
+        difference="The URL must not contain a user name or password",
+    )
+    discovery_fallback: str = etcd_option(
+        "proxy",
+        Choice(("exit", "proxy")),
+        "what to do if discovery finds that the cluster is already full: exit, or run "
+        "as a proxy",
+    )
+    discovery_proxy: str = etcd_option(
+        "",
+        ProxyUrl(),
+        "HTTP proxy for requests to the discovery service",
+        difference="It cannot be used with an https discovery URL",
+    )
+    discovery_srv: str = etcd_option(
+        "", Domain(), "DNS domain whose SRV records list the initial members"
+    )
+    discovery_srv_name: str = etcd_option(
+        "",
+        SrvSuffix(),
+        "suffix of the SRV service name to query, as in _etcd-server-NAME",
+    )
+    discovery_endpoints: tuple[str, ...] = etcd_option(
+        (),
+        StringList(),
+        "client URLs of the v3 discovery service, which is an etcd or kvd cluster",
+        difference="The service must have its JSON gateway enabled (the default)",
+    )
+    discovery_token: str = etcd_option(
+        "", Text("TOKEN"), "name of the new cluster in the v3 discovery service"
+    )
+    discovery_insecure_transport: bool = etcd_option(
+        True,
+        Boolean(),
+        "use plain HTTP for discovery-endpoints without a scheme, unless a discovery "
+        "certificate option is set",
+    )
+    discovery_insecure_skip_tls_verify: bool = etcd_option(
+        False, Boolean(), "do not verify the certificate of the v3 discovery service"
+    )
+    discovery_cert: str = etcd_option(
+        "", _FILE, "client certificate for the v3 discovery service"
+    )
+    discovery_key: str = etcd_option(
+        "", _FILE, "unencrypted private key for discovery-cert"
+    )
+    discovery_cacert: str = etcd_option(
+        "",
+        _FILE,
+        "CA certificates used to verify the v3 discovery service; empty uses the "
+        "system's",
+    )
+    discovery_user: str = etcd_option(
+        "",
+        Text("NAME"),
+        "user for the v3 discovery service, as NAME or NAME:PASSWORD",
+        is_secret=True,
+    )
+    discovery_password: str = etcd_option(
+        "", Text("PASSWORD"), "password of discovery-user", is_secret=True
+    )
+
+    # -- HTTP, logging and operations --------------------------------------------------
+
+    cors: tuple[str, ...] = etcd_option(
+        (),
+        StringList(),
+        "origins that may read and write through cross-origin (CORS) requests; * lets "
+        "any origin read; empty allows none",
+        difference=(
+            "The default in etcd is *, and an empty list also allows all origins"
+        ),
+    )
+    host_whitelist: tuple[str, ...] = etcd_option(
+        ("*",),
+        StringList(),
+        "Host header values accepted over plain HTTP; * or empty accepts all",
+    )
+    log_level: str = etcd_option(
+        "info",
+        Choice(("debug", "info", "warn", "error", "panic", "fatal")),
+        "minimum severity of messages in the server log",
+    )
+    debug: bool = etcd_option(
+        False, Boolean(), "enable debug logging; overrides log-level"
+    )
+    log_package_levels: tuple[tuple[str, str], ...] = etcd_option(
+        (),
+        PackageLevels(),
+        "log levels for individual packages, as package=LEVEL pairs; accepts etcd's "
+        "package names and kvd's, such as http",
+        difference="An invalid value is an error; etcd logs it and continues",
+    )
+    logger: str = etcd_option(
+        "capnslog",
+        Choice(("capnslog", "zap"), unknown="unknown logger option"),
+        "log format: capnslog for plain text in twistd's format, or zap for one JSON "
+        "object per line",
+    )
+    log_format: str = etcd_option(
+        "",
+        Choice(("", "json", "console")),
+        "log format: json is the same as logger zap, and console as logger capnslog; "
+        "overrides logger",
+        difference="The default in etcd 3.6 and later is json",
+    )
+    log_outputs: tuple[str, ...] = etcd_option(
+        ("default",),
+        StringList(),
+        "where to write the server log: default (standard error, or twistd's "
+        "--logfile), stdout, stderr, systemd/journal (same as stderr) or file paths",
+        old_names=("log-output",),
+        difference="In etcd, multiple outputs require the zap logger",
+    )
+    force_new_cluster: bool = etcd_option(
+        False,
+        Boolean(),
+        "force a new single-member cluster from this member's data or a backup; use it "
+        "for one start only, after the other members are permanently lost",
+        difference=(
+            "Unlike etcd, kvd keeps entries not known to be committed, and refuses to "
+            "start without existing data"
+        ),
+    )
+    listen_metrics_urls: tuple[str, ...] = etcd_option(
+        (),
+        Urls(bind=True, empty=True),
+        "additional URLs to listen on that serve only /metrics, /health, /livez and "
+        "/readyz",
+        difference="There is no /livez or /readyz in etcd 3.4",
+    )
+    metrics: str = etcd_option(
+        "basic",
+        Choice(("basic", "extensive")),
+        "level of detail of metrics; extensive adds grpc_server_handling_seconds",
+        difference="Any other value is an error; etcd treats it as basic",
+    )
+    warning_unary_request_duration: int = etcd_option(
+        300,
+        Milliseconds(),
+        "log requests that take at least this long, except those that wait for a lock "
+        "or an event; 0 disables the warning",
+        difference="It also applies to v2 key requests. In etcd, 0 means the default",
+    )
+    strict_reconfig_check: bool = etcd_option(
+        True, Boolean(), "reject membership changes that would cause loss of quorum"
+    )
+    max_learners: int = etcd_option(
+        1,
+        Integer(0, 1000),
+        "maximum number of learners that wait to be promoted explicitly; the value on "
+        "the member that receives the request applies",
+        difference="This option does not exist in etcd 3.4",
+    )
+    pre_vote: bool = etcd_option(
+        True,
+        Boolean(),
+        "run Raft's pre-vote phase before an election, so that a member rejoining "
+        "after a network partition does not disrupt the cluster",
+        difference="The default in etcd is false",
+    )
+
+    # -- Client APIs -------------------------------------------------------------------
+
+    enable_v2: bool = etcd_option(
+        True,
+        Boolean(),
+        "serve the v2 API; if false, its paths return 404, as in etcd",
+        difference="The default in etcd is false",
+    )
+    enable_grpc_gateway: bool = etcd_option(
+        True, Boolean(), "also serve the v3 API as JSON over HTTP, under /v3/"
+    )
+    max_txn_ops: int = etcd_option(
+        128,
+        Integer(0, _COUNT_MAX),
+        "maximum number of operations in each list (compare, success, failure) of a v3 "
+        "transaction",
+    )
+    quota_backend_bytes: int = etcd_option(
+        0,
+        Integer(-(10**18) + 1, 10**18 - 1),
+        "storage quota of the v3 store in bytes, including history; leases may use a "
+        "quarter of it; 0 means 2 GiB, or less under a memory limit, and a negative "
+        "value means no limit",
+        difference=(
+            "The quota applies to the data in memory; in etcd it applies to the "
+            "database file"
+        ),
+        reached=(
+            "etcdserver: mvcc: database space exceeded, and the NOSPACE alarm is raised"
+        ),
+    )
+    auto_compaction_mode: str = etcd_option(
+        "periodic",
+        Choice(("periodic", "revision"), unknown="unknown auto-compaction-mode"),
+        "how to interpret auto-compaction-retention: periodic for a duration, or "
+        "revision for a number of revisions",
+    )
+    auto_compaction_retention: str = etcd_option(
+        "0",
+        Retention(),
+        "how much v3 history automatic compaction keeps: hours or a duration in "
+        "periodic mode, a number of revisions in revision mode; 0 disables automatic "
+        "compaction",
+    )
+    watch_progress_notify_interval: int = etcd_option(
+        600_000,
+        Milliseconds(),
+        "interval of progress notifications to idle v3 watchers that request them; at "
+        "least 100ms",
+        difference="In etcd 3.4 and 3.5 the name has the prefix experimental-",
+    )
+    experimental_enable_lease_checkpoint: bool = etcd_option(
+        False,
+        Boolean(),
+        "checkpoint the remaining TTL of long leases every 5 minutes, so that a leader "
+        "change does not reset it",
+    )
+    feature_gates: tuple[tuple[str, bool], ...] = etcd_option(
+        (),
+        FeatureGates(),
+        "feature gates of etcd, as name=true or name=false pairs; only LeaseCheckpoint "
+        "has an effect",
+        difference="This option does not exist in etcd 3.4",
+    )
+    max_request_bytes: int = etcd_option(
+        1_572_864,
+        bytes_type(1, 1 << 30),
+        "maximum size in bytes of a v3 write request; a gRPC message may be 512 KiB "
+        "larger; for the v2 API, see request-bytes-max",
+        reached="etcdserver: request is too large",
+    )
+    max_concurrent_streams: int = etcd_option(
+        4_096,
+        Integer(1, 4_294_967_295),
+        "maximum number of concurrent streams (requests) on one HTTP/2 connection",
+        difference="The default in etcd is 4294967295",
+        reached="The client waits until another request completes",
+    )
+    grpc_keepalive_interval: int = etcd_option(
+        7_200_000,
+        Milliseconds(),
+        "how long an HTTP/2 connection may be idle before the server pings the client; "
+        "0 disables pings",
+    )
+    grpc_keepalive_timeout: int = etcd_option(
+        20_000,
+        Milliseconds(),
+        "how long to wait for the response to a keepalive ping before closing the "
+        "connection",
+    )
+
+    # -- The v2 proxy ------------------------------------------------------------------
+
+    proxy: str = etcd_option(
+        "off",
+        Choice(("off", "readonly", "on")),
+        "proxy mode: on runs a proxy, which forwards requests to the members in "
+        "initial-cluster and is not a member itself; readonly forwards only GET "
+        "requests",
+        difference=(
+            "Forwarding and retries differ from etcd; see the page on differences"
+        ),
+    )
+    proxy_failure_wait: int = etcd_option(
+        5_000,
+        milliseconds_type(0, 24 * _HOUR),
+        "how long a proxy avoids a member after a failed request, in milliseconds",
+    )
+    proxy_refresh_interval: int = etcd_option(
+        30_000,
+        milliseconds_type(100, 24 * _HOUR),
+        "how often a proxy refreshes its member list, in milliseconds; if this is at "
+        "least 30000, a proxy that knows no members retries every second",
+        difference="Values below 100 are an error; etcd accepts them",
+    )
+    proxy_dial_timeout: int = etcd_option(
+        1_000,
+        milliseconds_type(10, _HOUR),
+        "timeout for a proxy to connect to a member, in milliseconds",
+        difference=(
+            "Values below 10 are an error; etcd accepts them, and treats 0 as no "
+            "timeout"
+        ),
+    )
+    proxy_write_timeout: int = etcd_option(
+        5_000,
+        milliseconds_type(0, 24 * _HOUR),
+        "timeout for a member's host to acknowledge TCP data sent by a proxy, in "
+        "milliseconds; 0 uses the system default of about 15 minutes",
+    )
+    proxy_read_timeout: int = etcd_option(
+        0,
+        milliseconds_type(0, 24 * _HOUR),
+        "how long a proxy waits for data from a member before closing the connection, "
+        "in milliseconds; this also closes idle watches; 0 disables the timeout",
+    )
+
+    # -- Authentication and TLS --------------------------------------------------------
+
+    bcrypt_cost: int = etcd_option(
+        10,
+        Integer(4, 31),
+        "the bcrypt cost for hashing new passwords; each increment doubles the time of "
+        "a password check",
+        difference="For v2 users, etcd always uses 10",
+    )
+    # None stands for etcd's simple tokens.
+    auth_token: TokenSigning | None = etcd_option(  # noqa: RUF009 -- an attrs field
+        None,
+        AuthToken(),
+        "type of v3 auth tokens: simple, or jwt,sign-method=RS256,priv-key=FILE with "
+        "optional pub-key=FILE and ttl=5m",
+        difference="An unknown parameter is an error",
+    )
+    auth_token_ttl: int = etcd_option(
+        300,
+        Integer(1, _COUNT_MAX),
+        "seconds after its last use at which a simple auth token expires",
+    )
+    cert_file: str = etcd_option(
+        "", _FILE, "TLS certificate for https client URLs, including its chain"
+    )
+    key_file: str = etcd_option("", _FILE, "unencrypted private key for cert-file")
+    client_cert_auth: bool = etcd_option(
+        False,
+        Boolean(),
+        "require client certificates (mutual TLS); with authentication enabled, the "
+        "common name (CN) is the user name",
+    )
+    trusted_ca_file: str = etcd_option(
+        "",
+        _FILE,
+        "CA certificates used to verify clients; setting this makes client "
+        "certificates mandatory",
+    )
+    ca_file: str = etcd_option(
+        "",
+        _FILE,
+        "legacy option that combines trusted-ca-file and client-cert-auth",
+        difference="This option exists in etcd 3.2 but not in 3.4",
+    )
+    auto_tls: bool = etcd_option(
+        False,
+        Boolean(),
+        "if cert-file is not set, generate a self-signed certificate in "
+        "data-dir/fixtures/client",
+    )
+    client_crl_file: str = etcd_option(
+        "",
+        _FILE,
+        "certificate revocation list (CRL) for client certificates",
+        difference="The CRL must be issued by a CA in trusted-ca-file",
+    )
+    client_cert_allowed_cn: tuple[str, ...] = etcd_option(
+        (),
+        StringList(),
+        "allowed common names (CN) of client certificates; empty allows any",
+        difference="In etcd this can be set only in the configuration file",
+    )
+    client_cert_allowed_hostname: tuple[str, ...] = etcd_option(
+        (),
+        StringList(),
+        "allowed host names; client certificates must be valid for one of them; empty "
+        "allows any",
+    )
+    peer_cert_file: str = etcd_option(
+        "", _FILE, "TLS certificate for https peer URLs, including its chain"
+    )
+    peer_key_file: str = etcd_option(
+        "", _FILE, "unencrypted private key for peer-cert-file"
+    )
+    peer_client_cert_auth: bool = etcd_option(
+        False, Boolean(), "require certificates from peers (mutual TLS)"
+    )
+    peer_trusted_ca_file: str = etcd_option(
+        "",
+        _FILE,
+        "CA certificates used to verify peers; setting this makes peer certificates "
+        "mandatory",
+    )
+    peer_ca_file: str = etcd_option(
+        "",
+        _FILE,
+        "legacy option that combines peer-trusted-ca-file and peer-client-cert-auth",
+        difference="This option exists in etcd 3.2 but not in 3.4",
+    )
+    peer_auto_tls: bool = etcd_option(
+        False,
+        Boolean(),
+        "if peer-cert-file is not set, generate a self-signed certificate in "
+        "data-dir/fixtures/peer",
+    )
+    peer_crl_file: str = etcd_option(
+        "",
+        _FILE,
+        "certificate revocation list (CRL) for peer certificates",
+        difference="The CRL must be issued by a CA in peer-trusted-ca-file",
+    )
+    peer_cert_allowed_cn: tuple[str, ...] = etcd_option(
+        (),
+        StringList(),
+        "allowed common names (CN) of peer certificates; empty allows any",
+    )
+    peer_cert_allowed_hostname: tuple[str, ...] = etcd_option(
+        (),
+        StringList(),
+        "allowed host names; peer certificates must be valid for one of them; empty "
+        "allows any",
+    )
+    peer_client_cert_file: str = etcd_option(
+        "",
+        _FILE,
+        "TLS certificate for outgoing peer connections; empty uses peer-cert-file",
+    )
+    peer_client_key_file: str = etcd_option(
+        "", _FILE, "unencrypted private key for peer-client-cert-file"
+    )
+    cipher_suites: tuple[str, ...] = etcd_option(
+        (),
+        CipherSuites(),
+        "allowed TLS 1.2 cipher suites, using Go's names; empty allows those with "
+        "forward secrecy and AEAD",
+        difference="Suites without forward secrecy, or with RC4 or 3DES, are rejected",
+    )
+    tls_min_version: str = etcd_option(
+        "", _VERSIONS, "minimum TLS version; empty means TLS1.2"
+    )
+    tls_max_version: str = etcd_option(
+        "", _VERSIONS, "maximum TLS version; empty means no limit"
+    )
+
+    # -- Options that etcd does not have -----------------------------------------------
+
+    tls_handshake_timeout: int = kvd_option(
+        10_000,
+        milliseconds_type(100, _HOUR),
+        "timeout for a TLS handshake in milliseconds, measured from when the "
+        "connection is accepted",
+        reached="The connection is closed",
+    )
+    tls_handshakes_max: int = kvd_option(
+        4_000,
+        Integer(1, 1_000_000),
+        "maximum number of TLS handshakes in progress on one port; a peer port allows "
+        "at most 1000",
+        reached="The connection with the oldest handshake is closed",
+    )
+    tls_reload_interval: int = kvd_option(
+        10_000,
+        milliseconds_type(100, 24 * _HOUR),
+        "how often to check for changed certificates, keys and revocation lists, in "
+        "milliseconds",
+    )
+    name_servers: tuple[tuple[str, int], ...] = kvd_option(
+        (),
+        NameServers(),
+        "DNS servers to query for discovery-srv; if empty, those in /etc/resolv.conf "
+        "are used",
+    )
+    segment_bytes: int = kvd_option(
+        64 << 20,
+        bytes_type(1 << 16, 4 * _GIBIBYTE),
+        "size in bytes at which a WAL segment file is closed and a new one is started",
+    )
+    segment_preallocate_bytes: int = kvd_option(
+        4 << 20,
+        bytes_type(0, _GIBIBYTE),
+        "bytes of disk space to preallocate in the WAL, which makes fsync faster; 0 "
+        "disables preallocation",
+        old_names=("segment-ahead-bytes",),
+    )
+    disk_reserve_bytes: int = kvd_option(
+        64 << 20,
+        bytes_type(0, 1 << 50),
+        "free disk space in bytes below which writes are rejected; reads are still "
+        "served",
+        old_names=("disk-floor-bytes",),
+    )
+    disk_check_interval: int = kvd_option(
+        1_000,
+        milliseconds_type(10, _HOUR),
+        "how often to check free disk space, in milliseconds",
+    )
+    state_check_interval: int = kvd_option(
+        3_600_000,
+        milliseconds_type(0, 365 * 24 * _HOUR),
+        "how often the leader starts a corruption check that compares the members' "
+        "data, in milliseconds; a member that differs from the majority exits; 0 "
+        "disables the check",
+    )
+    # The upper bound keeps a request's Raft entry within the size limit of a peer
+    # message. A larger entry could never be replicated.
+    request_bytes_max: int = kvd_option(
+        10 << 20,
+        bytes_type(1024, 60 << 20),
+        "maximum size of an HTTP request body, in bytes",
+        reached=(
+            "400 with code 210, http: POST too large (413 from a proxy); the "
+            "connection is closed"
+        ),
+    )
+    header_bytes_max: int = kvd_option(
+        1 << 20,
+        bytes_type(1024, 1 << 26),
+        "maximum total size of a request's headers, in bytes",
+        reached="431; the connection is closed",
+    )
+    header_count_max: int = kvd_option(
+        500,
+        Integer(8, 100_000),
+        "maximum number of headers in a request",
+        reached="431; the connection is closed",
+    )
+    request_line_bytes_max: int = kvd_option(
+        1 << 20,
+        bytes_type(256, 1 << 26),
+        "maximum size of an HTTP request line, in bytes",
+        reached="431; the connection is closed",
+    )
+    path_depth_max: int = kvd_option(
+        4_096,
+        Integer(1, 10_000_000),
+        "maximum number of path components in a v2 key",
+        reached="400 with code 209; the error names the option",
+    )
+    path_bytes_max: int = kvd_option(
+        64 << 10,
+        bytes_type(64, 1 << 26),
+        "maximum size of a v2 key, in bytes",
+        reached="400 with code 209; the error names the option",
+    )
+    header_timeout: int = kvd_option(
+        60_000,
+        milliseconds_type(100, 24 * _HOUR),
+        "timeout for receiving a request's headers in milliseconds, measured from "
+        "their first byte",
+        reached="408; the connection is closed",
+    )
+    body_timeout: int = kvd_option(
+        300_000,
+        milliseconds_type(100, 24 * _HOUR),
+        "timeout in milliseconds for receiving a request's body after its headers, and "
+        "for a client to read more of a pending response",
+        reached=(
+            "408, or no response if the client has stopped reading; the connection is "
+            "closed"
+        ),
+    )
+    idle_timeout: int = kvd_option(
+        0,
+        milliseconds_type(0, 24 * _HOUR),
+        "how long a connection may be idle before it is closed, in milliseconds; a "
+        "connection with an open watch is not idle; 0 disables the timeout",
+        reached="The connection is closed without a response",
+    )
+    connections_max: int = kvd_option(
+        10_000,
+        Integer(1, 1_000_000),
+        "maximum number of concurrent client connections",
+        reached="503, too many connections; the connection is closed",
+    )
+    client_memory_bytes: int = kvd_option(
+        256 << 20,
+        bytes_type(16 << 20, 1024 * _GIBIBYTE),
+        "memory in bytes for all clients' requests, unsent responses and watchers",
+        reached=(
+            "Large requests wait. Beyond that, the client that uses the most gets "
+            "RESOURCE_EXHAUSTED or 429"
+        ),
+    )
+    watchers_max: int = kvd_option(
+        100_000,
+        Integer(1, 10_000_000),
+        "maximum number of concurrent watchers",
+        reached="500 with code 300, etcdserver: too many watchers",
+    )
+    event_history: int = kvd_option(
+        1_000,
+        Integer(1, 10_000_000),
+        "number of v2 events kept for waitIndex, up to 32 MiB in total; the history "
+        "survives restarts; etcd keeps 1000",
+        reached="An older waitIndex gets 400 with code 401, as in etcd",
+    )
+    stream_backlog_max: int = kvd_option(
+        1000,
+        Integer(1, 1_000_000),
+        "maximum number of events that the client of a streaming v2 watch may fall "
+        "behind",
+        reached="The stream is closed; the client resumes with waitIndex",
+    )
+    proposals_pending_max: int = kvd_option(
+        20_000,
+        Integer(1, 10_000_000),
+        "maximum number of writes waiting to be committed",
+        reached="500 with code 300, etcdserver: too many requests",
+    )
+    outbox_bytes_max: int = kvd_option(
+        256 << 20,
+        bytes_type(1 << 20, 16 * _GIBIBYTE),
+        "maximum total size in bytes of writes waiting for a leader to accept them; in "
+        "a proxy, of request bodies waiting for a response",
+        reached="500 with code 300, etcdserver: too many requests (503 from a proxy)",
+    )
+    peer_queue_bytes_max: int = kvd_option(
+        16 << 20,
+        bytes_type(1 << 20, 16 * _GIBIBYTE),
+        "maximum size in bytes of the messages queued for one peer; further messages "
+        "are dropped",
+        reached="No error; dropped messages are sent again",
+    )
+    json_depth_max: int = kvd_option(
+        64,
+        Integer(4, 500),
+        "maximum nesting depth of a JSON request body",
+        reached="400 with an error message",
+    )
+    auth_cache_max: int = kvd_option(
+        10_000,
+        Integer(1, 10_000_000),
+        "maximum number of valid credentials to cache; the same number of invalid ones "
+        "is cached",
+        reached=(
+            "No error; the least recently used credentials are evicted and checked "
+            "again on next use"
+        ),
+    )
+    auth_checks_running_max: int = kvd_option(
+        2,
+        Integer(1, 1000),
+        "maximum number of concurrent password checks; each one uses a CPU core",
+        reached="No error; further checks are queued",
+    )
+    auth_checks_waiting_max: int = kvd_option(
+        10_000,
+        Integer(1, 1_000_000),
+        "maximum number of queued password checks; those of the client with the most "
+        "are dropped first",
+        reached="500, etcdserver: too many requests (with code 300 for v2 keys)",
+    )
+    ui: str = kvd_option(
+        "view",
+        Choice(("off", "view", "edit")),
+        "mode of the web UI at /ui/ on the client port: off, view (read-only) or edit; "
+        "view is not access control, because the API is served on the same port",
+    )
+    ui_title: str = kvd_option("", Text(), "cluster name shown in the web UI")
+    ui_changes_bytes_max: int = kvd_option(
+        16 << 20,
+        bytes_type(1 << 16, 16 * _GIBIBYTE),
+        "maximum memory in bytes for the recent changes shown in the web UI",
+        reached=(
+            "No error; the oldest change in the busiest top-level directory is "
+            "discarded"
+        ),
+    )
+    ui_streams_max: int = kvd_option(
+        100,
+        Integer(1, 1_000_000),
+        "maximum number of web UI pages that receive live updates",
+        reached="The page polls every five seconds instead",
+    )
+    audit_log: str = kvd_option(
+        "",
+        _FILE,
+        "where to write the audit log, which has one line for each write or denied "
+        "request: stdout, stderr or a file path; empty disables it",
+    )
+    backup_url: str = kvd_option(
+        "",
+        Text("URL"),
+        "where the leader continuously backs up all data: s3://BUCKET/PREFIX, or "
+        "file:///PATH for a directory that all members share; empty disables it",
+    )
+    backup_key_file: str = kvd_option(
+        "",
+        _FILE,
+        "file with 64 hexadecimal digits, the key that encrypts the backup at "
+        "backup-url; empty disables encryption",
+    )
+    backup_retention: int = kvd_option(
+        168 * 3_600_000,
+        Milliseconds(minimum_minutes=10),
+        "how far into the past the backup at backup-url can be restored; 0 never "
+        "deletes anything, as an immutable bucket requires",
+    )
+    # None stands for "auto".
+    bump_revision: int | None = kvd_option(
+        None,
+        AutoOrInteger(0, BUMP_REVISION_MAX),
+        "how force-new-cluster raises the v3 revision and the v2 index, marking older "
+        "ones as compacted: auto continues above any that clients may hold, a number "
+        "adds that many, and 0 keeps the revisions and their history",
+    )
+    # The default is the newest etcd release whose behavior kvd matches. For example,
+    # like etcd from 3.5.28 on, kvd requires authentication for the member list.
+    reported_etcd_version: str = kvd_option(
+        "3.5.33",
+        Version(),
+        "etcd version reported to clients, for tools that require a minimum version. "
+        "It does not change how kvd behaves",
+    )
+    join_as_voter: bool = kvd_option(
+        False,
+        Boolean(),
+        "make members added through this member voters immediately, as in etcd; by "
+        "default they join as learners and are promoted once they have caught up",
+    )
+    read_replica: bool = kvd_option(
+        False,
+        Boolean(),
+        "join the cluster as a read replica, which serves all client requests but "
+        "never votes",
+    )
+    autopilot: bool = kvd_option(
+        False,
+        Boolean(),
+        "let the cluster manage its own membership: members bootstrap, join, and "
+        "replace lost or corrupt data without operator action",
+    )
+    cluster_size: int = kvd_option(
+        0,
+        Integer(0, 9),
+        "number of voting members that autopilot maintains; 0 means the number of "
+        "members in initial-cluster",
+    )
+    autopilot_peers: tuple[str, ...] = kvd_option(
+        (),
+        Urls(empty=True),
+        "peer URLs at which autopilot looks for members, instead of or in addition to "
+        "initial-cluster; the host name of an http URL stands for all of its addresses",
+    )
+    autopilot_secret_file: str = kvd_option(
+        "",
+        _FILE,
+        "file with a secret of at least 16 bytes that all members share; autopilot "
+        "requires it unless peers authenticate with certificates",
+    )
+    restore_from: str = kvd_option(
+        "",
+        Text("URL"),
+        "the backup archive that autopilot restores if all initial members are empty; "
+        "if it is also the backup-url, the restored cluster takes it over",
+    )
+    dead_member_timeout: int = kvd_option(
+        3_600_000,
+        milliseconds_type(0, 365 * 24 * _HOUR),
+        "how long a non-voting member may be unreachable before autopilot removes it, "
+        "in milliseconds; 0 disables the removal",
+    )
+    hang_timeout: int = kvd_option(
+        60_000,
+        milliseconds_type(0, 24 * _HOUR),
+        "how long the event loop may be blocked, serving neither clients nor peers, "
+        "before the process exits, in milliseconds; 0 disables the timeout",
+        reached=(
+            "The process logs a stack trace and exits, so that its supervisor can "
+            "restart it"
+        ),
+    )
+
+    @property
+    def discovery_service(self) -> str:
+        """
+        The configured discovery service and token as text for log messages, or "".
+        """
+        if not self.discovery_endpoints:
+            return self.discovery
+        return f"{','.join(self.discovery_endpoints)} with token {self.discovery_token}"
+
+    @property
+    def client_urls(self) -> tuple[str, ...]:
+        """All URLs on which to listen for clients, without duplicates."""
+        urls = (*self.listen_client_urls, *self.listen_client_http_urls)
+        return tuple(dict.fromkeys(urls))
+
+    @property
+    def intended_voters(self) -> int:
+        """
+        The number of voters that autopilot maintains, or 0 if autopilot is disabled.
+        """
+        return (self.cluster_size or len(self.initial_cluster)) if self.autopilot else 0
+
+    @property
+    def watch_progress_seconds(self) -> float:
+        """The idle time after which a watcher can get a progress notification."""
+        return max(self.watch_progress_notify_interval, 100) / 1000
+
+    @property
+    def compaction_period_seconds(self) -> float:
+        """The age at which revisions are compacted automatically, or 0 if disabled."""
+        text = self.auto_compaction_retention
+        if self.auto_compaction_mode != "periodic":
+            return 0.0
+        return 3600.0 * int(text) if text.isdecimal() else parse_duration_seconds(text)
+
+    @property
+    def compaction_revisions(self) -> int:
+        """The number of revisions that automatic compaction keeps, or 0 for all."""
+        text = self.auto_compaction_retention
+        by_revision = self.auto_compaction_mode == "revision" and text.isdecimal()
+        return int(text) if by_revision else 0
+
+    @property
+    def lease_checkpoints(self) -> bool:
+        """True if the leader records the remaining TTLs of leases in the Raft log."""
+        gates = dict(self.feature_gates)
+        default = gates.get("AllAlpha", self.experimental_enable_lease_checkpoint)
+        return gates.get("LeaseCheckpoint", default)
+
+
+OPTIONS: Final = declared_options(Config)
+BY_NAME: Final = {option.name: option for option in OPTIONS}
+OLD_NAMES: Final = {old: option.name for option in OPTIONS for old in option.old_names}
+"""Maps the option names of older versions of etcd and kvd to the current names."""
+DEPRECATED_NAMES: Final = {
+    old: name for old, name in OLD_NAMES.items() if BY_NAME[name].kvd_only
+}
+"""The old names of kvd's own options. Using one logs a warning."""
