@@ -203,8 +203,8 @@ experimental-enable-lease-checkpoint: false
 # LeaseCheckpoint has an effect
 feature-gates: ""
 
-# maximum size in bytes of a v3 write request; a gRPC message may be 512 KiB
-# larger; for the v2 API, see request-bytes-max
+# maximum size in bytes of a v3 write request, effective up to 60 MiB; a gRPC
+# message may be 512 KiB larger; for the v2 API, see max-v2-request-bytes
 max-request-bytes: 1572864
 
 # maximum number of concurrent streams (requests) on one HTTP/2 connection
@@ -364,8 +364,8 @@ disk-check-interval: 1000
 # disables the check
 state-check-interval: 3600000
 
-# maximum size of an HTTP request body, in bytes
-request-bytes-max: 10485760
+# maximum size in bytes of a v2 request body, and of any that a proxy forwards
+max-v2-request-bytes: 10485760
 
 # maximum total size of a request's headers, in bytes
 header-bytes-max: 1048576

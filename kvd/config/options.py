@@ -50,6 +50,9 @@ BUMP_REVISION_MAX = 1 << 50
 """The highest ``bump-revision``, which keeps revisions exact as JSON numbers."""
 
 
+WRITE_BYTES_MAX: Final = 60 << 20
+"""The largest write whose Raft entry fits in a peer message."""
+
 _COUNT_MAX: Final = 1_000_000_000
 _HOUR: Final = 3_600_000
 _GIBIBYTE: Final = 1 << 30
@@ -418,8 +421,9 @@ class Config:
     max_request_bytes: int = etcd_option(
         1_572_864,
         bytes_type(1, 1 << 30),
-        "maximum size in bytes of a v3 write request; a gRPC message may be 512 KiB "
-        "larger; for the v2 API, see request-bytes-max",
+        "maximum size in bytes of a v3 write request, effective up to 60 MiB; a "
+        "gRPC message may be 512 KiB larger; "
+        "for the v2 API, see max-v2-request-bytes",
         reached="etcdserver: request is too large",
     )
     max_concurrent_streams: int = etcd_option(
@@ -681,12 +685,11 @@ class Config:
         "data, in milliseconds; a member that differs from the majority exits; 0 "
         "disables the check",
     )
-    # The upper bound keeps a request's Raft entry within the size limit of a peer
-    # message. A larger entry could never be replicated.
-    request_bytes_max: int = kvd_option(
+    max_v2_request_bytes: int = kvd_option(
         10 << 20,
-        bytes_type(1024, 60 << 20),
-        "maximum size of an HTTP request body, in bytes",
+        bytes_type(1024, WRITE_BYTES_MAX),
+        "maximum size in bytes of a v2 request body, and of any that a proxy forwards",
+        old_names=("request-bytes-max",),
         reached=(
             "400 with code 210, http: POST too large (413 from a proxy); the "
             "connection is closed"

@@ -113,7 +113,7 @@ class ClientPort(HttpPort):
         self.member: Final = member
         self._certificate_names_of = certificate_names_of
         self._has_v2 = config.enable_v2
-        self._request_bytes_max = config.request_bytes_max
+        self._request_bytes_max = config.max_v2_request_bytes
         self._make_root = make_root
         self.started_ns: Final = wall_time_ns()
         self.services = Services(rpcs, self)

@@ -13,6 +13,7 @@ from kvd.base.process.host import Process, StallWatchdog
 from kvd.base.process.late_imports import LateImports
 from kvd.base.reactor import Reactor
 from kvd.config import Config
+from kvd.config.options import WRITE_BYTES_MAX
 from kvd.errors import ConfigError
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.member_context import MemberContext
@@ -126,6 +127,9 @@ def node_settings(
     Milliseconds are converted to seconds or ticks. A tick is one heartbeat interval.
     """
     election_ticks = config.election_timeout // config.heartbeat_interval
+    write_bytes_max = min(
+        max(config.max_request_bytes, config.max_v2_request_bytes), WRITE_BYTES_MAX
+    )
     return NodeSettings(
         member_id=identity.member_id,
         cluster_id=identity.cluster_id,
@@ -146,7 +150,7 @@ def node_settings(
         ),
         proposals_pending_max=config.proposals_pending_max,
         outbox_bytes_max=config.outbox_bytes_max,
-        request_bytes_max=config.request_bytes_max + _COMMAND_OVERHEAD_BYTES,
+        request_bytes_max=write_bytes_max + _COMMAND_OVERHEAD_BYTES,
         disk_reserve_bytes=config.disk_reserve_bytes,
         disk_check_seconds=config.disk_check_interval / 1000,
         cluster_size=config.intended_voters,

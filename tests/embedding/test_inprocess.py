@@ -342,7 +342,7 @@ def test_host_whitelist_does_not_apply_in_process():
 
 
 def test_request_limits_of_member_and_client_also_apply_to_in_process_requests():
-    embedded = EmbeddedMember(request_bytes_max=100, watchers_max=1)
+    embedded = EmbeddedMember(max_v2_request_bytes=100, watchers_max=1)
     client = embedded.client(
         limits=Limits(pending_max=1, queued_max=0, body_bytes_max=300)
     )

@@ -149,7 +149,7 @@ SAME = {
 # the member's own port closes the connection
 UNREAD = {"a body that is too large", "an expectation"}
 OPTIONS = {
-    "request_bytes_max": 1000,
+    "max_v2_request_bytes": 1000,
     "cors": ("http://site.example",),
     "host_whitelist": ("kvd",),
 }
@@ -432,7 +432,7 @@ def test_client_certificates_authenticate_users_only_when_enabled(
 
 
 def test_request_body_above_the_size_limit_is_not_read():
-    outer = MountedMember(request_bytes_max=100)
+    outer = MountedMember(max_v2_request_bytes=100)
     size = 300_000  # twisted.web buffers this in a file
     output = outer.fetch(
         f"PUT /kvd/v2/keys/a HTTP/1.1\r\nHost: x\r\n{FORM}Content-Length: {size}\r\n"

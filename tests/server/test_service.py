@@ -21,7 +21,7 @@ from kvd.base.histogram import Histogram
 from kvd.base.process.descriptors import ConnectionLimits
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.config import Config, TokenSigning
-from kvd.config.options import BY_NAME
+from kvd.config.options import BY_NAME, WRITE_BYTES_MAX
 from kvd.errors import (
     MISSING_DATA_ADVICE,
     DataLost,
@@ -544,14 +544,16 @@ def test_request_ids_are_unique_across_restarts(harness, monkeypatch):
     assert len(set(ids)) == len(ids)
 
 
-def test_largest_allowed_client_request_fits_into_one_peer_message():
+@pytest.mark.parametrize("name", ["max-request-bytes", "max-v2-request-bytes"])
+def test_largest_allowed_client_request_fits_into_one_peer_message(name):
     """A larger entry could never be replicated, and would block the Raft log."""
-    longest = BY_NAME["request-bytes-max"].kind.maximum
+    option = BY_NAME[name]
     settings = node_settings(
-        Config(request_bytes_max=longest),
+        Config(**{option.config_field: option.kind.maximum}),
         Identity(member_id=1, cluster_id=2),
         directory_id=3,
     )
+    assert settings.request_bytes_max > WRITE_BYTES_MAX
     body = bytes(settings.request_bytes_max)
     data = encode_request(Request("x" * 255, RequestId(1, 1), 0, body))
     entry = Entry(1 << 62, 1 << 62, EntryKind.NORMAL, data)

@@ -61,7 +61,7 @@ class ProxyPort(HttpPort):
         # working without the API.
         self._ui_files = None if config.ui == "off" else StaticFiles()
         self._readonly = config.proxy == "readonly"
-        self._request_bytes_max = config.request_bytes_max
+        self._request_bytes_max = config.max_v2_request_bytes
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
         """

@@ -71,7 +71,7 @@ OF_EACH_CLIENT = {
     "max-request-bytes",
     "max-concurrent-streams",
     "tls-handshake-timeout",
-    "request-bytes-max",
+    "max-v2-request-bytes",
     "header-bytes-max",
     "header-count-max",
     "request-line-bytes-max",

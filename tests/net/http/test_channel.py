@@ -147,7 +147,7 @@ def test_too_many_header_fields_get_431(make_port, read):
 
 def test_body_limit_is_enforced_before_buffering(make_port, read):
     """This covers fault H03 in ``docs/design/faults.rst``."""
-    port = make_port(request_bytes_max=1000)
+    port = make_port(max_v2_request_bytes=1000)
     form = f"value={'x' * 994}"
     assert read(port.fetch(put("/a", form))[0])[0].status == 201
     too_large = (
@@ -178,7 +178,7 @@ def test_large_body_is_awaited_instead_of_rejected_if_the_size_limit_allows_it(
     make_port,
 ):
     """This control for fault H03 shows that only the limit causes an early response."""
-    port = make_port(request_bytes_max=2**62)
+    port = make_port(max_v2_request_bytes=2**62)
     head = put("/a", "").replace("Length: 0", "Length: 1001")
     client = port.connect().send(head)
     assert client.output == b""
@@ -348,7 +348,7 @@ def test_100_continue_is_not_sent_if_the_route_ignores_the_request_body(port, re
 
 
 def test_oversized_body_is_rejected_without_100_continue(make_port, read):
-    port = make_port(request_bytes_max=5)
+    port = make_port(max_v2_request_bytes=5)
     client = port.connect().send(put("/a", "value=1", EXPECT)[:-7])
     assert [a.status for a in read(client.output)] == [400]
 

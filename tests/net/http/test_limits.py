@@ -74,7 +74,7 @@ def too_many_passwords(port):
 
 # Maps each option to its value, a function that hits the limit, and the expected text.
 REACHED = {
-    "request-bytes-max": (
+    "max-v2-request-bytes": (
         1024,
         lambda port: port.fetch(form_of(1025)),
         "POST too large",

@@ -216,7 +216,8 @@ def test_closing_connection_does_not_wait_forever_for_its_client_to_read(make_po
 
 def test_default_memory_budget_admits_several_requests_of_the_maximum_size(port):
     clients = [
-        port.connect().send(head(Config().request_bytes_max) + START) for _ in range(3)
+        port.connect().send(head(Config().max_v2_request_bytes) + START)
+        for _ in range(3)
     ]
     # One address gets one such grant at a time, until its transfer proves slow.
     port.clock.pump([1] * 4)

@@ -90,7 +90,7 @@ def test_request_body_is_ignored_if_the_route_does_not_use_one(client):
 
 
 def test_oversized_form_is_rejected_before_it_is_complete(make_port):
-    client = Http2Client(make_port(request_bytes_max=100_000))
+    client = Http2Client(make_port(max_v2_request_bytes=100_000))
     response = client.fetch("PUT", "/v2/keys/a", b"value=" + b"x" * 200_000, FORM)
     assert response.status == 400
     assert response.ended

@@ -20,7 +20,8 @@ SOURCES = {
 
 
 def test_option_names_of_release_1_0_are_still_accepted():
-    assert {"disk-floor-bytes", "segment-ahead-bytes"} <= DEPRECATED_NAMES.keys()
+    names = {"disk-floor-bytes", "request-bytes-max", "segment-ahead-bytes"}
+    assert names <= DEPRECATED_NAMES.keys()
 
 
 @pytest.mark.parametrize("source", SOURCES)

@@ -47,7 +47,9 @@ def test_failed_forwarding_attempts_are_counted_in_the_dropped_requests_metric(h
 def test_request_with_a_rejected_body_is_counted_in_the_dropped_requests_metric(
     make_harness,
 ):
-    harness = make_harness("http://m:1", request_bytes_max=1024, outbox_bytes_max=1024)
+    harness = make_harness(
+        "http://m:1", max_v2_request_bytes=1024, outbox_bytes_max=1024
+    )
     harness.fetch("PUT /a", b"a" * 1025)
     harness.send("PUT /a", b"a" * 1000)
     harness.fetch("POST /a", b"a" * 1000)

@@ -212,7 +212,7 @@ def test_unreadable_request_body_gives_500(harness, read):
 
 @pytest.mark.parametrize("chunked", [False, True])
 def test_oversized_body_gives_413_and_is_not_forwarded(make_harness, read, chunked):
-    harness = make_harness(ONE, request_bytes_max=1024)
+    harness = make_harness(ONE, max_v2_request_bytes=1024)
     if chunked:
         data = f"Transfer-Encoding: chunked\r\n\r\n401\r\n{'a' * 1025}\r\n"
     else:
@@ -225,7 +225,7 @@ def test_oversized_body_gives_413_and_is_not_forwarded(make_harness, read, chunk
 
 
 def test_body_exactly_at_the_limit_is_forwarded(make_harness):
-    harness = make_harness(ONE, request_bytes_max=1024)
+    harness = make_harness(ONE, max_v2_request_bytes=1024)
     harness.send("PUT /a", b"a" * 1024)
     assert len(harness.upstream.last.request.body) == 1024
 
