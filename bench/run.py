@@ -519,11 +519,10 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--data-dir",
-        "--folder",
         type=Path,
         default=RESULTS,
         metavar="DIR",
-        help="directory for the servers' data; --folder is a deprecated alias",
+        help="directory for the servers' data",
     )
     parser.add_argument(
         "--subject",

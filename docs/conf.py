@@ -7,8 +7,6 @@ from pathlib import Path
 from sphinx import addnodes
 from zope.interface.interface import InterfaceClass
 
-from kvd.base.deprecation import RENAMED
-
 HERE = Path(__file__).parent
 
 project = "kvd"
@@ -40,10 +38,9 @@ InterfaceClass.__repr__ = lambda interface: interface.__identifier__
 
 
 def skip_member(app, what, name, obj, skip, options):
-    """Omit deprecated aliases, and members inherited from other libraries."""
-    module = app.env.current_document.autodoc_module
+    """Omit members that are inherited from other libraries."""
     if what == "module":
-        return True if f"{module}.{name}" in RENAMED else None
+        return None
     # A property keeps its function in fget, and a cached_property in func.
     function = getattr(obj, "fget", None) or getattr(obj, "func", obj)
     owner = getattr(function, "__module__", None) or ""

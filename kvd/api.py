@@ -5,7 +5,6 @@ See also :mod:`kvd.embedding` and :mod:`kvd.client`. Internal modules of the ``k
 package may change between releases.
 """
 
-from kvd.base.deprecation import renamed_in_module
 from kvd.base.process.clock import use_monotonic_clock
 from kvd.base.process.host import Embedded, Standalone
 from kvd.config import Config
@@ -28,5 +27,3 @@ __all__ = [
     "load",
     "use_monotonic_clock",
 ]
-
-renamed_in_module(__name__, OwnProcess="Standalone")

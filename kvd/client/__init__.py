@@ -9,7 +9,6 @@ This package may import ``net`` and the layers below it, but no server code.
 .. versionadded:: 1.0
 """
 
-from kvd.base.deprecation import renamed_in_module
 from kvd.base.process.clock import use_monotonic_clock
 from kvd.client.client import Client
 from kvd.client.errors import (
@@ -87,13 +86,3 @@ __all__ = [
     "WatcherCleared",
     "use_monotonic_clock",
 ]
-
-renamed_in_module(
-    __name__,
-    BadAnswer="BadResponse",
-    NoAnswer="NoResponse",
-    Refused="RequestRejected",
-    TooMany="LimitExceeded",
-    Unanswered="Unacknowledged",
-    Unknown="OutcomeUnknown",
-)

@@ -10,7 +10,7 @@ was waiting for another client or an event. :exc:`~kvd.client.NoResponse` (for a
 try once with 0. With None they wait indefinitely, even through an outage.
 Canceling a task ends its wait, but a write that was sent may still be applied.
 
-.. versionadded:: 1.1
+.. versionadded:: 2.0
 """
 
 

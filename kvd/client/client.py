@@ -290,7 +290,7 @@ class Client(ClusterClient):
         :raises RequestRejected: with status 404 if the cluster is etcd or has kvd 1.0
             members.
 
-        .. versionadded:: 1.1
+        .. versionadded:: 2.0
         """
         request = build_import_request(
             key,

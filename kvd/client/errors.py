@@ -115,7 +115,7 @@ class LockLost(ClientError):
     Another client may have held it while the rest of the block ran. Only
     :mod:`kvd.client.sync` and :mod:`kvd.client.aio` raise this error.
 
-    .. versionadded:: 1.1
+    .. versionadded:: 2.0
     """
 
 
@@ -151,7 +151,7 @@ class Overloaded(NoResponse, RequestRejected):
 
     The request had no effect, and may succeed later.
 
-    .. versionadded:: 1.1
+    .. versionadded:: 2.0
     """
 
     def __init__(self, attempts: Sequence[Attempt]) -> None:

@@ -19,7 +19,6 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.web.iweb import IResponse
 
-from kvd.base.deprecation import renamed
 from kvd.base.reactor import Reactor
 from kvd.client.connections import ConnectionPool
 from kvd.client.limits import Limits
@@ -49,9 +48,6 @@ Otherwise a caller with a short timeout would never leave a member that hangs.
 _WATCH_HEADERS: Final = {HEARTBEAT_HEADER: "true", "Grpc-Metadata-Hasleader": "true"}
 
 
-@renamed(
-    answer_seconds="response_seconds", patient="long_poll", repeatable="idempotent"
-)
 @attrs.frozen
 class Request:
     """

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import attrs
 
-from kvd.base.deprecation import renamed
 from kvd.client.validation import checked
 
 
-@renamed(silent_seconds="watch_idle_seconds")
 @checked
 @attrs.frozen
 class Limits:

@@ -12,7 +12,6 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.base.deprecation import renamed
 from kvd.client.errors import (
     ClientError,
     KeysError,
@@ -33,7 +32,6 @@ def is_no_response_error(problem: ClientError) -> bool:
     return isinstance(problem, NoResponse | Unacknowledged)
 
 
-@renamed(until_answered="until_response")
 class Retries:
     """
     Retries requests until a member responds. Available as ``client.retries``.
@@ -63,7 +61,6 @@ class Retries:
         self._is_unreachable = False
         self._logged_seconds: float | None = None
 
-    @renamed(ask="request", again="retry_if", until_seconds="deadline_seconds")
     async def until_response(
         self,
         request: Callable[[], Awaitable[T]],

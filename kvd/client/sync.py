@@ -9,7 +9,7 @@ was waiting for another client or an event. :exc:`~kvd.client.NoResponse` (for a
 :exc:`~kvd.client.OutcomeUnknown`) means that it was waiting for the cluster. Recipes
 try once with 0. With None they wait indefinitely, even through an outage.
 
-.. versionadded:: 1.1
+.. versionadded:: 2.0
 """
 
 from __future__ import annotations

@@ -25,12 +25,10 @@ from twisted.logger import Logger
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
-from kvd.base.deprecation import renamed
 from kvd.client.validation import checked
 from kvd.net.http_client import HostnameVerifier
 
 
-@renamed(authorities="ca_certificates")
 @checked
 @attrs.frozen
 class TLS:

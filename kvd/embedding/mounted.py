@@ -50,7 +50,7 @@ def resource(service: KvdService, *, client_cert_auth: bool = False) -> IResourc
         that you trust to name kvd users. The member does not verify them again.
 
     .. versionadded:: 1.0
-    .. versionchanged:: 1.1
+    .. versionchanged:: 2.0
        Added ``client_cert_auth``.
     """
     return MemberResource(service.calls, client_cert_auth=client_cert_auth)

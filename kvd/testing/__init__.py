@@ -15,8 +15,6 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kvd.base.deprecation import renamed_in_module
-
 if TYPE_CHECKING:
     from kvd.testing.cases import KvdTestMixin
     from kvd.testing.memory.cluster import InMemoryCluster, InMemoryMember
@@ -66,8 +64,3 @@ def __getattr__(name: str) -> object:
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
-
-
-renamed_in_module(
-    __name__, StillWaiting="WaitTimeout", TooManyTurns="TooManyIterations"
-)

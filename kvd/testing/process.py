@@ -16,7 +16,6 @@ from urllib.parse import quote
 
 import attrs
 
-from kvd.base.deprecation import renamed
 from kvd.testing.servers import HOST, Server, ServerFailed, ServerLocation, free_ports
 
 # The number of attempts to start the member. An attempt fails if another process takes
@@ -33,7 +32,6 @@ _KEYS = "/v2/keys/"
 _ZERO = "AA=="
 
 
-@renamed(folder="directory", renew="reset")
 @attrs.define(eq=False, repr=False)
 class MemberProcess:
     """

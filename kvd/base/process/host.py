@@ -22,7 +22,6 @@ import attrs
 from twisted.internet.error import ReactorNotRunning
 from twisted.logger import Logger
 
-from kvd.base.deprecation import renamed
 from kvd.base.histogram import Histogram, Peak, exponential_bounds
 from kvd.base.process import main_loop
 from kvd.base.process.allocator import HeapTrimmer, configure_malloc
@@ -110,7 +109,6 @@ class Process(Protocol):
         """A histogram of CPU time per reactor iteration, or None if not measured."""
 
 
-@renamed(ended="on_exit", log_from="set_log_level")
 @attrs.define(eq=False, repr=False)
 class Embedded:
     """
@@ -191,7 +189,6 @@ class Embedded:
         """
 
 
-@renamed(log_from="set_log_level")
 @attrs.define(eq=False, slots=False)
 class Standalone:
     """

@@ -6,7 +6,6 @@ This package may import ``net`` and the layers below it, but no server code.
 .. versionadded:: 1.0
 """
 
-from kvd.base.deprecation import renamed_in_module
 from kvd.client.ownership import Held
 from kvd.client.recipes.agent import ServiceAgent
 from kvd.client.recipes.balancing import (
@@ -82,11 +81,3 @@ __all__ = [
     "Topic",
     "AmbiguousWrite",
 ]
-
-renamed_in_module(
-    __name__,
-    Heard="Delivery",
-    LeastUsed="LeastRequests",
-    Overtaken="ClaimLost",
-    Unclear="AmbiguousWrite",
-)

@@ -23,7 +23,6 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
-from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError, LimitExceeded
 from kvd.client.ownership import Waiters
 from kvd.client.recipes.balancing import Balancer, Load, Outliers, Picker, RoundRobin
@@ -37,11 +36,6 @@ DEFAULT_FAILURE_STATUSES: Final = frozenset({502, 503, 504})
 """HTTP statuses with which an instance says that it cannot serve requests."""
 
 
-@renamed(
-    answer_seconds="response_seconds",
-    failing="failure_statuses",
-    tries_max="attempts_max",
-)
 @implementer(IAgent)
 @checked
 @attrs.define(eq=False, repr=False)

@@ -8,12 +8,10 @@ from typing import Protocol
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.deprecation import renamed
 from kvd.client.recipes.registry import Instance
 from kvd.client.validation import checked
 
 
-@renamed(first_seconds="ejection_seconds", most_seconds="ejection_seconds_max")
 @checked
 @attrs.frozen
 class Outliers:
@@ -61,7 +59,6 @@ class Outliers:
         )
 
 
-@renamed(is_left_alone="is_ejected")
 @attrs.define(eq=False)
 class Load:
     """

@@ -10,7 +10,6 @@ from typing import Generic, TypeVar, cast
 import attrs
 from twisted.logger import Logger
 
-from kvd.base.deprecation import renamed
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import ClientOrTree
 from kvd.client.validation import checked
@@ -59,7 +58,6 @@ class Settings(Generic[T]):
     index: int
 
 
-@renamed(refused="rejected")
 @checked
 class ConfigWatcher(LiveDirectory, Mapping[str, T]):
     """

@@ -8,7 +8,6 @@ from functools import partial
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError
 from kvd.client.recipes.keys import Tree, v2_style_key_api
 from kvd.client.recipes.register import AmbiguousWrite, CompareAndSwapRegister
@@ -24,7 +23,6 @@ class NotANumber(ClientError):
     """
 
 
-@renamed(patience_seconds="retry_seconds", remembered_max="history_max")
 @checked
 @attrs.define(eq=False, repr=False)
 class Counter:

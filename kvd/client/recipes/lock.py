@@ -309,7 +309,7 @@ class Lock(FairLock):
         """
         Like :meth:`acquire`, but fire with None if the lock is held or contended.
 
-        .. versionadded:: 1.1
+        .. versionadded:: 2.0
         """
         return Deferred.fromCoroutine(self._try_acquire())
 

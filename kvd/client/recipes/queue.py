@@ -13,7 +13,6 @@ from typing import Any
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.base.deprecation import renamed
 from kvd.client.errors import (
     ClientError,
     CompareFailed,
@@ -294,7 +293,6 @@ def _validate_limit(_: object, __: object, limit: int | None) -> None:
         raise ValueError("size_max and attempts_max must be at least 1, or None")
 
 
-@renamed(patience_seconds="retry_seconds")
 @checked
 @attrs.define(eq=False, repr=False)
 class Queue(RecipeWithRenewedKeys):

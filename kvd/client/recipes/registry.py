@@ -15,7 +15,6 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError, Closed
 from kvd.client.ownership import Waiters, run_shielded
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
@@ -186,7 +185,6 @@ class Replaced(ClientError):
     """
 
 
-@renamed(is_over="is_finished")
 @attrs.define(eq=False, repr=False)
 class Registration:
     """

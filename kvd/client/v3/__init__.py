@@ -9,7 +9,6 @@ This package may import ``net`` and the layers below it, but no server code.
 .. versionadded:: 1.0
 """
 
-from kvd.base.deprecation import renamed_in_module
 from kvd.client.v3.client import Client
 from kvd.client.v3.errors import (
     AuthenticationFailed,
@@ -63,5 +62,3 @@ __all__ = [
     "prefix",
     "unchanged",
 ]
-
-renamed_in_module(__name__, Done="TxnResult")

@@ -24,8 +24,6 @@ from kvd.net.http.exchange import Request, Response
 from kvd.net.http.json_text import quoted
 from kvd.net.http.query import query_values_by_name
 
-# Deprecated names of checks, still accepted in the path and in ?exclude=.
-_DEPRECATED_CHECKS: Final = {"room": "disk_space"}
 _NO_LEADER: Final = "there is no leader"
 _READ: Final = "linearizable_read"
 ALARMS: Final = {1: "NOSPACE", 2: "CORRUPT"}
@@ -164,13 +162,10 @@ def _probe_response(
     """
     options = query_values_by_name(request.query)
     if single:
-        single = _DEPRECATED_CHECKS.get(single, single)
         if single not in checks:
             return common_responses.NOT_FOUND
         name, checks = single, {single: checks[single]}
-    excluded = {
-        _DEPRECATED_CHECKS.get(check, check) for check in options.get("exclude", ())
-    }
+    excluded = options.get("exclude", ())
     lines = []
     passed = True
     for check, problem in checks.items():

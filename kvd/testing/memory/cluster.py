@@ -16,7 +16,6 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from twisted.web.client import Agent
 
-from kvd.base.deprecation import renamed
 from kvd.client import Client
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.v3 import Client as V3Client
@@ -244,7 +243,6 @@ class InMemory:
             raise RuntimeError("the in-memory cluster is closed")
 
 
-@renamed(turns_max="iterations_max")
 class InMemoryCluster(InMemory, Faults):
     """
     An in-memory cluster that is already started and serving.
@@ -337,7 +335,6 @@ class InMemoryCluster(InMemory, Faults):
                 member.clear_history()
 
 
-@renamed(turns_max="iterations_max")
 class InMemoryMember(InMemory, Member):
     """
     An in-memory single-member cluster that is already started and serving.

@@ -6,8 +6,6 @@ from enum import Enum
 
 import attrs
 
-from kvd.base.deprecation import renamed
-
 PLANNED_MAX = 10_000
 
 
@@ -88,7 +86,6 @@ class FaultPlan:
         return None
 
 
-@renamed(lose_next_answer="lose_next_response")
 class Faults:
     """
     Injects faults into individual requests to a member or a cluster.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from kvd.base.deprecation import renamed
 from kvd.store.v2.history import EventHistory
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.host import Host
@@ -13,7 +12,6 @@ from kvd.testing.memory.world import World
 T = TypeVar("T")
 
 
-@renamed(cut_off="isolate")
 class Member(Faults):
     """
     A real kvd service that runs on a simulated clock, disk and network.
@@ -178,7 +176,6 @@ class Member(Faults):
         if self._host.process is not None:
             self._host.process.resume()
 
-    @renamed(sync_seconds="fsync_seconds")
     def slow_disk(self, fsync_seconds: float) -> None:
         """Make each later fsync take about the given time."""
         if fsync_seconds < 0:

@@ -442,13 +442,6 @@ def test_metrics_port_has_its_own_connection_limit(metrics_port):
     assert isinstance(metrics_port.clock, Clock)
 
 
-def test_readyz_accepts_the_deprecated_name_of_the_disk_space_check(port):
-    single = port.request("GET", "/readyz/room?verbose")
-    assert single.body == b"[+]disk_space ok\ndisk_space check passed\n"
-    excluded = port.request("GET", "/readyz?verbose&exclude=room")
-    assert b"[+]disk_space excluded: ok" in excluded.body
-
-
 @pytest.mark.parametrize(
     ("user", "status"), [("", 401), ("ann", 401), ("root:wrong", 401), ("root", 204)]
 )

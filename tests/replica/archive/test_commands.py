@@ -111,7 +111,7 @@ def test_incompletely_downloaded_snapshot_is_not_saved(live, store, tmp_path, dr
         (f"{URL} --to-revision 2 --to-time x", "cannot be combined"),
         (f"{URL} --timeline x", "has no timeline x"),
         (f"{URL} --bump-revision x", "or auto"),
-        (f"--from {URL} snapshot.db", "expected exactly one"),
+        (f"{URL} snapshot.db", "unexpected extra argument"),
         ("snapshot.db --to-revision 2", "need an archive"),
         (__file__, "not a kvd backup"),
     ],
