@@ -25,10 +25,14 @@ from kvd.client.errors import (
     Overloaded,
     Unacknowledged,
 )
-from kvd.client.http_transport import HttpTransport, RawResponse, Request
+from kvd.client.http_transport import (
+    HttpTransport,
+    RawResponse,
+    Request,
+    parse_etcd_index,
+)
 from kvd.client.limits import Limits
 from kvd.client.ownership import Semaphore, with_cleanup
-from kvd.client.parsers import parse_etcd_index
 from kvd.net.client_core import Verdict, backoff_seconds
 from kvd.net.http_client import (
     RequestNotSentError,

@@ -116,6 +116,12 @@ class RawResponse:
         return classify_response(self.status, self.body, retry_after)
 
 
+def parse_etcd_index(response: RawResponse) -> int:
+    """Return the ``X-Etcd-Index`` header of a response, or 0 if it is missing."""
+    header = response.headers.get("x-etcd-index", "")
+    return int(header) if header.isdecimal() else 0
+
+
 class HttpClientLike(Protocol):
     """The part of treq that a client uses, so that a test may replace it."""
 

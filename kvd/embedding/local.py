@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from kvd.client import Client, Limits, Request
+from kvd.client import Limits, Request
 from kvd.client.endpoints import normalize_endpoints
+from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 from kvd.embedding.inprocess import ENDPOINT, InProcess
 from kvd.server.service import KvdService

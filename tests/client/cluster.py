@@ -14,7 +14,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import UNKNOWN_LENGTH, IResponse
 from zope.interface import implementer
 
-from kvd.client import Client
+from kvd.client.v2 import Client
 
 A, B, C = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3))
 

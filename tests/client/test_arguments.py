@@ -16,7 +16,8 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.web.client import Agent
 
-from kvd.client import TLS, Client, Limits, aio, recipes, sync, v3
+from kvd.client import TLS, Limits, aio, recipes, sync, v3
+from kvd.client.v2 import Client
 from tests.client.cluster import A, FakeCluster
 from tests.client.v3.gateway import FakeGateway, b64
 

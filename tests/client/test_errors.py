@@ -6,11 +6,11 @@ import pickle
 import pytest
 
 import kvd.client
-from kvd.client import Attempt, ClientError, recipes, v3
+from kvd.client import Attempt, ClientError, recipes, v2, v3
 
 ERRORS = {
     name: value
-    for module in (kvd.client, v3, recipes)
+    for module in (kvd.client, v2, v3, recipes)
     for name, value in vars(module).items()
     if isinstance(value, type) and issubclass(value, ClientError)
 }

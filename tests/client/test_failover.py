@@ -12,15 +12,16 @@ from kvd.client import (
     BadResponse,
     ClientError,
     Closed,
-    KeyNotFound,
     LimitExceeded,
     Limits,
     NoResponse,
     OutcomeUnknown,
+    v2,
+    v3,
 )
+from kvd.client.v2 import KeyNotFound
 from tests.client.cluster import A, B, C, error_body, event, is_pending, result
 
-ERRORS = ClientError.__module__
 WRITES = {
     "set": lambda client: client.set("/k", "v"),
     "create": lambda client: client.create("/k", "v"),
@@ -240,8 +241,12 @@ def test_observer_callback_is_called_for_each_request_attempt(cluster):
     assert seen == [(A, *tried), (B, *tried)]
 
 
-def test_all_client_error_classes_are_exported():
+@pytest.mark.parametrize("package", [kvd.client, v2, v3])
+def test_all_client_error_classes_are_exported(package):
     found = [ClientError]
     for kind in found:
-        found += [item for item in kind.__subclasses__() if item.__module__ == ERRORS]
-    assert {item.__name__ for item in found} <= set(kvd.client.__all__)
+        found += kind.__subclasses__()
+    module = f"{package.__name__}.errors"
+    names = {item.__name__ for item in found if item.__module__ == module}
+    assert names
+    assert names <= set(package.__all__)

@@ -5,9 +5,9 @@ import json
 import pytest
 from twisted.internet.error import ConnectionLost
 
-from kvd.client import EventIndexCleared, Relisted
 from kvd.client import v3 as v3_client
 from kvd.client.recipes import ConfigWatcher, Missed, Topic
+from kvd.client.v2 import EventIndexCleared, Relisted
 from tests.client.cluster import error_body, event, is_pending, result
 from tests.client.v3.gateway import FakeGateway, kv, line
 

@@ -5,8 +5,9 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
-from kvd.client import TLS, Client
+from kvd.client import TLS
 from kvd.client.tls import ClientTlsPolicy
+from kvd.client.v2 import Client
 from tests.certificates import make_certificates
 from tests.client.cluster import FakeCluster
 from tests.net.tls.helpers import ADDRESS, Certificates, Echo, Wire

@@ -12,18 +12,15 @@ from twisted.web.client import ResponseDone
 
 from kvd.client import (
     BadResponse,
-    Client,
-    Event,
-    KeyNotFound,
     KeysError,
     LimitExceeded,
     Limits,
     NoResponse,
     OutcomeUnknown,
     RequestRejected,
-    Unauthorized,
 )
 from kvd.client.recipes import Lock
+from kvd.client.v2 import Client, Event, KeyNotFound, Unauthorized
 from kvd.embedding import InProcess
 from kvd.embedding.inprocess import ENDPOINT
 from kvd.errors import Unavailable, UnavailableReason

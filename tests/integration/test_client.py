@@ -8,18 +8,20 @@ from twisted.internet.task import deferLater
 
 from kvd.client import (
     TLS,
-    Client,
     CompareFailed,
+    Limits,
+    NoResponse,
+    OutcomeUnknown,
+    RequestRejected,
+)
+from kvd.client.v2 import (
+    Client,
     DirectoryNotEmpty,
     KeyExists,
     KeyNotFound,
-    Limits,
-    NoResponse,
     NotADirectory,
     NotAFile,
-    OutcomeUnknown,
     Relisted,
-    RequestRejected,
     RootReadOnly,
     Unauthorized,
 )

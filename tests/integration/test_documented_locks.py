@@ -91,7 +91,7 @@ def test_documented_lock_examples_allow_one_holder_at_a_time(
     etcdctl_installed, server, tmp_path, names
 ):
     (tmp_path / "critical.sh").write_text(CRITICAL_SECTION)
-    (tmp_path / "v2.py").write_text(RECIPE.format(package="kvd.client"))
+    (tmp_path / "v2.py").write_text(RECIPE.format(package="kvd.client.v2"))
     (tmp_path / "v3.py").write_text(RECIPE.format(package="kvd.client.v3"))
     (tmp_path / "blocking.py").write_text(BLOCKING)
     journal = tmp_path / "journal"

@@ -14,8 +14,8 @@ from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from kvd.api import Config, Embedded, KvdService
-from kvd.client import Client, Event
 from kvd.client.recipes import Election
+from kvd.client.v2 import Client, Event
 from kvd.embedding import InProcess, local_client, resource
 from tests.integration.reactor_thread import react
 from tests.servers import HOST, free_ports

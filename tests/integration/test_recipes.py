@@ -11,7 +11,6 @@ from twisted.internet.defer import gatherResults
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
-from kvd.client import Client
 from kvd.client.recipes import (
     Barrier,
     ClaimLost,
@@ -21,6 +20,7 @@ from kvd.client.recipes import (
     Lock,
     Queue,
 )
+from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import prefix
 from tests.integration.conftest import require

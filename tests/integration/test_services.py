@@ -16,7 +16,7 @@ from twisted.web.client import Agent, HTTPConnectionPool
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from kvd.client import Client, Limits
+from kvd.client import Limits
 from kvd.client.recipes import (
     ConfigWatcher,
     LeastRequests,
@@ -27,6 +27,7 @@ from kvd.client.recipes import (
     ServiceRegistry,
     Topic,
 )
+from kvd.client.v2 import Client
 from tests.integration.conftest import require
 from tests.integration.reactor_thread import react
 from tests.servers import HOST, Implementation, kill_all, missing_tools, single_member

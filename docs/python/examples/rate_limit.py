@@ -25,7 +25,8 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
 
 from kvd.api import Config, Embedded, KvdService, use_monotonic_clock
-from kvd.client import ClientError, KeyExists, KeyNotFound
+from kvd.client import ClientError
+from kvd.client.v2 import KeyExists, KeyNotFound
 from kvd.embedding import local_client
 
 

@@ -23,16 +23,9 @@ import sys
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.task import deferLater, react
 
-from kvd.client import (
-    Client,
-    KeyExists,
-    KeyNotFound,
-    Limits,
-    NoResponse,
-    OutcomeUnknown,
-    use_monotonic_clock,
-)
+from kvd.client import Limits, NoResponse, OutcomeUnknown, use_monotonic_clock
 from kvd.client.recipes import Election, ServiceRegistry
+from kvd.client.v2 import Client, KeyExists, KeyNotFound
 
 TTL = 3
 RETRY_SECONDS = 0.5

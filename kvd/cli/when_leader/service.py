@@ -23,8 +23,9 @@ from kvd.base.process.watchdog import exit_on_signal
 from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers
 from kvd.cli.when_leader.program import ServiceFactory
-from kvd.client import TLS, Client, ClientError, Limits
+from kvd.client import TLS, ClientError, Limits
 from kvd.client.recipes import Election, Held
+from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 
 TOKEN_VARIABLE: Final = "KVD_LEADER_TOKEN"  # noqa: S105 -- not a secret

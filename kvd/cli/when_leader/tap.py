@@ -14,9 +14,10 @@ from twisted.python import usage
 from kvd.base.process.clock import use_monotonic_clock
 from kvd.cli.when_leader.program import ServiceFactory, load_program
 from kvd.cli.when_leader.service import ElectionSettings
-from kvd.client import TLS, Client
+from kvd.client import TLS
 from kvd.client.endpoints import Endpoints
 from kvd.client.tls import ClientTlsPolicy
+from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 
 _PROGRAM = "kvd-when-leader"

@@ -21,8 +21,8 @@ from kvd.client.recipes.register import (
 )
 from kvd.client.recipes.renewed_key import KeyLost, random_unique_string
 from kvd.client.timeouts import report_contention
+from kvd.client.v2.values import Node
 from kvd.client.validation import checked
-from kvd.client.values import Node
 
 _BLOCKED = "blocked"
 _OPEN = "open"

@@ -12,9 +12,9 @@ from twisted.logger import Logger
 
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import ClientOrTree
+from kvd.client.v2.values import Event, LastEventOfTransaction, Node
+from kvd.client.v2.watch import Change
 from kvd.client.validation import checked
-from kvd.client.values import Event, LastEventOfTransaction, Node
-from kvd.client.watch import Change
 
 T = TypeVar("T")
 

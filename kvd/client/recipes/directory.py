@@ -13,7 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from kvd.client.errors import ClientError, Closed, KeyNotFound, LimitExceeded
+from kvd.client.errors import ClientError, Closed, LimitExceeded
 from kvd.client.ownership import with_cleanup
 from kvd.client.recipes.keys import (
     Tree,
@@ -22,8 +22,9 @@ from kvd.client.recipes.keys import (
     v2_style_key_api,
 )
 from kvd.client.timeouts import report_contention
-from kvd.client.values import Event, LastEventOfTransaction, Node, Response
-from kvd.client.watch import Change, Relisted
+from kvd.client.v2.errors import KeyNotFound
+from kvd.client.v2.values import Event, LastEventOfTransaction, Node, Response
+from kvd.client.v2.watch import Change, Relisted
 
 T = TypeVar("T")
 NODES_MAX: Final = 100_000

@@ -14,8 +14,8 @@ from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, list_keys, strip_owner_id
 from kvd.client.recipes.lock import FairLock
 from kvd.client.stream import Stream
+from kvd.client.v2.values import Node
 from kvd.client.validation import checked
-from kvd.client.values import Node
 
 T = TypeVar("T")
 

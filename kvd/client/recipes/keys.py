@@ -9,15 +9,15 @@ from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
-from kvd.client.errors import KeyNotFound
 from kvd.client.ownership import with_cleanup
-from kvd.client.values import Node, Response
+from kvd.client.v2.errors import KeyNotFound
+from kvd.client.v2.values import Node, Response
 
 if TYPE_CHECKING:
-    from kvd.client.client import Client
+    from kvd.client.v2.client import Client
+    from kvd.client.v2.watch import Change, Watch
     from kvd.client.v3 import tree as v3
     from kvd.client.v3.client import Client as V3Client
-    from kvd.client.watch import Change, Watch
 
 
 Tree: TypeAlias = "Client | v3.V2StyleAdapter"

@@ -18,7 +18,7 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
 
-from kvd.client.errors import ClientError, KeyNotFound, NoResponse, Unacknowledged
+from kvd.client.errors import ClientError, NoResponse, Unacknowledged
 from kvd.client.ownership import Held, run_shielded
 from kvd.client.recipes.keys import (
     describe_process,
@@ -28,7 +28,8 @@ from kvd.client.recipes.keys import (
 )
 from kvd.client.recipes.renewed_key import KeyLost, RecipeWithRenewedKeys, RenewedKey
 from kvd.client.timeouts import report_contention
-from kvd.client.values import Event, Node
+from kvd.client.v2.errors import KeyNotFound
+from kvd.client.v2.values import Event, Node
 
 T = TypeVar("T")
 H = TypeVar("H", bound=Held)

@@ -13,13 +13,7 @@ from typing import Any
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.client.errors import (
-    ClientError,
-    CompareFailed,
-    KeyNotFound,
-    NoResponse,
-    Unacknowledged,
-)
+from kvd.client.errors import ClientError, CompareFailed, NoResponse, Unacknowledged
 from kvd.client.ownership import Held
 from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, delete_if_exists, list_keys, read_linearizable
@@ -32,8 +26,9 @@ from kvd.client.recipes.register import (
 from kvd.client.recipes.renewed_key import KeyLost, RecipeWithRenewedKeys, RenewedKey
 from kvd.client.retries import is_no_response_error
 from kvd.client.timeouts import report_contention
+from kvd.client.v2.errors import KeyNotFound
+from kvd.client.v2.values import Node
 from kvd.client.validation import checked
-from kvd.client.values import Node
 
 _ENTRY = re.compile(r"([0-9]{1,18}) ([0-9]{1,18}) (\S+) (.*)", re.DOTALL)
 

@@ -13,13 +13,12 @@ from kvd.client.errors import (
     BadResponse,
     ClientError,
     CompareFailed,
-    KeyExists,
-    KeyNotFound,
     NoResponse,
     OutcomeUnknown,
 )
 from kvd.client.recipes.keys import Tree, read_linearizable
-from kvd.client.values import Node, Response
+from kvd.client.v2.errors import KeyExists, KeyNotFound
+from kvd.client.v2.values import Node, Response
 
 
 class AmbiguousWrite(OutcomeUnknown):

@@ -22,9 +22,9 @@ from kvd.client.recipes.keys import Tree
 from kvd.client.recipes.register import CompareAndSwapRegister
 from kvd.client.recipes.renewed_key import RecipeWithRenewedKeys, RenewedKey
 from kvd.client.renewal import TtlSettings
+from kvd.client.v2.values import Node
+from kvd.client.v2.watch import Change
 from kvd.client.validation import checked
-from kvd.client.values import Node
-from kvd.client.watch import Change
 
 
 def _validate_metadata(found: Mapping[str, str]) -> dict[str, str]:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import attrs
 
-from kvd.client.errors import ClientError, CompareFailed, KeyNotFound, NotAFile
+from kvd.client.errors import ClientError, CompareFailed
 from kvd.client.recipes.keys import Tree, normalize_directory, v2_style_key_api
 from kvd.client.recipes.register import (
     ABSENT,
@@ -16,6 +16,7 @@ from kvd.client.recipes.register import (
     KeyState,
 )
 from kvd.client.renewal import KeyRenewal, TtlSettings
+from kvd.client.v2.errors import KeyNotFound, NotAFile
 from kvd.client.validation import checked
 
 

@@ -13,20 +13,14 @@ from typing import Any, Final, TypeAlias, TypeVar
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.errors import (
-    ClientError,
-    CompareFailed,
-    KeyExists,
-    KeyNotFound,
-    NoResponse,
-    Unacknowledged,
-)
+from kvd.client.errors import ClientError, CompareFailed, NoResponse, Unacknowledged
 from kvd.client.ownership import Semaphore
 from kvd.client.recipes.keys import Tree, TreeWatch, read_linearizable
 from kvd.client.stream import Stream
+from kvd.client.v2.errors import KeyExists, KeyNotFound
+from kvd.client.v2.values import LastEventOfTransaction, Node
+from kvd.client.v2.watch import Change, Relisted
 from kvd.client.validation import checked
-from kvd.client.values import LastEventOfTransaction, Node
-from kvd.client.watch import Change, Relisted
 
 SAFE_TTL_FRACTION: Final = 0.9
 """The fraction of a TTL during which a key cannot expire, even with clock skew."""

@@ -10,7 +10,6 @@ from math import inf
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.client import Client
 from kvd.client.errors import ClientError, Unacknowledged
 from kvd.client.ownership import Semaphore
 from kvd.client.recipes.keys import (
@@ -30,6 +29,7 @@ from kvd.client.recipes.subscription import (
     is_message,
     read_node_and_etcd_index,
 )
+from kvd.client.v2.client import Client
 from kvd.client.validation import checked
 
 

@@ -14,7 +14,6 @@ from twisted.internet.defer import Deferred
 
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.errors import CompareFailed
-from kvd.client.keys import Text
 from kvd.client.retries import Backoff
 from kvd.client.v3.gateway import Gateway, Message
 from kvd.client.v3.lease import Lease, grant_lease, put_with_ttl
@@ -38,7 +37,7 @@ from kvd.client.v3.streams import StreamHealthMonitor
 from kvd.client.v3.tree import V2StyleAdapter
 from kvd.client.v3.watch import Watch
 from kvd.client.validation import checked
-from kvd.client.values import Member
+from kvd.client.values import Member, Text
 
 T = TypeVar("T")
 

@@ -8,9 +8,9 @@ from typing import Any, Final, Literal, Protocol, TypeAlias
 
 import attrs
 
-from kvd.client.keys import Text
 from kvd.client.v3.gateway import Message
 from kvd.client.validation import checked
+from kvd.client.values import Text
 
 
 class LeaseLike(Protocol):

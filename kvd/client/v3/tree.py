@@ -10,16 +10,13 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.client.errors import (
-    Attempt,
-    CompareFailed,
-    KeyExists,
-    KeyNotFound,
-    KeysError,
-    NoResponse,
-)
+from kvd.client.errors import Attempt, CompareFailed, KeysError, NoResponse
 from kvd.client.retries import Retries
 from kvd.client.timeouts import Timeouts
+from kvd.client.v2.errors import KeyExists, KeyNotFound
+from kvd.client.v2.values import Event, LastEventOfTransaction, Node, Response
+from kvd.client.v2.watch import Change as TreeChange
+from kvd.client.v2.watch import Relisted as TreeRelisted
 from kvd.client.v3.errors import LeaseNotFound
 from kvd.client.v3.gateway import Gateway
 from kvd.client.v3.lease import grant, keep_alive, new_lease_id, revoke
@@ -37,9 +34,6 @@ from kvd.client.v3.messages import (
     prefix,
 )
 from kvd.client.v3.watch import Change, Relisted, Watch
-from kvd.client.values import Event, LastEventOfTransaction, Node, Response
-from kvd.client.watch import Change as TreeChange
-from kvd.client.watch import Relisted as TreeRelisted
 
 
 class _V3ClientLike(Protocol):

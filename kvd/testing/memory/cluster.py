@@ -16,8 +16,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from twisted.web.client import Agent
 
-from kvd.client import Client
 from kvd.client.cluster_client import ClusterClient
+from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 from kvd.net.http_client import BytesProducer
 from kvd.testing.memory.errors import LeftoverWarning, WaitTimeout
@@ -87,7 +87,7 @@ class InMemory:
     # The options are typed as Any, because the client's arguments have many types.
     def client(self, *members: Member, **options: Any) -> Client:  # noqa: ANN401
         """
-        Create a :class:`kvd.client.Client` for the given members, or for all.
+        Create a :class:`kvd.client.v2.Client` for the given members, or for all.
 
         :meth:`close` closes the client.
 

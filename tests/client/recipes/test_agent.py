@@ -15,7 +15,7 @@ from twisted.web.iweb import IAgent, IBodyProducer
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
-from kvd.client import Closed, LimitExceeded, Unauthorized
+from kvd.client import Closed, LimitExceeded
 from kvd.client.recipes import (
     LeastRequests,
     NoInstance,
@@ -23,6 +23,7 @@ from kvd.client.recipes import (
     ServiceAgent,
     ServiceRegistry,
 )
+from kvd.client.v2 import Unauthorized
 from tests.client.cluster import A, FakeResponse, error_body, result
 from tests.client.recipes.test_registry import node, respond_with_listing, send_event
 

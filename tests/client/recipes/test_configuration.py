@@ -4,8 +4,9 @@ import json
 
 import pytest
 
-from kvd.client import LimitExceeded, Limits, Unauthorized
+from kvd.client import LimitExceeded, Limits
 from kvd.client.recipes import Absent, ConfigWatcher
+from kvd.client.v2 import Unauthorized
 from tests.client.cluster import A, error_body, is_pending, result
 
 LIST = "/v2/keys/config/web?recursive=true&quorum=true"

@@ -4,8 +4,9 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from kvd.client import NoResponse, OutcomeUnknown, Unauthorized
+from kvd.client import NoResponse, OutcomeUnknown
 from kvd.client.recipes import Counter, NotANumber
+from kvd.client.v2 import Unauthorized
 from tests.client.cluster import A, FakeCluster, error_body, is_pending, result
 
 

@@ -3,8 +3,9 @@
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.client import BadResponse, Limits, Unauthorized
+from kvd.client import BadResponse, Limits
 from kvd.client.recipes import DoubleBarrier
+from kvd.client.v2 import Unauthorized
 from tests.client.cluster import A, FakeCluster, error_body, event, is_pending, result
 
 

@@ -7,8 +7,9 @@ from urllib.parse import parse_qs
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.client import Limits, Unauthorized
+from kvd.client import Limits
 from kvd.client.recipes import Lock
+from kvd.client.v2 import Unauthorized
 from tests.client.cluster import (
     A,
     B,

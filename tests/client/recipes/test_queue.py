@@ -5,15 +5,9 @@ from urllib.parse import parse_qs
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.client import (
-    BadResponse,
-    Closed,
-    Limits,
-    NoResponse,
-    OutcomeUnknown,
-    Unauthorized,
-)
+from kvd.client import BadResponse, Closed, Limits, NoResponse, OutcomeUnknown
 from kvd.client.recipes import ClaimLost, Full, Item, Queue
+from kvd.client.v2 import Unauthorized
 from tests.client.cluster import A, FakeCluster, error_body, event, is_pending, result
 
 TTL = 30

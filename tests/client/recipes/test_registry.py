@@ -8,8 +8,9 @@ from urllib.parse import parse_qs
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.client import BadResponse, Closed, LimitExceeded, Limits, Unauthorized
+from kvd.client import BadResponse, Closed, LimitExceeded, Limits
 from kvd.client.recipes import Instance, Replaced, ServiceRegistry
+from kvd.client.v2 import Unauthorized
 from tests.client.cluster import A, B, error_body, event, is_pending, result
 
 TTL = 30

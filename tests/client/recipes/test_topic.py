@@ -6,15 +6,9 @@ from urllib.parse import parse_qs
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.client import (
-    Closed,
-    KeysError,
-    Limits,
-    NoResponse,
-    OutcomeUnknown,
-    Unauthorized,
-)
+from kvd.client import Closed, KeysError, Limits, NoResponse, OutcomeUnknown
 from kvd.client.recipes import Message, Missed, PositionLost, Topic
+from kvd.client.v2 import Unauthorized
 from tests.client.cluster import A, error_body, event, is_pending, result
 
 PATH = "/v2/keys/topic"

@@ -27,7 +27,8 @@ from twisted.python.failure import Failure
 from twisted.web.client import ResponseNeverReceived
 from twisted.web.iweb import IResponse
 
-from kvd.client import Client, Limits
+from kvd.client import Limits
+from kvd.client.v2 import Client
 from tests.integration.contention.record import PULSE_SECONDS, STALL_SECONDS, WorkerLog
 
 T = TypeVar("T")

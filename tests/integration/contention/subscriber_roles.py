@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 
-from kvd.client import Change, KeyNotFound, NoResponse, OutcomeUnknown, Response, Watch
+from kvd.client import NoResponse, OutcomeUnknown
 from kvd.client.recipes import (
     ConfigWatcher,
     Instance,
@@ -17,6 +17,7 @@ from kvd.client.recipes import (
     Subscription,
     Topic,
 )
+from kvd.client.v2 import Change, KeyNotFound, Response, Watch
 from tests.integration.contention.program import RoleContext
 from tests.integration.contention.roles import TIMES
 

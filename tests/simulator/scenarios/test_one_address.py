@@ -11,8 +11,9 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import TimeoutError as DeferredTimeout
 
-from kvd.client import Client, v3
+from kvd.client import v3
 from kvd.client.recipes import ConfigWatcher, Lock
+from kvd.client.v2 import Client
 from kvd.testing import InMemoryCluster
 
 FAULTS = {

@@ -5,16 +5,8 @@ from __future__ import annotations
 import pytest
 from twisted.web.client import Agent
 
-from kvd.client import (
-    Client,
-    Event,
-    KeyNotFound,
-    Limits,
-    NoResponse,
-    OutcomeUnknown,
-    Relisted,
-    Unauthorized,
-)
+from kvd.client import Limits, NoResponse, OutcomeUnknown
+from kvd.client.v2 import Client, Event, KeyNotFound, Relisted, Unauthorized
 from kvd.testing import InMemoryCluster, InMemoryMember, WaitTimeout
 
 

@@ -7,7 +7,7 @@ import warnings
 import pytest
 from twisted.internet.protocol import Factory
 
-from kvd.client import Client
+from kvd.client.v2 import Client
 from kvd.testing import InMemoryMember, LeftoverWarning
 
 

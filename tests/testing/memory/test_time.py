@@ -8,7 +8,8 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import LoopingCall, deferLater
 
-from kvd.client import KeyNotFound, NoResponse
+from kvd.client import NoResponse
+from kvd.client.v2 import KeyNotFound
 from kvd.testing import InMemoryCluster, InMemoryMember, TooManyIterations, WaitTimeout
 
 

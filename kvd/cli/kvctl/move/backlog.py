@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from kvd.cli.kvctl.move.v2_store import V2Store
 from kvd.cli.kvctl.move.v3_store import V3Store
 from kvd.cli.kvctl.transfer.records import Record
-from kvd.client import Watch
+from kvd.client.v2 import Watch
 from kvd.client.v3 import Watch as V3Watch
 
 Store: TypeAlias = V2Store | V3Store

@@ -10,8 +10,9 @@ from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
 import attrs
 from twisted.internet.defer import DeferredList, DeferredSemaphore
 
-from kvd.client import Client, ClientError, RequestRejected, Unauthorized
+from kvd.client import ClientError, RequestRejected
 from kvd.client.retries import is_no_response_error
+from kvd.client.v2 import Client, Unauthorized
 from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import PermissionDenied
 from kvd.net.client_core import ErrorKind, error_kind

@@ -34,13 +34,13 @@ from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from kvd.cli.kvctl.transfer.records import MARKER
 from kvd.client import (
     TLS,
-    Client,
     ClientError,
     Limits,
     NoResponse,
     OutcomeUnknown,
     RequestRejected,
 )
+from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 
 if TYPE_CHECKING:

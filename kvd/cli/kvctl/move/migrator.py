@@ -27,14 +27,8 @@ from kvd.cli.kvctl.move.comparison import (
 from kvd.cli.kvctl.move.timeline import ReplayedWrite, WriteOrder
 from kvd.cli.kvctl.move.v2_store import V2AsV3Store
 from kvd.cli.kvctl.transfer.records import Record
-from kvd.client import (
-    ClientError,
-    Closed,
-    KeysError,
-    RequestRejected,
-    Unauthorized,
-    Watch,
-)
+from kvd.client import ClientError, Closed, KeysError, RequestRejected
+from kvd.client.v2 import Unauthorized, Watch
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.client.v3 import Watch as V3Watch
 

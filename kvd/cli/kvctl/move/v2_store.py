@@ -22,8 +22,8 @@ from kvd.cli.kvctl.transfer.records import (
     encode_with_replacement,
     record_of_v2_node,
 )
-from kvd.client import (
-    BadResponse,
+from kvd.client import BadResponse
+from kvd.client.v2 import (
     Event,
     EventIndexCleared,
     KeyNotFound,
@@ -33,7 +33,7 @@ from kvd.client import (
     Response,
     Watch,
 )
-from kvd.client.keys import Text
+from kvd.client.values import Text
 
 # The v2 key that marks a cluster as a migration's target. The leading underscore hides
 # it from listings.

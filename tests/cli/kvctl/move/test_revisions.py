@@ -17,7 +17,8 @@ from kvd.cli.kvctl.move.migrator import StoreMigrator
 from kvd.cli.kvctl.move.v2_store import V2AsV3Store, V2Store
 from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.transfer.records import MARKER
-from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected
+from kvd.client import RequestRejected
+from kvd.client.v2 import EventIndexCleared, KeyNotFound
 from kvd.client.v3 import Compacted, Put, prefix
 from tests.cli.kvctl.move.test_move import slow_down_reads
 from tests.cli.kvctl.move.two_clusters import STEP_SECONDS

@@ -6,9 +6,11 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from kvd.client.errors import BadResponse, KeysError, RequestRejected, make_keys_error
+from kvd.client.errors import BadResponse, KeysError, RequestRejected
 from kvd.client.http_transport import RawResponse
-from kvd.client.values import Event, Member, Node, Response, Role, User, Version
+from kvd.client.v2.errors import make_keys_error
+from kvd.client.v2.values import Event, Node, Response, Role, User, Version
+from kvd.client.values import Member
 
 T = TypeVar("T")
 # A JSON object. Its values are Any until the parsers check their types.
@@ -34,12 +36,6 @@ def parse_event(response: RawResponse) -> Event | None:
     if response.status != 200:
         raise _parse_error(response)
     return _parse_json(response, _event_from_json) if response.body.strip() else None
-
-
-def parse_etcd_index(response: RawResponse) -> int:
-    """Return the ``X-Etcd-Index`` header of a response, or 0 if it is missing."""
-    header = response.headers.get("x-etcd-index", "")
-    return int(header) if header.isdecimal() else 0
 
 
 def check_status(response: RawResponse) -> RawResponse:

@@ -6,9 +6,7 @@ from typing import TypeAlias
 from urllib.parse import quote_from_bytes, urlencode
 
 from kvd.client.http_transport import FORM, Request
-
-Text: TypeAlias = str | bytes
-"""A key or value. Strings are encoded as UTF-8, and bytes are sent unchanged."""
+from kvd.client.values import Text
 
 Field: TypeAlias = str | bytes | int | bool | None
 """The value of a form field. A field whose value is None is omitted."""

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from kvd.client.errors import RequestRejected
 from kvd.client.failover import Failover
 from kvd.client.http_transport import Request, json_request
-from kvd.client.parsers import (
+from kvd.client.v2.parsers import (
     expect_success,
     parse_auth_enabled,
     parse_role,
@@ -19,8 +19,8 @@ from kvd.client.parsers import (
     parse_user,
     parse_users,
 )
+from kvd.client.v2.values import Role, User
 from kvd.client.validation import checked
-from kvd.client.values import Role, User
 
 _AUTH_ENABLE_PATH = "/v2/auth/enable"
 

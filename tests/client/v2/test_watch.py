@@ -6,16 +6,8 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectionLost
 
-from kvd.client import (
-    BadResponse,
-    Closed,
-    Event,
-    EventIndexCleared,
-    LimitExceeded,
-    Limits,
-    Relisted,
-    Unauthorized,
-)
+from kvd.client import BadResponse, Closed, LimitExceeded, Limits
+from kvd.client.v2 import Event, EventIndexCleared, Relisted, Unauthorized
 from tests.client.cluster import A, B, error_body, event, is_pending, result
 
 

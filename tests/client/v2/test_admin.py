@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from kvd.client import Member, NoResponse, RequestRejected, Role, User, Version
+from kvd.client import Member, NoResponse, RequestRejected
+from kvd.client.v2 import Role, User, Version
 from tests.client.cluster import A, B, C, result
 
 MEMBER = {

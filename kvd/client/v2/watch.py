@@ -13,24 +13,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.web.iweb import IResponse
 
-from kvd.client.errors import (
-    Attempt,
-    ClientError,
-    EventIndexCleared,
-    KeyNotFound,
-    NoResponse,
-    NotADirectory,
-    Unacknowledged,
-    WatcherCleared,
-)
+from kvd.client.errors import Attempt, ClientError, NoResponse, Unacknowledged
 from kvd.client.failover import Failover
-from kvd.client.http_transport import RawResponse, Request
-from kvd.client.keys import (
-    Text,
-    build_get_request,
-    build_watch_request,
-    is_visible_to_watch,
-)
+from kvd.client.http_transport import RawResponse, Request, parse_etcd_index
 from kvd.client.limits import Limits
 from kvd.client.liveness import (
     QuorumProbe,
@@ -40,10 +25,22 @@ from kvd.client.liveness import (
     needs_probes,
 )
 from kvd.client.ownership import with_cleanup
-from kvd.client.parsers import parse_etcd_index, parse_event, parse_response
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
-from kvd.client.values import Event, Node
+from kvd.client.v2.errors import (
+    EventIndexCleared,
+    KeyNotFound,
+    NotADirectory,
+    WatcherCleared,
+)
+from kvd.client.v2.keys import (
+    build_get_request,
+    build_watch_request,
+    is_visible_to_watch,
+)
+from kvd.client.v2.parsers import parse_event, parse_response
+from kvd.client.v2.values import Event, Node
+from kvd.client.values import Text
 from kvd.net.http_client import ResponseLostError, collect_body
 
 _CLUSTER_ID: Final = "x-etcd-cluster-id"
@@ -153,8 +150,8 @@ class Watch(Stream[Change]):
         A watch without ``after_index`` starts at this call or at the first call to
         :meth:`next`.
 
-        :raises KeysError: the server rejected the request.
-        :raises Closed: the watch or its client was closed.
+        :raises kvd.client.KeysError: the server rejected the request.
+        :raises kvd.client.Closed: the watch or its client was closed.
         """
         return self._until_closed(self._resolve_start_index())
 
@@ -173,9 +170,9 @@ class Watch(Stream[Change]):
         """
         Wait for the next change. Only one call may be pending at a time.
 
-        :raises Closed: the watch or its client was closed.
-        :raises KeysError: the server rejected the request.
-        :raises LimitExceeded: the client has too many waiting watches.
+        :raises kvd.client.Closed: the watch or its client was closed.
+        :raises kvd.client.KeysError: the server rejected the request.
+        :raises kvd.client.LimitExceeded: the client has too many waiting watches.
         """
         if self._waiting is not None and not self._waiting.called:
             raise RuntimeError(

@@ -8,20 +8,18 @@ from treq.testing import RequestTraversalAgent
 from twisted.internet.task import Clock
 from twisted.web.resource import Resource
 
-from kvd.client import (
+from kvd.client import CompareFailed, KeysError, RequestRejected
+from kvd.client.v2 import (
     Client,
-    CompareFailed,
     DirectoryNotEmpty,
     EventIndexCleared,
     InvalidField,
     InvalidForm,
     KeyExists,
     KeyNotFound,
-    KeysError,
     Node,
     NotADirectory,
     NotAFile,
-    RequestRejected,
     RootReadOnly,
     TtlRequired,
     Unauthorized,

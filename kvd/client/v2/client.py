@@ -9,21 +9,21 @@ from urllib.parse import quote
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.accounts import Auth
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.endpoints import normalize_endpoint
 from kvd.client.failover import Failover
 from kvd.client.http_transport import RawResponse, Request, json_request
-from kvd.client.keys import (
+from kvd.client.retries import Backoff
+from kvd.client.v2.accounts import Auth
+from kvd.client.v2.keys import (
     Field,
-    Text,
     build_delete_request,
     build_get_request,
     build_import_request,
     build_write_request,
     key_url_path,
 )
-from kvd.client.parsers import (
+from kvd.client.v2.parsers import (
     expect_success,
     parse_document,
     parse_health,
@@ -32,10 +32,10 @@ from kvd.client.parsers import (
     parse_response,
     parse_version,
 )
-from kvd.client.retries import Backoff
+from kvd.client.v2.values import Node, Response, Version
+from kvd.client.v2.watch import Watch
 from kvd.client.validation import checked
-from kvd.client.values import Member, Node, Response, Version
-from kvd.client.watch import Watch
+from kvd.client.values import Member, Text
 
 T = TypeVar("T")
 
@@ -50,10 +50,11 @@ class Client(ClusterClient):
     Every method that sends a request returns a Deferred. Canceling the Deferred only
     stops the wait, so a write may still be applied.
 
-    Requests fail with a :class:`ClientError`. :class:`KeysError` means that the server
-    rejected the request, and :class:`NoResponse` means that it had no effect.
-    :class:`OutcomeUnknown` means that a write may have been applied. The client never
-    sends such a write twice.
+    Requests fail with a :class:`~kvd.client.ClientError`.
+    :class:`~kvd.client.KeysError` means that the server rejected the request, and
+    :class:`~kvd.client.NoResponse` means that it had no effect.
+    :class:`~kvd.client.OutcomeUnknown` means that a write may have been applied. The
+    client never sends such a write twice.
 
     :param reactor: the reactor to use for connections and timers.
     :param endpoints: the members' client URLs. The one that responded last is tried
@@ -185,7 +186,7 @@ class Client(ClusterClient):
         :param prev_value: refresh the key only if it has this value.
         :param prev_index: refresh the key only if it has this modified index.
         :raises KeyNotFound: the key does not exist.
-        :raises CompareFailed: a condition is false.
+        :raises kvd.client.CompareFailed: a condition is false.
         """
         compared = {"prevValue": prev_value, "prevIndex": prev_index}
         return self._put_key(key, ttl=ttl, refresh=True, prevExist=True, **compared)
@@ -211,7 +212,7 @@ class Client(ClusterClient):
         """
         Set a key only if it has the expected value, modified index, or both.
 
-        :raises CompareFailed: a condition is false.
+        :raises kvd.client.CompareFailed: a condition is false.
         :raises KeyNotFound: the key does not exist.
         :raises ValueError: no condition was given.
         """
@@ -228,7 +229,7 @@ class Client(ClusterClient):
         """
         Delete a key only if it has the expected value, modified index, or both.
 
-        :raises CompareFailed: a condition is false.
+        :raises kvd.client.CompareFailed: a condition is false.
         :raises KeyNotFound: the key does not exist.
         :raises ValueError: no condition was given.
         """
@@ -287,8 +288,8 @@ class Client(ClusterClient):
         This discards the cluster's event history and disconnects all watchers.
 
         :param value: None for a directory.
-        :raises RequestRejected: with status 404 if the cluster is etcd or has kvd 1.0
-            members.
+        :raises kvd.client.RequestRejected: with status 404 if the cluster is etcd or
+            has kvd 1.0 members.
 
         .. versionadded:: 2.0
         """
@@ -350,7 +351,7 @@ class Client(ClusterClient):
         """
         Check whether a member reports that it can serve writes.
 
-        :raises NoResponse: the member is unreachable.
+        :raises kvd.client.NoResponse: the member is unreachable.
         """
         request = Request("GET", "/health", final=frozenset({503}))
         return self._query_endpoint(request, parse_health, endpoint)
@@ -365,7 +366,7 @@ class Client(ClusterClient):
         Get the statistics of a member.
 
         :param what: ``self``, ``store`` or ``leader``.
-        :raises RequestRejected: ``leader`` was requested from a follower.
+        :raises kvd.client.RequestRejected: ``leader`` was requested from a follower.
         """
         if what not in {"self", "store", "leader"}:
             raise ValueError(
