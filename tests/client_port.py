@@ -23,7 +23,7 @@ from kvd.frontend.client_port import ClientPort
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpcs
 from kvd.net.admission.control import AdmissionControl
-from kvd.raft.messages import ConfigChange, Configuration, Role
+from kvd.raft.messages import ConfigChange, Configuration, RaftRole
 from kvd.raft.status import ProgressStatus, RaftStatus
 from kvd.replica.node.interfaces import AppliedResult, MemberStatus
 from kvd.replica.node.raft_traffic import RaftTraffic
@@ -32,7 +32,7 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc.machine import V3, run_to_completion
 from kvd.store.state_machine import IncrementalApply
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
 NOW_NS = 1_700_000_000 * 10**9  # Tue, 14 Nov 2023 22:13:20 GMT
@@ -47,7 +47,7 @@ class FakeMember:
     cluster_id = CLUSTER_ID
     request_timeout_seconds = 9.0
 
-    def __init__(self, v2: V2, auth: Auth) -> None:
+    def __init__(self, v2: V2, auth: AuthStore) -> None:
         self.v2 = v2
         self.machines = {"v2": v2, "auth": auth}
         self.commit_index = 7
@@ -59,7 +59,7 @@ class FakeMember:
         self.ready = True
         self.raft = RaftStatus(
             member_id=MEMBER_ID,
-            role=Role.LEADER,
+            role=RaftRole.LEADER,
             term=2,
             vote=MEMBER_ID,
             leader=MEMBER_ID,
@@ -387,7 +387,7 @@ class Port:
         **options: object,
     ) -> None:
         self.clock = clock or Clock()
-        self.auth = Auth()
+        self.auth = AuthStore()
         self.v2 = V2(auth=self.auth) if v2 is None else v2
         self.member = FakeMember(self.v2, self.auth)
         self.threads = FakeThreads()

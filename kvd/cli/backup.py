@@ -15,7 +15,7 @@ from functools import partial
 from types import FrameType
 from typing import Final, NoReturn
 
-from kvd.cli.kvctl.command import Command, Context
+from kvd.cli.kvctl.command import CliCommand, Context
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.flags import PATH, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
@@ -61,7 +61,7 @@ _TIMESTAMP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd backup``."""
     summary = "Back up the data of a running or stopped kvd member."
-    command = Command("backup", run, summary, *_OPTIONS, epilog=_EPILOG)
+    command = CliCommand("backup", run, summary, *_OPTIONS, epilog=_EPILOG)
     return run_kvd_subcommand(command, arguments, streams)
 
 

@@ -13,7 +13,7 @@ import attrs
 import click
 
 from kvd.cli.kvctl.backup import load, source_from_flags
-from kvd.cli.kvctl.command import Command, Context
+from kvd.cli.kvctl.command import CliCommand, Context
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.flags import PATH, argument, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
@@ -69,7 +69,7 @@ _EPILOG: Final = """
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd restore``."""
     summary = "Create a data directory from a backup or an etcd snapshot."
-    command = Command("restore", run, summary, *_PARAMETERS, epilog=_EPILOG)
+    command = CliCommand("restore", run, summary, *_PARAMETERS, epilog=_EPILOG)
     return run_kvd_subcommand(command, arguments, streams)
 
 

@@ -25,7 +25,7 @@ from kvd.client.errors import (
     RequestRejected,
     Unacknowledged,
 )
-from kvd.client.http_transport import Request
+from kvd.client.http_transport import ClientRequest
 from kvd.client.limits import Limits
 from kvd.client.tls import TLS
 from kvd.client.values import Member
@@ -43,7 +43,7 @@ __all__ = [
     "Member",
     "NoResponse",
     "RequestRejected",
-    "Request",
+    "ClientRequest",
     "LimitExceeded",
     "Unacknowledged",
     "OutcomeUnknown",

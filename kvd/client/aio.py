@@ -28,7 +28,7 @@ from typing import Any, Concatenate, Never, ParamSpec, Self, TypeVar, Unpack, ca
 from twisted.internet.defer import Deferred
 
 from kvd.client import proxies, recipes, v3
-from kvd.client.background import Call
+from kvd.client.background import BackgroundCall
 from kvd.client.errors import Closed, LockLost
 from kvd.client.proxies import MethodWithTimeout, WatchOptions
 from kvd.client.v3.messages import Keys
@@ -70,7 +70,7 @@ def _call_in_loop(
         loop.call_soon_threadsafe(function)
 
 
-async def _run_in_reactor_thread(call: Call[T]) -> T:
+async def _run_in_reactor_thread(call: BackgroundCall[T]) -> T:
     """Await an operation in the reactor thread. Canceling the task abandons it."""
     loop = asyncio.get_running_loop()
     completed = loop.create_future()
@@ -139,7 +139,7 @@ class Opening(Coroutine[Any, Any, R]):
     it at the end of the block. ``await`` only acquires it.
     """
 
-    def __init__(self, call: Call[R]) -> None:
+    def __init__(self, call: BackgroundCall[R]) -> None:
         self._coroutine = _run_in_reactor_thread(call)
         self._is_used = False
 

@@ -2,7 +2,8 @@
 Runs the Twisted client in a background thread, for the blocking and asyncio clients.
 
 Only that thread changes the state of Twisted objects. Other threads reach it through a
-:class:`Call`. ``docs/design/blocking-and-asyncio-clients.rst`` explains the design.
+:class:`BackgroundCall`. ``docs/design/blocking-and-asyncio-clients.rst`` explains the
+design.
 """
 
 # Relax mypy, because Twisted has no type annotations for Failure and its reactors.
@@ -177,7 +178,7 @@ class ClientSession:
 
 
 @attrs.define(eq=False)
-class Call(Generic[T]):
+class BackgroundCall(Generic[T]):
     """
     One operation that runs in the reactor thread for a caller in another thread.
 

@@ -16,7 +16,7 @@ from kvd.base.reactor import Reactor
 from kvd.client.endpoints import Endpoints
 from kvd.client.errors import ClientError
 from kvd.client.failover import Failover
-from kvd.client.http_transport import HttpClientLike, HttpTransport, Request
+from kvd.client.http_transport import ClientRequest, HttpClientLike, HttpTransport
 from kvd.client.limits import Limits
 from kvd.client.renewal import renewal_options
 from kvd.client.retries import Retries
@@ -54,7 +54,7 @@ class ClusterClient:
     )
     _sync_seconds: float | None = attrs.field(default=None, kw_only=True)
     _http: HttpClientLike | None = attrs.field(default=None, kw_only=True)
-    _observe: Callable[[str, Request], None] | None = attrs.field(
+    _observe: Callable[[str, ClientRequest], None] | None = attrs.field(
         default=None, kw_only=True
     )
 
@@ -85,7 +85,7 @@ class ClusterClient:
         )
         self.timeouts = Timeouts(self._failover, self.retries, self._limits)
         self._synced_seconds = -inf
-        # Attributes for each ``Request``. They are typed as Any because they vary.
+        # Attributes for each ``ClientRequest``, typed as Any because they vary.
         self._request_options: dict[str, Any] = {}
 
     def __repr__(self) -> str:

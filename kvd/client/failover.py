@@ -26,9 +26,9 @@ from kvd.client.errors import (
     Unacknowledged,
 )
 from kvd.client.http_transport import (
+    ClientRequest,
     HttpTransport,
     RawResponse,
-    Request,
     parse_etcd_index,
 )
 from kvd.client.limits import Limits
@@ -73,7 +73,7 @@ class Failover:
     _clock: IReactorTime
     endpoints: Endpoints
     _limits: Limits
-    _observe: Callable[[str, Request], None] | None
+    _observe: Callable[[str, ClientRequest], None] | None
     _slots: defaultdict[str, Semaphore] = attrs.field(init=False)
     # The last failure of each endpoint since any member responded, and when the first
     # of these failures occurred.
@@ -100,7 +100,9 @@ class Failover:
         """Record that the cluster has reached a v3 revision or v2 index."""
         self.highest_revision = max(self.highest_revision, revision)
 
-    async def send(self, request: Request, only: Sequence[str] = ()) -> RawResponse:
+    async def send(
+        self, request: ClientRequest, only: Sequence[str] = ()
+    ) -> RawResponse:
         """
         Send a request with failover, and return the first response.
 
@@ -126,14 +128,14 @@ class Failover:
 
     def send_and_parse(
         self,
-        request: Request,
+        request: ClientRequest,
         parse: Callable[[RawResponse], T],
         only: Sequence[str] = (),
     ) -> Deferred[T]:
         """Send a request with failover, and fire with the parsed response."""
         return Deferred.fromCoroutine(self.send(request, only)).addCallback(parse)
 
-    def long_poll(self, request: Request, endpoint: str) -> Deferred[RawResponse]:
+    def long_poll(self, request: ClientRequest, endpoint: str) -> Deferred[RawResponse]:
         """
         Send a long-poll request to one endpoint. Closing the client cancels it.
 
@@ -157,7 +159,7 @@ class Failover:
             response.cancel()
 
     async def _try_endpoints(
-        self, request: Request, only: Sequence[str]
+        self, request: ClientRequest, only: Sequence[str]
     ) -> RawResponse:
         order = self.endpoints.in_retry_order
         count = max(len(order), self._transport.attempts_min)
@@ -186,7 +188,7 @@ class Failover:
         raise (Overloaded if overloaded else NoResponse)(tuple(attempts))
 
     async def _attempt(
-        self, endpoint: str, request: Request
+        self, endpoint: str, request: ClientRequest
     ) -> tuple[Verdict, RawResponse | Attempt]:
         """Try one endpoint. Return the verdict, and a final response or the failure."""
         start_seconds = self._clock.seconds()
@@ -217,7 +219,9 @@ class Failover:
         self._failures[endpoint] = attempt = Attempt(endpoint, problem)
         return verdict, attempt
 
-    async def _send_with_backoff(self, endpoint: str, request: Request) -> RawResponse:
+    async def _send_with_backoff(
+        self, endpoint: str, request: ClientRequest
+    ) -> RawResponse:
         """
         Send a request to one endpoint, and repeat it while the member is overloaded.
 

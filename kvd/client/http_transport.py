@@ -49,7 +49,7 @@ _WATCH_HEADERS: Final = {HEARTBEAT_HEADER: "true", "Grpc-Metadata-Hasleader": "t
 
 
 @attrs.frozen
-class Request:
+class ClientRequest:
     """
     An HTTP request that can be sent to any endpoint.
 
@@ -95,9 +95,9 @@ class Request:
         return self.method == "GET"
 
 
-def json_request(method: str, target: str, document: object) -> Request:
+def json_request(method: str, target: str, document: object) -> ClientRequest:
     """Build a request whose body is a JSON document."""
-    return Request(method, target, json.dumps(document).encode(), JSON)
+    return ClientRequest(method, target, json.dumps(document).encode(), JSON)
 
 
 @attrs.frozen
@@ -166,7 +166,7 @@ class HttpTransport:
         self._pools: dict[str, ConnectionPool] = {}
         self.attempts_min = 3 if http is None else 1
 
-    async def send(self, endpoint: str, request: Request) -> RawResponse:
+    async def send(self, endpoint: str, request: ClientRequest) -> RawResponse:
         """
         Send a request to one endpoint, without retrying.
 
@@ -204,7 +204,7 @@ class HttpTransport:
         return response
 
     def is_member_failure(
-        self, error: Exception, request: Request, start_seconds: float
+        self, error: Exception, request: ClientRequest, start_seconds: float
     ) -> bool:
         """Return whether an error of :meth:`send` is a reason to use another member."""
         if isinstance(error, CancelledError):
@@ -221,7 +221,7 @@ class HttpTransport:
             )
         return self._pools[endpoint]
 
-    def _request_headers(self, request: Request) -> dict[str, str]:
+    def _request_headers(self, request: ClientRequest) -> dict[str, str]:
         headers = dict(self._headers)
         if request.content_type:
             headers["Content-Type"] = request.content_type
@@ -232,7 +232,7 @@ class HttpTransport:
         return headers
 
     async def _read_response(
-        self, endpoint: str, request: Request, pending: Deferred[IResponse]
+        self, endpoint: str, request: ClientRequest, pending: Deferred[IResponse]
     ) -> RawResponse:
         clock = self._reactor
         seconds = min(request.response_seconds, self._limits.request_seconds)

@@ -16,13 +16,13 @@ from twisted.web.iweb import IResponse
 
 from kvd.client.errors import Attempt, LimitExceeded, NoResponse
 from kvd.client.failover import Failover
-from kvd.client.http_transport import Request
+from kvd.client.http_transport import ClientRequest
 from kvd.client.limits import Limits
 from kvd.net.client_core import HEARTBEAT_HEADER, HEARTBEAT_SECONDS
 from kvd.net.http_client import ResponseLostError
 
 # Ignore the NOSPACE alarm: a full store still serves reads, watches and deletes.
-_PROBE: Final = Request(
+_PROBE: Final = ClientRequest(
     "GET",
     "/health?exclude=NOSPACE",
     final=frozenset({503}),

@@ -3,8 +3,8 @@ The non-blocking base classes that the blocking and asyncio clients share.
 
 Each class is a proxy for an object of the Twisted client, which runs in another thread.
 A proxy reads that object's immutable values directly, and builds a
-:class:`~kvd.client.background.Call` for everything else. :mod:`kvd.client.sync` and
-:mod:`kvd.client.aio` differ in how they wait for such a call.
+:class:`~kvd.client.background.BackgroundCall` for everything else.
+:mod:`kvd.client.sync` and :mod:`kvd.client.aio` differ in how they wait for a call.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from kvd.client import recipes, v3
-from kvd.client.background import Call, ClientSession, reactor_thread
+from kvd.client.background import BackgroundCall, ClientSession, reactor_thread
 from kvd.client.errors import ClientError, LockLost
 from kvd.client.limits import Limits
 from kvd.client.ownership import Ownership, Waiters, run_shielded
@@ -127,9 +127,9 @@ class Proxy(Generic[X]):
 
     def _prepare_request(
         self, method: Callable[..., Deferred[T]], /, *args: object, **kwargs: object
-    ) -> Call[T]:
+    ) -> BackgroundCall[T]:
         """Prepare a reactor-thread call that the client's request timeouts limit."""
-        return Call(
+        return BackgroundCall(
             self._session, partial(method, self._twisted_object, *args, **kwargs)
         )
 
@@ -139,22 +139,26 @@ class Proxy(Generic[X]):
         timeout: float | None,
         *,
         writes: bool = False,
-    ) -> Call[T]:
+    ) -> BackgroundCall[T]:
         """Prepare a reactor-thread call that waits for the cluster or other clients."""
         check_timeout(timeout)
         session, start = self._session, partial(method, self._twisted_object)
         limit = session.client.timeouts.limit_wait
-        return Call(session, lambda: limit(start, timeout, writes=writes), True)
+        return BackgroundCall(
+            session, lambda: limit(start, timeout, writes=writes), True
+        )
 
     def _prepare_notification(
         self, method: Callable[[X], Deferred[T]], timeout: float | None
-    ) -> Call[T]:
+    ) -> BackgroundCall[T]:
         """Prepare a reactor-thread call that waits for an event, such as a loss."""
-        return Call(self._session, partial(method, self._twisted_object), True, timeout)
+        return BackgroundCall(
+            self._session, partial(method, self._twisted_object), True, timeout
+        )
 
     def _prepare_acquisition(
         self, kind: type[R], method: Callable[[X], Deferred[Any]], timeout: float | None
-    ) -> Call[R]:
+    ) -> BackgroundCall[R]:
         """
         Prepare a reactor-thread call that acquires a resource, such as a lock.
 
@@ -168,7 +172,8 @@ class Proxy(Generic[X]):
             pending = limit(partial(method, target), timeout, writes=False)
             return pending.addCallback(partial(kind, session))
 
-        return Call(session, start, True, None, Resource._dispose_in_background)  # noqa: SLF001
+        dispose = Resource._dispose_in_background  # noqa: SLF001
+        return BackgroundCall(session, start, True, None, dispose)
 
 
 @checked
@@ -220,13 +225,13 @@ class BaseClient(Proxy[v3.Client]):
         # Keep the existing session if another thread has created one meanwhile.
         return self._sessions.setdefault(pid, session)
 
-    def _prepare_close(self) -> Call[None]:
+    def _prepare_close(self) -> BackgroundCall[None]:
         session = self._session
-        return Call(session, lambda: run_shielded(session.close()))
+        return BackgroundCall(session, lambda: run_shielded(session.close()))
 
     def _prepare_page_reads(
         self, keys: Keys, page: int, timeout: float | None
-    ) -> Iterator[Call[v3.Listing | None]]:
+    ) -> Iterator[BackgroundCall[v3.Listing | None]]:
         """
         Yield one reactor-thread call for each page of a range scan.
 
@@ -239,7 +244,9 @@ class BaseClient(Proxy[v3.Client]):
             return await anext(pages, None)
 
         while True:
-            yield Call(session, lambda: Deferred.fromCoroutine(read_next_page()))
+            yield BackgroundCall(
+                session, lambda: Deferred.fromCoroutine(read_next_page())
+            )
 
     def _prepare_lock_acquisition(
         self,
@@ -248,7 +255,7 @@ class BaseClient(Proxy[v3.Client]):
         timeout: float | None,
         ttl: int,
         margin_seconds: float | None,
-    ) -> Call[R]:
+    ) -> BackgroundCall[R]:
         lock = recipes.Lock(
             self._twisted_object, path, ttl=ttl, margin_seconds=margin_seconds
         )
@@ -260,7 +267,7 @@ class BaseClient(Proxy[v3.Client]):
         path: str,
         timeout: float | None,
         **options: Any,  # noqa: ANN401 -- those of ConfigWatcher
-    ) -> Call[R]:
+    ) -> BackgroundCall[R]:
         def start(client: v3.Client) -> Deferred[Any]:
             return start_watching_directory(
                 partial(recipes.ConfigWatcher, client, path, **options)
@@ -342,7 +349,7 @@ class Resource(Proxy[X]):
 
     def _prepare_release_on_exit(
         self, kind: type[BaseException] | None
-    ) -> Call[None] | None:
+    ) -> BackgroundCall[None] | None:
         """
         Prepare the call that releases the resource at the end of a ``with`` block.
 
@@ -521,14 +528,16 @@ class BaseStream(AutoClosingResource[Stream[T]]):
         """True if items may be overdue; see :attr:`kvd.client.v3.Watch.is_stale`."""
         return self._twisted_object.is_stale
 
-    def _prepare_next_item(self, timeout: float | None) -> Call[T]:
+    def _prepare_next_item(self, timeout: float | None) -> BackgroundCall[T]:
         self._require_same_process()
         reader = self._reader
 
         def start() -> Deferred[T]:
             return Deferred.fromCoroutine(reader.next())
 
-        return Call(self._session, start, True, timeout, reader.unread.appendleft)
+        return BackgroundCall(
+            self._session, start, True, timeout, reader.unread.appendleft
+        )
 
 
 def start_subscription(

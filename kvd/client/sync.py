@@ -32,7 +32,7 @@ from typing import (
 from twisted.internet.defer import Deferred
 
 from kvd.client import proxies, recipes, v3
-from kvd.client.background import Call
+from kvd.client.background import BackgroundCall
 from kvd.client.errors import Closed
 from kvd.client.proxies import MethodWithTimeout, WatchOptions
 from kvd.client.v3.messages import Keys
@@ -63,7 +63,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _run_in_reactor_thread(call: Call[T]) -> T:
+def _run_in_reactor_thread(call: BackgroundCall[T]) -> T:
     """
     Wait for an operation in the reactor thread. Ctrl-C or any exception abandons it.
     """

@@ -26,18 +26,18 @@ from kvd.config.values import (
     Boolean,
     Choice,
     CipherSuites,
+    CompactionRetention,
     FeatureGates,
+    InitialCluster,
     Integer,
     MemberName,
-    Members,
     Milliseconds,
     PackageLevels,
-    Retention,
+    SemanticVersion,
     StringList,
     Text,
     TokenSigning,
     Urls,
-    Version,
     bytes_type,
     milliseconds_type,
 )
@@ -168,7 +168,7 @@ class Config:
     )
     initial_cluster: tuple[tuple[str, tuple[str, ...]], ...] = etcd_option(
         (("default", ("http://localhost:2380",)),),
-        Members(),
+        InitialCluster(),
         "initial members of the cluster, as name=peer-URL pairs; used only at "
         "bootstrap",
         default_text="${name}=http://localhost:2380",
@@ -393,7 +393,7 @@ class Config:
     )
     auto_compaction_retention: str = etcd_option(
         "0",
-        Retention(),
+        CompactionRetention(),
         "how much v3 history automatic compaction keeps: hours or a duration in "
         "periodic mode, a number of revisions in revision mode; 0 disables automatic "
         "compaction",
@@ -891,7 +891,7 @@ class Config:
     # like etcd from 3.5.28 on, kvd requires authentication for the member list.
     reported_etcd_version: str = kvd_option(
         "3.5.33",
-        Version(),
+        SemanticVersion(),
         "etcd version reported to clients, for tools that require a minimum version. "
         "It does not change how kvd behaves",
     )

@@ -192,7 +192,7 @@ class AutoOrInteger(ValueType):
         return "auto" if value is None else str(value)
 
 
-class Version(ValueType):
+class SemanticVersion(ValueType):
     """
     Parses a ``MAJOR.MINOR.PATCH`` version. Clients such as Patroni need all three.
     """
@@ -268,7 +268,7 @@ class Milliseconds(ValueType):
         return f"{value}ms"
 
 
-class Retention(ValueType):
+class CompactionRetention(ValueType):
     """Parses ``auto-compaction-retention``, which is a duration or a plain number."""
 
     metavar = "DURATION"
@@ -427,7 +427,7 @@ class Urls(ValueType):
         return urls
 
 
-class Members(ValueType):
+class InitialCluster(ValueType):
     """
     Parses the initial members, in the form ``name=url,name2=url2``.
 

@@ -22,7 +22,7 @@ from zope.interface import implementer
 from kvd.client.endpoints import normalize_endpoint
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED, Call, CallRequest, split_header_lines
-from kvd.net.http.exchange import Client, Response
+from kvd.net.http.exchange import ClientIdentity, Response
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.store.v2.accounts import ROOT
 
@@ -83,7 +83,7 @@ class InProcess:
                 for name, value in headers.items()
             ],
             body=lambda limit: data if len(data) <= limit else None,
-            client=Client(names=() if self._user is None else (self._user,)),
+            client=ClientIdentity(names=() if self._user is None else (self._user,)),
             trusted=True,
         )
         response = InProcessResponse(request, self._clock)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from kvd.client import Limits, Request
+from kvd.client import ClientRequest, Limits
 from kvd.client.endpoints import normalize_endpoints
 from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
@@ -22,7 +22,7 @@ def local_client(
     user: str | None = ROOT,
     auth: tuple[str, str] | None = None,
     limits: Limits | None = None,
-    observe: Callable[[str, Request], None] | None = None,
+    observe: Callable[[str, ClientRequest], None] | None = None,
 ) -> Client:
     """
     Create a v2 client for a member in this process.

@@ -16,7 +16,7 @@ from zope.interface import implementer
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from kvd.net.http.common_responses import plain_error
-from kvd.net.http.exchange import Client, Response
+from kvd.net.http.exchange import ClientIdentity, Response
 from kvd.net.http.response_framing import LENGTH_MAX, REASONS
 from kvd.net.tls.port import peer_names
 from kvd.server.service import KvdService
@@ -75,7 +75,7 @@ class MemberResource(Resource):
     def render(self, request: Request) -> int:
         """Submit a request with any HTTP method to the member."""
         names = peer_names(request.transport) if self._client_cert_auth else ()
-        client = Client(getattr(request.getClientAddress(), "host", ""), names)
+        client = ClientIdentity(getattr(request.getClientAddress(), "host", ""), names)
         writer = WebRequestResponseWriter(request)
         writer.call = call = Call(_convert_web_request(request, client), writer)
         # Cancel the member's handling of the request once the request is over: either
@@ -166,7 +166,7 @@ class WebRequestResponseWriter:
             response_headers.addRawHeader(name, value)
 
 
-def _convert_web_request(request: Request, client: Client) -> CallRequest:
+def _convert_web_request(request: Request, client: ClientIdentity) -> CallRequest:
     """
     Convert a ``twisted.web`` request, making its path relative to the mount point.
     """

@@ -31,7 +31,7 @@ from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.gateway import PREFIXES as GATEWAY_PREFIXES
 from kvd.frontend.v3.gateway import Gateway
 from kvd.net.http.common_responses import NOT_FOUND
-from kvd.net.http.exchange import AnyResponse, Client, Handler, Request
+from kvd.net.http.exchange import AnyResponse, ClientIdentity, Handler, Request
 from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.port import HttpPort, empty, not_found, reject_cross_origin_write
 from kvd.net.http.port_connection import PortConnection
@@ -163,9 +163,11 @@ class ClientPort(HttpPort):
             *(one.durations for one in calls if "patient" not in one.method.traits),
         ]
 
-    def add_certificate_names(self, client: Client, transport: object) -> Client:
+    def add_certificate_names(
+        self, client: ClientIdentity, transport: object
+    ) -> ClientIdentity:
         """Return the client with the names from its TLS certificate added."""
-        return Client(client.address, self._certificate_names_of(transport))
+        return ClientIdentity(client.address, self._certificate_names_of(transport))
 
     @property
     def is_auth_enabled(self) -> bool:
@@ -188,7 +190,7 @@ class ClientPort(HttpPort):
             self.authorization.attribute_to_user(request, root)
         return root is not None
 
-    def create_http2_connection(self, client: Client) -> PortConnection:
+    def create_http2_connection(self, client: ClientIdentity) -> PortConnection:
         """Create the HTTP/2 connection that serves a client's gRPC and HTTP calls."""
         return Http2Connection(self, client, self.services.receiver_for)
 

@@ -29,8 +29,8 @@ from kvd.raft.messages import (
     Message,
     PersistRequest,
     Propose,
+    RaftRole,
     Ready,
-    Role,
     SnapshotMeta,
 )
 from kvd.raft.state import State
@@ -133,7 +133,7 @@ class Raft(State):
         """
         if not proposals:
             return True
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             return replication.propose(self, proposals)
         if self.leader == NOBODY or membership.is_leader_being_removed(self):
             return False

@@ -35,10 +35,10 @@ from kvd.raft.messages import (
     LeadershipTransferRequest,
     Message,
     Propose,
+    RaftRole,
     ReadIndexRequest,
     ReadIndexResponse,
     RequestVote,
-    Role,
     TimeoutNow,
     VoteResponse,
 )
@@ -161,7 +161,7 @@ def _is_from_leader(
         return False
     if message.term == state.term:
         invariants.check_single_leader(state, message.sender)
-    if state.role is not Role.FOLLOWER or (
+    if state.role is not RaftRole.FOLLOWER or (
         (message.term, message.sender) != (state.term, state.leader)
     ):
         roles.become_follower(state, message.term, message.sender)
@@ -218,7 +218,7 @@ def _handle_propose(state: State, message: Propose) -> None:
 
 
 def _accept_forwarded(state: State, proposals: list[bytes], term: int) -> bool:
-    if state.role is not Role.LEADER or term not in (0, state.term):
+    if state.role is not RaftRole.LEADER or term not in (0, state.term):
         return False
     if term and state.transferring_to != NOBODY:
         return transfer.hold(state, proposals)

@@ -13,7 +13,7 @@ pre-votes, on which safety does not depend. See ``docs/design/failover.rst``.
 from __future__ import annotations
 
 from kvd.raft import membership, reads, roles, snapshots, transfer
-from kvd.raft.messages import NOBODY, RequestVote, Role, TimeoutNow, VoteResponse
+from kvd.raft.messages import NOBODY, RaftRole, RequestVote, TimeoutNow, VoteResponse
 from kvd.raft.quorum import VoteResult, majority, vote_result
 from kvd.raft.state import State
 
@@ -24,7 +24,7 @@ def tick(state: State) -> None:
     """Advance the election and heartbeat timers by one tick."""
     state.election_elapsed += 1
     reads.tick(state)
-    if state.role is Role.LEADER:
+    if state.role is RaftRole.LEADER:
         _tick_leader(state)
     else:
         _tick_non_leader(state)
@@ -34,7 +34,7 @@ def _tick_non_leader(state: State) -> None:
     if state.election_elapsed >= state.config.election_ticks:
         # The ranked attempt has failed. Its favorite may be unable to win.
         state.favorite = None
-    if state.role is Role.FOLLOWER and state.is_sole_voter and state.may_campaign:
+    if state.role is RaftRole.FOLLOWER and state.is_sole_voter and state.may_campaign:
         campaign(state)  # A sole voter need not wait for the election timeout.
     elif state.leader != NOBODY and _tolerates_false_alarms(state):
         # The first tick may directly follow the leader's last message, so a whole
@@ -45,7 +45,7 @@ def _tick_non_leader(state: State) -> None:
         if not state.may_campaign:
             if state.leader != NOBODY:
                 roles.become_follower(state, state.term, NOBODY)
-        elif state.role is not Role.CANDIDATE or is_own_vote_durable(state):
+        elif state.role is not RaftRole.CANDIDATE or is_own_vote_durable(state):
             campaign(state)
 
 
@@ -129,7 +129,7 @@ def _repeat_pre_vote_request(state: State, rival: int) -> None:
 
     The rival ignored the first request if it still had a leader at that time.
     """
-    if state.role is Role.PRE_CANDIDATE and rival in state.configuration.voters:
+    if state.role is RaftRole.PRE_CANDIDATE and rival in state.configuration.voters:
         state.messages.append(_vote_request(state, rival, transfer=False))
 
 
@@ -163,7 +163,7 @@ def _vote_requests(state: State, *, transfer: bool) -> list[RequestVote]:
 
 
 def _vote_request(state: State, voter: int, *, transfer: bool) -> RequestVote:
-    pre = state.role is Role.PRE_CANDIDATE
+    pre = state.role is RaftRole.PRE_CANDIDATE
     return RequestVote(
         voter,
         state.me,
@@ -196,9 +196,9 @@ def handle_vote_response(state: State, message: VoteResponse) -> None:
     adopt_commit_index(state, message)
     if message.pre:
         expected = state.term + 1 if message.granted else state.term
-        counts = state.role is Role.PRE_CANDIDATE and message.term == expected
+        counts = state.role is RaftRole.PRE_CANDIDATE and message.term == expected
     else:
-        counts = state.role is Role.CANDIDATE and message.term == state.term
+        counts = state.role is RaftRole.CANDIDATE and message.term == state.term
     if counts:
         state.votes.setdefault(message.sender, message.granted)
         _tally_votes(state)
@@ -209,7 +209,7 @@ def _tally_votes(state: State) -> None:
     if result is VoteResult.LOST:
         roles.become_follower(state, state.term, NOBODY)
     elif result is VoteResult.WON:
-        if state.role is Role.PRE_CANDIDATE:
+        if state.role is RaftRole.PRE_CANDIDATE:
             _start_election(state, transfer=False)
         else:
             roles.become_leader(state)
@@ -282,14 +282,14 @@ def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> Non
     """
     commit = message.commit
     if (
-        state.role is Role.LEADER
+        state.role is RaftRole.LEADER
         or commit <= state.commit
         or state.log.term(commit) != message.commit_term
     ):
         return
     outdated = state.log.has_config_change_between(state.commit, commit)
     state.commit_to(commit)
-    if outdated and state.role is not Role.FOLLOWER:
+    if outdated and state.role is not RaftRole.FOLLOWER:
         roles.become_follower(state, state.term, NOBODY)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kvd.errors import EntriesLost, InvariantViolated
-from kvd.raft.messages import NOBODY, Role, SnapshotMeta
+from kvd.raft.messages import NOBODY, RaftRole, SnapshotMeta
 
 if TYPE_CHECKING:
     from kvd.raft.log import Log
@@ -41,7 +41,7 @@ def check_truncation(state: State, index: int) -> None:
             f"cannot truncate the Raft log at index {index}: entries up to "
             f"{state.commit} are committed"
         )
-    if state.role is Role.LEADER:
+    if state.role is RaftRole.LEADER:
         raise InvariantViolated(
             "a leader tried to overwrite an entry in its own Raft log"
         )
@@ -90,7 +90,7 @@ def check_single_vote(state: State, candidate: int) -> None:
 
 def check_single_leader(state: State, leader: int) -> None:
     """Check that there is at most one leader in a term (election safety)."""
-    if state.role is Role.LEADER or state.leader not in {NOBODY, leader}:
+    if state.role is RaftRole.LEADER or state.leader not in {NOBODY, leader}:
         raise InvariantViolated(
             f"two leaders in Raft term {state.term}: {state.leader:x} and {leader:x}"
         )

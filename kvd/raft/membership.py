@@ -23,7 +23,7 @@ from kvd.raft.messages import (
     Configuration,
     EntryKind,
     Propose,
-    Role,
+    RaftRole,
     TimeoutNow,
 )
 from kvd.raft.progress import Progress, ProgressState
@@ -68,7 +68,7 @@ def propose(state: State, change: ConfigChange) -> ConfigChangeRejection | None:
     if state.has_unapplied_config_change:
         return ConfigChangeRejection.PENDING
     data = encode_config_change(change)
-    if state.role is not Role.LEADER:
+    if state.role is not RaftRole.LEADER:
         proposals = ((EntryKind.CHANGE, data),)
         state.messages.append(Propose(state.leader, state.me, 0, proposals))
         return None
@@ -87,7 +87,7 @@ def handle_forwarded_change(state: State, sender: int, data: bytes) -> None:
     final (``docs/design/raft.rst``).
     """
     rejection: ConfigChangeRejection | None = ConfigChangeRejection.NO_LEADER
-    if state.role is Role.LEADER:
+    if state.role is RaftRole.LEADER:
         rejection = propose(state, decode_config_change(data))
     if rejection is not None:
         state.record_event("change_rejected", reason=rejection.value)
@@ -171,7 +171,7 @@ def promotable_learner(state: State, among: Mapping[int, int]) -> int:
     The learner must be accepting appends and lag very little, because a quorum may
     depend on it as soon as it becomes a voter.
     """
-    if state.role is Role.LEADER and not state.has_unapplied_config_change:
+    if state.role is RaftRole.LEADER and not state.has_unapplied_config_change:
         for learner in sorted(state.configuration.learners.intersection(among)):
             progress = state.progress[learner]
             if progress.match < among[learner]:
@@ -228,7 +228,7 @@ def apply(state: State, change: ConfigChange) -> Configuration:
             voters=len(state.configuration.voters),
             learners=len(state.configuration.learners),
         )
-        if state.role is Role.LEADER:
+        if state.role is RaftRole.LEADER:
             _update_progress(state, change.member_id)
     return state.configuration
 

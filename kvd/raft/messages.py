@@ -321,7 +321,7 @@ Message: TypeAlias = (
 )
 
 
-class Role(Enum):
+class RaftRole(Enum):
     """A member's role in Raft."""
 
     FOLLOWER = "follower"

@@ -15,9 +15,9 @@ from kvd.raft.messages import (
     ConfirmedRead,
     Heartbeat,
     HeartbeatResponse,
+    RaftRole,
     ReadIndexRequest,
     ReadIndexResponse,
-    Role,
 )
 from kvd.raft.quorum import highest_value_on_quorum
 from kvd.raft.state import State
@@ -32,7 +32,7 @@ def request_read_index(state: State, context: int) -> bool:
     reads = state.reads
     if state.leader == NOBODY or len(reads) >= state.config.reads_pending_max:
         return False
-    if state.role is Role.LEADER:
+    if state.role is RaftRole.LEADER:
         _enqueue_read(state, state.me, context)
         return True
     number = reads.next_number
@@ -49,7 +49,10 @@ def handle_read_index_request(state: State, message: ReadIndexRequest) -> None:
     The request is dropped, and times out at the follower, if this member is not the
     leader or has too many pending reads.
     """
-    if state.role is Role.LEADER and len(state.reads) < state.config.reads_pending_max:
+    if (
+        state.role is RaftRole.LEADER
+        and len(state.reads) < state.config.reads_pending_max
+    ):
         _enqueue_read(state, message.sender, message.context)
 
 

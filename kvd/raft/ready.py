@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from kvd.errors import invariant
 from kvd.raft import election, invariants, membership, reads, replication, snapshots
-from kvd.raft.messages import NOBODY, Entry, HardState, PersistRequest, Ready, Role
+from kvd.raft.messages import NOBODY, Entry, HardState, PersistRequest, RaftRole, Ready
 from kvd.raft.state import State
 
 
@@ -27,13 +27,13 @@ def has_ready(state: State) -> bool:
         or state.dropped
         or state.notices
         or state.restore is not None
-        or (state.role is Role.LEADER and reads.may_start_read_index_round(state))
+        or (state.role is RaftRole.LEADER and reads.may_start_read_index_round(state))
     )
 
 
 def ready(state: State) -> Ready:
     """Return and clear the pending messages, disk writes and committed entries."""
-    if state.role is Role.LEADER:
+    if state.role is RaftRole.LEADER:
         if state.send_wanted:
             replication.send_to_followers(state)
         if reads.may_start_read_index_round(state):
@@ -141,7 +141,7 @@ def on_persisted(state: State, persist: PersistRequest) -> None:
         if state.announceable_commit_index > settled:
             # The disk now records that a membership change is committed, so this member
             # may tell its peers about that commit.
-            if state.role is Role.LEADER:
+            if state.role is RaftRole.LEADER:
                 state.send_wanted = True
             elif state.leader != NOBODY:
                 replication.send_heartbeat_response(state, 0)
@@ -149,9 +149,9 @@ def on_persisted(state: State, persist: PersistRequest) -> None:
         snapshots.on_snapshot_persisted(state, persist.snapshot)
     if state.incoming is None:
         state.log.stable = state.log.submitted
-    if state.role is Role.LEADER:
+    if state.role is RaftRole.LEADER:
         replication.on_own_entries_durable(state)
-    elif state.role is Role.CANDIDATE:
+    elif state.role is RaftRole.CANDIDATE:
         election.on_own_vote_durable(state)
 
 
@@ -173,5 +173,5 @@ def on_applied(state: State, index: int) -> None:
     )
     state.applied_index = state.delivered_index = index
     state.pending_changes = 0
-    if state.role is Role.LEADER:
+    if state.role is RaftRole.LEADER:
         membership.advance_established_index(state)

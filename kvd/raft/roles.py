@@ -15,12 +15,12 @@ from __future__ import annotations
 
 from kvd.raft import invariants, reads
 from kvd.raft.log import make_entries
-from kvd.raft.messages import NOBODY, EntryKind, Role
+from kvd.raft.messages import NOBODY, EntryKind, RaftRole
 from kvd.raft.progress import Progress
 from kvd.raft.state import State
 
 
-def _change_role(state: State, role: Role, term: int, leader: int) -> None:
+def _change_role(state: State, role: RaftRole, term: int, leader: int) -> None:
     invariants.check_term_advance(state, term)
     if term != state.term or leader != state.leader:
         reads.drop_pending_reads(state)
@@ -46,8 +46,8 @@ def become_follower(state: State, term: int, leader: int) -> None:
     The election timer keeps running, unless this member was the leader. Only a message
     from the leader or granting a vote resets it.
     """
-    was_leader = state.role is Role.LEADER
-    _change_role(state, Role.FOLLOWER, term, leader)
+    was_leader = state.role is RaftRole.LEADER
+    _change_role(state, RaftRole.FOLLOWER, term, leader)
     if was_leader:
         state.election_elapsed = 0
         state.randomize_election_timeout()
@@ -55,7 +55,7 @@ def become_follower(state: State, term: int, leader: int) -> None:
 
 def become_pre_candidate(state: State) -> None:
     """Start a pre-vote, which does not increment the term (thesis 9.6)."""
-    _change_role(state, Role.PRE_CANDIDATE, state.term, NOBODY)
+    _change_role(state, RaftRole.PRE_CANDIDATE, state.term, NOBODY)
     state.votes[state.me] = True
     state.election_elapsed = 0
     state.randomize_election_timeout()
@@ -63,7 +63,7 @@ def become_pre_candidate(state: State) -> None:
 
 def become_candidate(state: State) -> None:
     """Start a new term and vote for this member. The vote counts once it is durable."""
-    _change_role(state, Role.CANDIDATE, state.term + 1, NOBODY)
+    _change_role(state, RaftRole.CANDIDATE, state.term + 1, NOBODY)
     cast_vote(state, state.me)
     state.randomize_election_timeout()
 
@@ -77,7 +77,7 @@ def cast_vote(state: State, candidate: int) -> None:
 
 def become_leader(state: State) -> None:
     """Become the leader, and append a no-op entry for the new term (Raft paper 8)."""
-    _change_role(state, Role.LEADER, state.term, state.me)
+    _change_role(state, RaftRole.LEADER, state.term, state.me)
     state.election_elapsed = 0
     state.heartbeat_elapsed = 0
     log = state.log

@@ -18,7 +18,7 @@ from kvd.raft.messages import (
     PersistRequest,
     RaftConfig,
     RaftEvent,
-    Role,
+    RaftRole,
     SnapshotMeta,
 )
 from kvd.raft.progress import Progress
@@ -120,7 +120,7 @@ class State:
         self.configuration = (
             snapshot.configuration if snapshot is not None else Configuration()
         )
-        self.role = Role.FOLLOWER
+        self.role = RaftRole.FOLLOWER
         self.leader = NOBODY
         self.votes: dict[int, bool] = {}
         self.favorite: tuple[int, int, int] | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from kvd.raft.messages import Configuration, Role
+from kvd.raft.messages import Configuration, RaftRole
 
 
 @attrs.frozen
@@ -24,7 +24,7 @@ class RaftStatus:
     """A point-in-time copy of one member's Raft state."""
 
     member_id: int
-    role: Role
+    role: RaftRole
     term: int
     vote: int
     leader: int

@@ -13,7 +13,7 @@ from kvd.raft.messages import (
     NOBODY,
     EntryKind,
     LeadershipTransferRequest,
-    Role,
+    RaftRole,
     TimeoutNow,
 )
 from kvd.raft.progress import Progress
@@ -28,7 +28,7 @@ def start(state: State, target: int) -> bool:
         False while this leader is being removed from the cluster, because it then
         chooses a successor on its own.
     """
-    if state.role is not Role.LEADER:
+    if state.role is not RaftRole.LEADER:
         if state.leader == NOBODY:
             return False
         state.messages.append(
@@ -50,7 +50,7 @@ def handle_transfer_request(state: State, message: LeadershipTransferRequest) ->
     """
     Start the leadership transfer that a follower requested, if this is the leader.
     """
-    if state.role is Role.LEADER:
+    if state.role is RaftRole.LEADER:
         start(state, message.target)
 
 

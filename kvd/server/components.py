@@ -54,7 +54,7 @@ from kvd.store.membership.directory_ids import DirectoryIds
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import StateMachine
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
 if TYPE_CHECKING:
@@ -219,9 +219,9 @@ class Components:
     # -- State machines -------------------------------------------------------------
 
     @cached_property
-    def auth(self) -> Auth:
+    def auth(self) -> AuthStore:
         """The state machine for the users and roles of the v2 API."""
-        return Auth()
+        return AuthStore()
 
     @cached_property
     def v2(self) -> V2:

@@ -9,22 +9,22 @@ import attrs
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.v3.audit import Audit
-from kvd.frontend.v3.auth import Auth
+from kvd.frontend.v3.auth import AuthService
 from kvd.frontend.v3.authorization import Authorization, Tokens
 from kvd.frontend.v3.auto_compaction import AutoCompaction
 from kvd.frontend.v3.availability import Availability
 from kvd.frontend.v3.calls import Rpcs, build_rpc_table
-from kvd.frontend.v3.cluster import Cluster
+from kvd.frontend.v3.cluster import ClusterService
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.elections import Elections
 from kvd.frontend.v3.garbage_collector import GarbageCollector
-from kvd.frontend.v3.health import Health
+from kvd.frontend.v3.health import HealthService
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.leases import Leases
 from kvd.frontend.v3.locks import Locks
 from kvd.frontend.v3.maintenance import Maintenance
-from kvd.frontend.v3.migration import Migration
+from kvd.frontend.v3.migration import MigrationService
 from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.signed_tokens import SignedTokens
@@ -34,7 +34,7 @@ from kvd.frontend.v3.watches import Watches
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.v2.auth import Auth as AuthOfV2
+from kvd.store.v2.auth import AuthStore
 
 
 @attrs.frozen(kw_only=True, slots=False, eq=False)
@@ -53,7 +53,7 @@ class V3Api:
 
     context: ServiceContext
     cluster: ClusterMachine
-    users: AuthOfV2
+    users: AuthStore
     authenticate_root: AuthenticateRoot
     checks: PasswordChecks
     secret: bytes
@@ -113,13 +113,13 @@ class V3Api:
         """The Lease service, which expires leases while this member is the leader."""
         return Leases(self.context, self.quota, self.authorization.check)
 
-    def _cluster_service(self) -> Cluster:
+    def _cluster_service(self) -> ClusterService:
         membership = Membership(
             member=self.context.member,
             wall_time_ns=self.context.wall_time_ns,
             join_as_voter=self.context.config.join_as_voter,
         )
-        return Cluster(self.context, self.cluster, membership)
+        return ClusterService(self.context, self.cluster, membership)
 
     def _export_database(self) -> BoltFile:
         """Start exporting the current state as a bbolt database for etcd's tools."""
@@ -127,9 +127,9 @@ class V3Api:
         index, term = node.applied_index, node.applied_term
         return export_database(store, self.cluster, index=index, term=term)
 
-    def _auth_service(self) -> Auth:
+    def _auth_service(self) -> AuthService:
         config = self.context.config
-        return Auth(
+        return AuthService(
             context=self.context,
             tokens=self.tokens,
             checks=self.checks,
@@ -164,8 +164,10 @@ class V3Api:
             **coroutine_rpcs(
                 "v3electionpb.Election", Elections(client, self.context.store)
             ),
-            **coroutine_rpcs("kvdpb.Migration", Migration(self.context, self.quota)),
-            **build_rpc_table("grpc.health.v1.Health", Health()),
+            **coroutine_rpcs(
+                "kvdpb.Migration", MigrationService(self.context, self.quota)
+            ),
+            **build_rpc_table("grpc.health.v1.Health", HealthService()),
         }
         if self.context.config.enable_v2:
             guard = V2AuthGuard(self.context, self.users, self.authenticate_root)

@@ -9,7 +9,7 @@ from random import Random
 
 from kvd.replica.storage.tail import SECTOR_BYTES
 from kvd.testing.clock import SimulatedCrash
-from kvd.testing.files import Directory, Inode, apply_changes
+from kvd.testing.files import Inode, SimulatedDirectory, apply_changes
 from kvd.testing.handles import SimulatedFile, SimulatedLock, SimulatedOpenFile
 
 # The chance, in eighths, that a simulated power loss leaves a file at its full length
@@ -53,7 +53,7 @@ class SimulatedDisk:
 
     def __init__(self, random: Random) -> None:
         self._random = random
-        self._directories: dict[str, Directory] = {"/": Directory()}
+        self._directories: dict[str, SimulatedDirectory] = {"/": SimulatedDirectory()}
         self._dead = False
         self.locked: set[str] = set()
         self.boot = 0
@@ -178,7 +178,9 @@ class SimulatedDisk:
         self._begin_write_or_crash()
         parts = path.strip("/").split("/")
         for depth in range(1, len(parts) + 1):
-            self._directories.setdefault("/" + "/".join(parts[:depth]), Directory())
+            self._directories.setdefault(
+                "/" + "/".join(parts[:depth]), SimulatedDirectory()
+            )
 
     def sync_directory(self, path: str) -> None:
         self._raise_if_powered_off()
@@ -367,7 +369,7 @@ class SimulatedDisk:
                 raise SimulatedCrash
             self.crash_after -= 1
 
-    def _find_directory(self, directory: str, path: str) -> Directory:
+    def _find_directory(self, directory: str, path: str) -> SimulatedDirectory:
         found = self._directories.get(directory)
         if found is None:
             raise FileNotFoundError(errno.ENOENT, "no such file or directory", path)
@@ -375,7 +377,7 @@ class SimulatedDisk:
 
     def _resolve_parent(
         self, path: str, *, changes: bool = False
-    ) -> tuple[Directory, str]:
+    ) -> tuple[SimulatedDirectory, str]:
         self._raise_if_powered_off()
         if changes:
             self._begin_write_or_crash()

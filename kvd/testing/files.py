@@ -52,7 +52,7 @@ class Inode:
 
 
 @attrs.define(eq=False, repr=False)
-class Directory:
+class SimulatedDirectory:
     """
     A simulated directory, with its current entries and those that survive a power loss.
 

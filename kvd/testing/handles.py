@@ -74,7 +74,7 @@ class SimulatedOpenFile:
 
 class SimulatedLock:
     """
-    A simulated file lock, which implements :class:`kvd.replica.storage.disk.Lock`.
+    A simulated file lock, which implements :class:`kvd.replica.storage.disk.FileLock`.
     """
 
     def __init__(self, disk: SimulatedDisk, path: str) -> None:

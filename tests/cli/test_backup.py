@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 from kvd.cli import backup, command
-from kvd.cli.kvctl.command import Command
+from kvd.cli.kvctl.command import CliCommand
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
@@ -33,7 +33,7 @@ class BackupRunner:
         return str(self.directory / name)
 
     def run(self, *arguments, **others):
-        made = Command("backup", partial(backup.run, **others), "", *backup._OPTIONS)
+        made = CliCommand("backup", partial(backup.run, **others), "", *backup._OPTIONS)
         out, err = io.StringIO(), io.StringIO()
         status = run_kvd_subcommand(made, arguments, Streams(io.BytesIO(), out, err))
         self.out, self.err = out.getvalue(), err.getvalue()

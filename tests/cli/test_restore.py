@@ -25,7 +25,7 @@ from kvd.store.bbolt.export import export_database
 from kvd.store.bbolt.restore import REVISION_MAX, database_to_snapshot
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.state_machine import run_to_completion
 from tests.store.mvcc.conftest import Subject, finished
 
@@ -211,8 +211,8 @@ def test_restore_invalidates_earlier_auth_tokens():
         bolt_database(auth={b"authEnabled": b"\1"}, authUsers={b"ann": user})
     )
     accounts = other.v3.accounts
-    assert not accounts.is_credential_valid(Principal("ann", 1))
-    assert accounts.is_credential_valid(Principal("ann", accounts.revision))
+    assert not accounts.is_credential_valid(V3Identity("ann", 1))
+    assert accounts.is_credential_valid(V3Identity("ann", accounts.revision))
     section = other.v3.snapshot()
     again = Subject()
     run_to_completion(

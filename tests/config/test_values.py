@@ -11,9 +11,9 @@ from kvd.config.values import (
     AuthToken,
     Boolean,
     Choice,
+    InitialCluster,
     Integer,
     MemberName,
-    Members,
     StringList,
     Text,
     UnusableValueError,
@@ -137,9 +137,9 @@ def test_a_host_name_can_be_advertised():
 
 
 def test_member_name_repeated_in_initial_cluster_gets_several_peer_urls():
-    members = Members().parse("a=http://h:1,b=http://h:2,,a=http://h:3")
+    members = InitialCluster().parse("a=http://h:1,b=http://h:2,,a=http://h:3")
     assert members == (("a", ("http://h:1", "http://h:3")), ("b", ("http://h:2",)))
-    assert Members().format(members) == "a=http://h:1,a=http://h:3,b=http://h:2"
+    assert InitialCluster().format(members) == "a=http://h:1,a=http://h:3,b=http://h:2"
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_member_name_repeated_in_initial_cluster_gets_several_peer_urls():
 )
 def test_initial_cluster_requires_name_url_pairs(text):
     with pytest.raises(ValueError, match=r"expected|URL scheme"):
-        Members().parse(text)
+        InitialCluster().parse(text)
 
 
 @pytest.mark.parametrize(
@@ -206,7 +206,7 @@ def test_invalid_jwt_auth_token_settings_are_rejected(text, expected):
 
 def test_peer_unix_socket_url_must_be_unix_host_port_rather_than_a_path():
     assert Urls(peer=True).parse("unix://m1:0") == ("unix://m1:0",)
-    assert Members().parse("a=unix://m1:1") == (("a", ("unix://m1:1",)),)
+    assert InitialCluster().parse("a=unix://m1:1") == (("a", ("unix://m1:1",)),)
     with pytest.raises(ValueError, match="must be named unix://host:port"):
         Urls(peer=True).parse("unix:///run/peer.sock")
 

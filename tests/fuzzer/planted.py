@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
-from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.grpc.unary import UnaryMethod
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.watches import _OpenWatcher
@@ -13,7 +13,7 @@ from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
-from kvd.net.http2.stream import Stream
+from kvd.net.http2.stream import Http2Stream
 
 
 def _after(owner: type, name: str, action) -> None:
@@ -47,7 +47,7 @@ def _watcher_keeps_request() -> None:
     def keep(watcher, _call, _watch_id, request, _within) -> None:
         watcher.request = request
 
-    RequestParser._is_long_lived = property(lambda _parser: False)
+    MessageParser._is_long_lived = property(lambda _parser: False)
     _after(_OpenWatcher, "__init__", keep)
 
 
@@ -66,13 +66,13 @@ def _limit_only_at_headers() -> None:
 
 def _event_charged_per_stream() -> None:
     """Each watch is charged for the whole of an event that all of them share."""
-    enqueue_data = Stream.enqueue_data
+    enqueue_data = Http2Stream.enqueue_data
 
     def charge_size(stream, data, size, held_bytes) -> None:
         is_watch = stream.headers.path.endswith(b"/Watch")
         enqueue_data(stream, data, size, size if is_watch else held_bytes)
 
-    Stream.enqueue_data = charge_size
+    Http2Stream.enqueue_data = charge_size
 
 
 def _backlog_blocks_connection() -> None:

@@ -32,7 +32,7 @@ from kvd.raft.messages import (
     PersistRequest,
     RaftConfig,
     RaftEvent,
-    Role,
+    RaftRole,
     SnapshotMeta,
     VoteResponse,
 )
@@ -364,13 +364,13 @@ class Network:
     def elect(self, member_id):
         """Tick only one member until it is elected leader."""
         for _ in range(200):
-            if self[member_id].raft.role is Role.LEADER:
+            if self[member_id].raft.role is RaftRole.LEADER:
                 self.settle()
                 return self[member_id]
             for other in self:
                 if other.up and other.id != member_id:
                     other.state.election_elapsed = 0
-                    if other.raft.role is not Role.LEADER:
+                    if other.raft.role is not RaftRole.LEADER:
                         other.state.leader = 0
             self[member_id].tick()
             self.settle()
@@ -386,7 +386,7 @@ class Network:
         raise AssertionError("nobody is elected")
 
     def leader(self):
-        leading = [m for m in self if m.up and m.raft.role is Role.LEADER]
+        leading = [m for m in self if m.up and m.raft.role is RaftRole.LEADER]
         return max(leading, key=lambda m: m.raft.term, default=None)
 
     def restart(self, member_id):
@@ -405,7 +405,7 @@ class Network:
     def check_leaders(self):
         """Election safety: at most one leader in a term."""
         for member in self:
-            if member.up and member.raft.role is Role.LEADER:
+            if member.up and member.raft.role is RaftRole.LEADER:
                 known = self.leaders.setdefault(member.raft.term, member.id)
                 assert known == member.id, (
                     f"{known} and {member.id} lead in term {member.raft.term}"
@@ -418,7 +418,7 @@ class Network:
             log = member.log
             # Leader completeness: the leader of the highest term has every committed
             # entry.
-            if member.raft.role is Role.LEADER and member.raft.term == max(
+            if member.raft.role is RaftRole.LEADER and member.raft.term == max(
                 m.raft.term for m in up
             ):
                 for index, entry in self.committed.items():
@@ -495,13 +495,13 @@ def make_leader(member: Member) -> int:
     state = member.state
     time_out(member)
     others = sorted(state.configuration.voters - {1})
-    if member.raft.role is Role.PRE_CANDIDATE:
+    if member.raft.role is RaftRole.PRE_CANDIDATE:
         for other in others:
             member.step(VoteResponse(1, other, state.term + 1, True, True))
     member.saved()
     for other in others:
         member.step(VoteResponse(1, other, state.term, True, False))
-    assert member.raft.role is Role.LEADER
+    assert member.raft.role is RaftRole.LEADER
     take_sent(member)
     return state.term
 

@@ -14,8 +14,8 @@ from kvd.raft.messages import (
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    RaftRole,
     RequestVote,
-    Role,
     SnapshotMeta,
     TimeoutNow,
     VoteResponse,
@@ -91,14 +91,16 @@ def test_candidate_requests_votes_only_after_its_own_vote_is_durable():
     assert take_sent(member) == []
     for other in (2, 3):
         member.step(VoteResponse(1, other, 1, True, False))
-    assert member.raft.role is Role.LEADER
+    assert member.raft.role is RaftRole.LEADER
     member = start_lone_member(pre_vote=False)
     member.saves_at_once = False
     time_out(member)
     member.step(VoteResponse(1, 2, 1, True, False))
-    assert member.raft.role is Role.CANDIDATE, "a vote counted before it was durable"
+    assert member.raft.role is RaftRole.CANDIDATE, (
+        "a vote counted before it was durable"
+    )
     member.saved()
-    assert member.raft.role is Role.LEADER
+    assert member.raft.role is RaftRole.LEADER
     assert {m.to for m in take_sent(member, RequestVote)} == {2, 3}
 
 
@@ -116,7 +118,7 @@ def test_candidate_does_not_start_a_new_election_while_its_vote_is_being_fsynced
 def test_sole_voter_elects_itself_on_the_first_tick():
     member = start_lone_member(voters=(1,), term=3)
     member.tick()
-    assert (member.raft.role, member.raft.term) == (Role.LEADER, 4)
+    assert (member.raft.role, member.raft.term) == (RaftRole.LEADER, 4)
     assert member.raft.commit == 1
     assert take_sent(member) == []
 
@@ -125,9 +127,9 @@ def test_sole_voter_becomes_leader_only_after_its_vote_is_durable():
     member = start_lone_member(voters=(1,))
     member.saves_at_once = False
     member.tick(30)
-    assert (member.raft.role, member.raft.term) == (Role.CANDIDATE, 1)
+    assert (member.raft.role, member.raft.term) == (RaftRole.CANDIDATE, 1)
     member.saved()
-    assert member.raft.role is Role.LEADER
+    assert member.raft.role is RaftRole.LEADER
 
 
 # -- counting --------------------------------------------------------------------------
@@ -139,19 +141,21 @@ def test_votes_are_counted_once_per_voter_and_only_for_the_current_term():  # R1
     term = member.raft.term
     for _ in range(3):
         member.step(VoteResponse(1, 2, term, True, False))
-    assert member.raft.role is Role.CANDIDATE, "one voter was counted twice"
+    assert member.raft.role is RaftRole.CANDIDATE, "one voter was counted twice"
     for other in (3, 4, 5):
         member.step(VoteResponse(1, other, term - 1, True, False))
-    assert member.raft.role is Role.CANDIDATE, "votes of an earlier term were counted"
+    assert member.raft.role is RaftRole.CANDIDATE, (
+        "votes of an earlier term were counted"
+    )
     for other in (6, 7, 8):
         member.step(VoteResponse(1, other, term, True, False))
-    assert member.raft.role is Role.CANDIDATE, "non-members were counted"
+    assert member.raft.role is RaftRole.CANDIDATE, "non-members were counted"
     for other in (3, 4):
         member.step(VoteResponse(1, other, term, True, True))
-    assert member.raft.role is Role.CANDIDATE, "pre-votes were counted as votes"
+    assert member.raft.role is RaftRole.CANDIDATE, "pre-votes were counted as votes"
     member.step(VoteResponse(1, 2, term, False, False))
     member.step(VoteResponse(1, 3, term, True, False))
-    assert member.raft.role is Role.LEADER
+    assert member.raft.role is RaftRole.LEADER
 
 
 def test_candidate_steps_down_when_a_majority_denies_its_vote():
@@ -159,25 +163,25 @@ def test_candidate_steps_down_when_a_majority_denies_its_vote():
     time_out(member)
     for other in (2, 3):
         member.step(VoteResponse(1, other, 1, False, False))
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
     member.step(VoteResponse(1, 2, 1, True, False))
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
 
 
 def test_losing_a_pre_vote_round_does_not_change_the_term():
     member = start_lone_member(term=4)
     time_out(member)
-    assert member.raft.role is Role.PRE_CANDIDATE
+    assert member.raft.role is RaftRole.PRE_CANDIDATE
     for other in (2, 3):
         member.step(VoteResponse(1, other, 4, False, True))
-    assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 4)
+    assert (member.raft.role, member.raft.term) == (RaftRole.FOLLOWER, 4)
 
 
 def test_member_adopts_the_higher_term_of_a_pre_vote_rejection():
     member = start_lone_member(term=4)
     time_out(member)
     member.step(VoteResponse(1, 2, 9, False, True))
-    assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 9)
+    assert (member.raft.role, member.raft.term) == (RaftRole.FOLLOWER, 9)
 
 
 def test_voter_compares_logs_by_last_term_then_last_index():  # R12, raft paper 5.4.1
@@ -220,7 +224,9 @@ def test_isolated_member_keeps_its_term_with_pre_vote():  # R13, thesis 9.6
     assert network[3].raft.term == term
     network.heal()
     network.tick(count=30)
-    assert leader.raft.role is Role.LEADER, "the rejoining member deposed the leader"
+    assert leader.raft.role is RaftRole.LEADER, (
+        "the rejoining member deposed the leader"
+    )
     assert {member.raft.term for member in network} == {term}
     assert network[3].raft.leader == 1
 
@@ -230,7 +236,7 @@ def test_leader_without_a_quorum_steps_down_with_check_quorum():  # R14, thesis 
     leader = network.elect(1)
     network.isolate(1)
     network.tick(1, count=2 * 10)
-    assert leader.raft.role is Role.FOLLOWER
+    assert leader.raft.role is RaftRole.FOLLOWER
     assert leader.raft.leader == 0
     assert leader.has_notice("stepped_down")
 
@@ -240,7 +246,7 @@ def test_leader_in_contact_with_a_quorum_stays_leader():
     leader = network.elect(1)
     network.isolate(3)
     network.tick(count=100)
-    assert leader.raft.role is Role.LEADER
+    assert leader.raft.role is RaftRole.LEADER
 
 
 def test_isolated_leader_stays_leader_without_check_quorum():
@@ -248,7 +254,7 @@ def test_isolated_leader_stays_leader_without_check_quorum():
     leader = network.elect(1)
     network.isolate(1)
     network.tick(1, count=50)
-    assert leader.raft.role is Role.LEADER
+    assert leader.raft.role is RaftRole.LEADER
 
 
 def test_follower_with_an_active_leader_ignores_vote_requests():  # R15, thesis 4.2.3
@@ -272,7 +278,7 @@ def test_leader_with_a_quorum_ignores_vote_requests():
     member = start_lone_member()
     term = make_leader(member)
     member.step(vote_request(term + 5, (9, 9), sender=3))
-    assert member.raft.role is Role.LEADER
+    assert member.raft.role is RaftRole.LEADER
 
 
 @pytest.mark.parametrize(
@@ -396,7 +402,7 @@ def test_message_with_a_stale_term_changes_nothing_and_is_told_the_current_term(
     ):
         member.step(message)
         assert take_sent(member) == []
-    assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 5)
+    assert (member.raft.role, member.raft.term) == (RaftRole.FOLLOWER, 5)
     assert (member.raft.commit, member.log.last) == (0, 2)
 
 
@@ -418,7 +424,7 @@ def test_leader_steps_down_on_seeing_a_higher_term():  # raft paper 5.1
     member = start_lone_member()
     term = make_leader(member)
     member.step(AppendResponse(1, 2, term + 3, 0, True, 0, 0))
-    assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, term + 3)
+    assert (member.raft.role, member.raft.term) == (RaftRole.FOLLOWER, term + 3)
     assert member.raft.leader == 0
 
 
@@ -426,7 +432,7 @@ def test_candidate_follows_a_leader_of_the_same_term():  # raft paper 5.2
     member = start_lone_member(pre_vote=False)
     time_out(member)
     member.step(Heartbeat(1, 2, member.raft.term, 0, 1))
-    assert (member.raft.role, member.raft.leader) == (Role.FOLLOWER, 2)
+    assert (member.raft.role, member.raft.leader) == (RaftRole.FOLLOWER, 2)
 
 
 def test_member_stops_when_it_sees_two_leaders_in_one_term():
@@ -467,7 +473,7 @@ def test_non_voter_never_campaigns():
         member = start_lone_member(**how)
         make_follower(member, 2, term=1)
         member.tick(100)
-        assert member.raft.role is Role.FOLLOWER
+        assert member.raft.role is RaftRole.FOLLOWER
         assert member.raft.leader == 0, "it still follows a stale leader"
         assert take_sent(member) == []
 
@@ -485,13 +491,13 @@ def test_member_does_not_campaign_while_a_config_change_is_unapplied():  # M04
     take_sent(member)
     for _ in range(100):
         member.raft.tick()
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
     member.raft.step(TimeoutNow(1, 2, 1))
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
     member.process_ready()
     assert 4 in member.state.configuration.voters
     member.tick()
-    assert member.raft.role is Role.PRE_CANDIDATE
+    assert member.raft.role is RaftRole.PRE_CANDIDATE
 
 
 def test_starting_from_an_inconsistent_log_or_hard_state_raises_an_error():
@@ -513,9 +519,9 @@ def test_candidate_wins_only_after_the_disk_write_containing_its_vote_completes(
     time_out(member)
     member.step(VoteResponse(1, 3, 2, True, False))
     member.saved()
-    assert member.raft.role is Role.CANDIDATE
+    assert member.raft.role is RaftRole.CANDIDATE
     member.saved()
-    assert member.raft.role is Role.LEADER
+    assert member.raft.role is RaftRole.LEADER
 
 
 # -- Implausibly high terms ------------------------------------------------------------

@@ -19,8 +19,8 @@ from kvd.raft.messages import (
     InstallSnapshot,
     LeadershipTransferRequest,
     Propose,
+    RaftRole,
     RequestVote,
-    Role,
     SnapshotMeta,
     TimeoutNow,
     VoteResponse,
@@ -191,22 +191,22 @@ def test_removed_leader_commits_its_removal_and_then_steps_down():  # M05, thesi
     ack(member, 3)
     assert member.raft.commit == last
     assert member.state.configuration == configuration(2, 3, 4)
-    assert member.raft.role is Role.LEADER, "it stepped down too early"
+    assert member.raft.role is RaftRole.LEADER, "it stepped down too early"
     assert (
         member.change(ConfigChangeKind.REMOVE, 2) is ConfigChangeRejection.TRANSFERRING
     )
     # A majority of 2, 3 and 4 must persist the commit. Member 1 does not count.
     for other in (2, 3, 4):
         member.step(HeartbeatResponse(1, other, term, member.state.round, last - 1))
-    assert member.raft.role is Role.LEADER, "the commit is not durable yet"
+    assert member.raft.role is RaftRole.LEADER, "the commit is not durable yet"
     member.step(HeartbeatResponse(1, 2, term, 0, last))
-    assert member.raft.role is Role.LEADER, "it counted itself"
+    assert member.raft.role is RaftRole.LEADER, "it counted itself"
     member.step(HeartbeatResponse(1, 3, term, 0, last))
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
     assert member.has_notice("stepped_down")
     assert [m.to for m in take_sent(member, TimeoutNow)] == [3]
     member.tick(100)
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
 
 
 def test_commit_index_is_persisted_immediately_when_a_config_change_commits():
@@ -224,7 +224,7 @@ def test_commit_index_is_persisted_immediately_when_a_config_change_commits():
     network.restart(1)
     network.tick(1, count=3)
     network.settle()
-    assert network[1].raft.role is Role.LEADER
+    assert network[1].raft.role is RaftRole.LEADER
 
 
 def test_removed_member_may_stop_only_once_a_quorum_durably_knows_of_its_removal():
@@ -449,10 +449,10 @@ def test_candidate_restarts_its_campaign_after_learning_of_a_config_change():
     removal = change_entry(2, 1, ConfigChangeKind.REMOVE, 4)
     member.step(AppendEntries(1, 2, 1, 1, 1, (removal,), 1))
     time_out(member)
-    assert member.raft.role is Role.PRE_CANDIDATE
+    assert member.raft.role is RaftRole.PRE_CANDIDATE
     # A member that knows of its own removal still responds.
     member.step(VoteResponse(1, 4, 2, True, True, 2, 1))
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
     assert member.state.configuration == configuration(1, 2, 3)
     take_sent(member)
     time_out(member)
@@ -516,7 +516,7 @@ def test_sole_remaining_voter_can_be_elected_with_the_vote_of_the_removed_leader
     network.restart(1)
     network.heal()
     network.tick(count=100)
-    assert network[2].raft.role is Role.LEADER
+    assert network[2].raft.role is RaftRole.LEADER
     assert network[2].state.configuration == configuration(2)
 
 
@@ -533,7 +533,7 @@ def test_new_leader_detects_its_own_pending_removal():
     ack(member, 2)
     assert member.raft.applied_index == 2
     assert member.propose(b"x")
-    assert member.raft.role is Role.LEADER
+    assert member.raft.role is RaftRole.LEADER
 
 
 def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():
@@ -550,7 +550,7 @@ def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():
     network.heal()
     network.inflight.clear()
     network.tick(count=100)
-    assert leader.raft.role is Role.LEADER
+    assert leader.raft.role is RaftRole.LEADER
     assert leader.raft.term == term
     # Unsolicited responses with a higher term do not disrupt the cluster either.
     for member_id in (1, 2):
@@ -574,7 +574,7 @@ def test_removed_member_learns_of_removal():  # M07
     assert network[3].state.configuration == configuration(1, 2)
     assert 3 not in leader.state.progress
     network[3].tick(100)
-    assert network[3].raft.role is Role.FOLLOWER
+    assert network[3].raft.role is RaftRole.FOLLOWER
 
 
 def test_rejection_of_a_forwarded_config_change_is_sent_to_its_proposer():  # M02
@@ -735,12 +735,14 @@ def test_learner_is_excluded_from_quorums_but_grants_votes():  # M14
     member.tick(25)
     for learner in (4, 5):
         member.step(HeartbeatResponse(1, learner, member.raft.term, 9))
-    assert member.raft.role is Role.FOLLOWER, "learners were counted for check-quorum"
+    assert member.raft.role is RaftRole.FOLLOWER, (
+        "learners were counted for check-quorum"
+    )
     member = start_lone_member(voters=(1, 2, 3), learners=(4, 5), pre_vote=False)
     time_out(member)
     for learner in (4, 5):
         member.step(VoteResponse(1, learner, 1, True, False))
-    assert member.raft.role is Role.CANDIDATE, "learners were counted for a vote"
+    assert member.raft.role is RaftRole.CANDIDATE, "learners were counted for a vote"
     learner = start_lone_member(voters=(2, 3), learners=(1,), term=1)
     learner.step(RequestVote(1, 3, 2, 5, 1, False, False))
     assert [a.granted for a in take_sent(learner, VoteResponse)] == [True]
@@ -812,7 +814,7 @@ def test_a_leader_that_becomes_a_learner_steps_down():
     assert leader.change(ConfigChangeKind.ADD_LEARNER, 1) is None
     network.settle()
     network.tick(count=1)
-    assert leader.raft.role is Role.FOLLOWER
+    assert leader.raft.role is RaftRole.FOLLOWER
     assert network.leader().id != 1
     network.tick(count=3)
     assert leader.raft.leader == network.leader().id
@@ -1007,7 +1009,7 @@ def test_follower_with_a_compacted_log_learns_when_a_quorum_knows_of_a_removal()
         network.settle()
     network[2].snapshot()
     network.tick(1, 2, count=30)
-    assert network[1].raft.role is Role.LEADER
+    assert network[1].raft.role is RaftRole.LEADER
     assert network[2].raft.is_config_known_to_quorum
 
 

@@ -27,8 +27,8 @@ from kvd.raft.messages import (
     HardState,
     HeartbeatResponse,
     Propose,
+    RaftRole,
     ReadIndexRequest,
-    Role,
 )
 from kvd.raft.progress import Progress
 from kvd.raft.quorum import VoteResult, highest_value_on_quorum, majority
@@ -157,7 +157,7 @@ def non_member_votes_count(patch):
 
 def votes_are_counted_as_often_as_they_come(patch):
     def naive(state, message):
-        if state.role is Role.CANDIDATE and message.granted:
+        if state.role is RaftRole.CANDIDATE and message.granted:
             state.votes[len(state.votes) + 1] = True
             if sum(state.votes.values()) >= majority(len(state.configuration.voters)):
                 roles.become_leader(state)
@@ -167,7 +167,7 @@ def votes_are_counted_as_often_as_they_come(patch):
 
 def votes_of_any_term_count(patch):
     def naive(state, message):
-        if state.role is Role.CANDIDATE:
+        if state.role is RaftRole.CANDIDATE:
             state.votes.setdefault(message.sender, message.granted)
             election._tally_votes(state)
 
@@ -260,7 +260,7 @@ def read_retries_share_a_number(patch):
     patch.setattr(
         reads,
         "request_read_index",
-        lambda state, context: (original if state.role is Role.LEADER else naive)(
+        lambda state, context: (original if state.role is RaftRole.LEADER else naive)(
             state, context
         ),
     )
@@ -283,7 +283,7 @@ def proposals_are_passed_on(patch):
     original = dispatch._handle_propose
 
     def helpful(state, message):
-        if state.role is Role.LEADER:
+        if state.role is RaftRole.LEADER:
             original(state, message)
         elif state.leader:
             state.messages.append(Propose(state.leader, state.me, 0, message.proposals))
@@ -295,7 +295,7 @@ def losing_leadership_says_that_proposals_failed(patch):
     original = roles.become_follower
 
     def hasty(state, term, leader):
-        if state.role is Role.LEADER:
+        if state.role is RaftRole.LEADER:
             state.record_event("proposals_refused")
         original(state, term, leader)
 
@@ -378,7 +378,7 @@ def removed_leader_goes_at_once(patch):
 
     def hasty(state, change):
         after = original(state, change)
-        if state.role is Role.LEADER and not state.is_voter:
+        if state.role is RaftRole.LEADER and not state.is_voter:
             roles.become_follower(state, state.term, 0)
         return after
 

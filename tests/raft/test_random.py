@@ -11,7 +11,7 @@ import pytest
 
 from kvd.raft import membership
 from kvd.raft.codec import decode_config_change
-from kvd.raft.messages import ConfigChangeKind, EntryKind, InstallSnapshot, Role
+from kvd.raft.messages import ConfigChangeKind, EntryKind, InstallSnapshot, RaftRole
 from kvd.raft.quorum import majority
 
 from .network import Network, configuration
@@ -126,7 +126,7 @@ class RandomFaultRun:
                 self.pending_reads[self.context] = (member, known)
 
     def change(self, member):
-        if member.up and member.raft.role is Role.LEADER:
+        if member.up and member.raft.role is RaftRole.LEADER:
             target = self.random.choice(list(self.network)).id
             kind = self.random.choice(
                 (

@@ -6,9 +6,9 @@ from kvd.raft.messages import (
     ConfigChangeKind,
     Heartbeat,
     HeartbeatResponse,
+    RaftRole,
     ReadIndexRequest,
     ReadIndexResponse,
-    Role,
 )
 
 from .network import (
@@ -146,7 +146,7 @@ def test_reads_are_dropped_when_the_leader_loses_its_quorum():
     member = make_ready_leader()
     member.read(1)
     member.tick(25)
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
     assert member.dropped == [1]
 
 
@@ -306,7 +306,7 @@ def pause(network, paused):
     for _ in range(100):
         network.tick(*others)
     leader = max(
-        (m for m in network if m.id != paused and m.raft.role is Role.LEADER),
+        (m for m in network if m.id != paused and m.raft.role is RaftRole.LEADER),
         key=lambda m: m.raft.term,
     )
     assert leader.propose(b"written meanwhile")

@@ -18,8 +18,8 @@ from kvd.raft.messages import (
     LeadershipTransferRequest,
     PersistRequest,
     Propose,
+    RaftRole,
     RequestVote,
-    Role,
     SnapshotMeta,
 )
 from kvd.raft.progress import ProgressState
@@ -557,7 +557,7 @@ def test_accepted_proposal_can_still_commit_after_its_leader_steps_down():  # R2
     assert leader.propose(b"x")
     network.settle()
     network.tick(1, count=25)
-    assert leader.raft.role is Role.FOLLOWER
+    assert leader.raft.role is RaftRole.FOLLOWER
     assert not [n for n in leader.notices if "drop" in n.kind or "refus" in n.kind]
     network.heal()
     network.elect(3)
@@ -770,7 +770,7 @@ def test_member_neither_applies_entries_nor_campaigns_while_restoring_a_snapshot
     raft.report_persisted(ready.persist)
     for _ in range(50):
         raft.tick()
-    assert raft.role is Role.FOLLOWER
+    assert raft.role is RaftRole.FOLLOWER
     assert not raft.ready().committed
     raft.report_snapshot_restored(meta(9, 1))
     assert [e.index for e in raft.ready().committed] == [10]

@@ -11,8 +11,8 @@ from kvd.raft.messages import (
     HeartbeatResponse,
     LeadershipTransferRequest,
     Propose,
+    RaftRole,
     RequestVote,
-    Role,
     TimeoutNow,
 )
 
@@ -40,7 +40,7 @@ def test_leader_transfer_to_an_up_to_date_member_succeeds():  # M16
     network.tick(count=1)
     assert leader.transfer(2)
     network.settle()
-    assert network[2].raft.role is Role.LEADER
+    assert network[2].raft.role is RaftRole.LEADER
     assert network[1].raft.leader == 2
     votes = [m for m in network.sent if isinstance(m, RequestVote) and m.sender == 2]
     assert all(m.transfer and not m.pre for m in votes)
@@ -154,9 +154,9 @@ def test_timeoutnow_starts_an_election_only_if_it_comes_from_the_leader():
     member = start_lone_member(term=1)
     make_follower(member, 2, term=1)
     member.step(TimeoutNow(1, 3, 1))
-    assert member.raft.role is Role.FOLLOWER
+    assert member.raft.role is RaftRole.FOLLOWER
     member.step(TimeoutNow(1, 3, 4))
-    assert (member.raft.role, member.raft.term) == (Role.CANDIDATE, 5)
+    assert (member.raft.role, member.raft.term) == (RaftRole.CANDIDATE, 5)
 
 
 def test_leader_transfer_succeeds_although_voters_still_hear_from_the_old_leader():

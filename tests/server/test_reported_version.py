@@ -5,7 +5,7 @@ import json
 import attrs
 import pytest
 
-from kvd.config.values import Version
+from kvd.config.values import SemanticVersion
 from tests.server.test_service import CONFIG, METRICS, MemberHarness
 
 KUBEADM_MINIMUM = (3, 5, 24)  # kubeadm 1.34's preflight check for an external etcd
@@ -44,4 +44,4 @@ def test_reported_version_option_changes_the_version_in_every_api():
 )
 def test_a_version_that_clients_could_not_parse_is_rejected(text):
     with pytest.raises(ValueError, match=r"MAJOR\.MINOR\.PATCH"):
-        Version().parse(text)
+        SemanticVersion().parse(text)

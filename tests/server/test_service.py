@@ -35,7 +35,7 @@ from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import AppendEntries, Entry, EntryKind, Heartbeat
 from kvd.replica.apply.request import (
-    Request,
+    EntryRequest,
     RequestId,
     encode_request,
     peek_request_id,
@@ -555,7 +555,7 @@ def test_largest_allowed_client_request_fits_into_one_peer_message(name):
     )
     assert settings.request_bytes_max > WRITE_BYTES_MAX
     body = bytes(settings.request_bytes_max)
-    data = encode_request(Request("x" * 255, RequestId(1, 1), 0, body))
+    data = encode_request(EntryRequest("x" * 255, RequestId(1, 1), 0, body))
     entry = Entry(1 << 62, 1 << 62, EntryKind.NORMAL, data)
     append = AppendEntries(1, 2, 1 << 62, 0, 0, (entry,), 1 << 62)
     assert len(encode_message(append)) <= PeerSettings().message_bytes_max

@@ -16,7 +16,7 @@ from kvd.store.v2.auth_codec import (
     SetAuthEnabled,
     encode_auth_request,
 )
-from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from kvd.store.v2.permissions import Permissions
 from tests.simulator.random_client import RandomClient
 
@@ -40,10 +40,10 @@ class AuthClient(RandomClient):
     def _send_request(self, run: CheckedRun) -> None:
         random = self._random
         self._count += 1
-        by = Principal("root", run.auth.index)
+        by = V2Identity("root", run.auth.index)
         name = random.choice(_NAMES)
         if random.random() < 0.3:
-            principal = Principal(name, max(0, run.auth.index - random.randrange(2)))
+            principal = V2Identity(name, max(0, run.auth.index - random.randrange(2)))
             path = f"{_DIRECTORY}/{random.choice(_NAMES)}"
             command = Command(
                 Op.SET,

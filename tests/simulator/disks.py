@@ -6,7 +6,7 @@ import errno
 from random import Random
 
 from kvd.testing.disk import SimulatedDisk
-from kvd.testing.files import Directory, Inode
+from kvd.testing.files import Inode, SimulatedDirectory
 from kvd.testing.handles import SimulatedFile
 
 _TAIL_BYTES = 80  # about one record, and less than a segment header
@@ -125,7 +125,7 @@ class FaultyDisk(SimulatedDisk):
 def copy_disk(disk: SimulatedDisk, other: SimulatedDisk) -> None:
     """Copy all files from ``other`` to ``disk``, and mark them as durable."""
     for path, directory in other._directories.items():
-        mine = disk._directories[path] = Directory()
+        mine = disk._directories[path] = SimulatedDirectory()
         for name, inode in directory.names.items():
             mine.names[name] = Inode(
                 bytearray(inode.data), inode.preallocated, len(inode.data), inode.size

@@ -13,7 +13,7 @@ from kvd.raft.messages import (
     Configuration,
     Entry,
     HardState,
-    Role,
+    RaftRole,
     SnapshotMeta,
 )
 
@@ -278,7 +278,7 @@ class Invariants:
         member_id: int,
         *,
         term: int,
-        role: Role,
+        role: RaftRole,
         commit: int,
         term_at: Callable[[int], int],
     ) -> None:
@@ -297,7 +297,7 @@ class Invariants:
         if commit != seen.commit:
             self._check_commit(member_id, seen.commit, commit, term, term_at)
             seen.commit = commit
-        if role is Role.LEADER and not seen.leads:
+        if role is RaftRole.LEADER and not seen.leads:
             seen.leads = True
             self._check_new_leader(member_id, term, term_at)
 

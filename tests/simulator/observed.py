@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import WatchersFailed
 from kvd.raft.messages import ConfigChange, Entry, HardState, SnapshotMeta
-from kvd.replica.apply.applier import Applier, ApplyResult
+from kvd.replica.apply.applier import Applier, EntryResult
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import Persistence, SnapshotReader, SnapshotWriter
 from kvd.store.state_machine import IncrementalApply, RestoreSteps
@@ -30,11 +30,11 @@ class ObservedApplier:
         self.is_request_supported = inner.is_request_supported
         self.checksums = inner.checksums
 
-    def apply(self, entry: Entry) -> ApplyResult:
+    def apply(self, entry: Entry) -> EntryResult:
         outcome = self._inner.apply(entry)
         if isinstance(outcome.value, IncrementalApply):
             steps = self._apply_in_steps(entry, outcome.request, outcome.value)
-            return ApplyResult(outcome.request, IncrementalApply(steps))
+            return EntryResult(outcome.request, IncrementalApply(steps))
         self._applied(entry, outcome)
         return outcome
 
@@ -43,10 +43,10 @@ class ObservedApplier:
     ) -> Generator[None, None, object]:
         self._run.owner.count_event("long_request")
         value = yield from applying.steps
-        self._applied(entry, ApplyResult(request, value))
+        self._applied(entry, EntryResult(request, value))
         return value
 
-    def apply_config_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
+    def apply_config_change(self, entry: Entry, change: ConfigChange) -> EntryResult:
         outcome = self._inner.apply_config_change(entry, change)
         self._run.invariants.configured(entry.index, self._run.membership())
         self._applied(entry, outcome)
@@ -59,7 +59,7 @@ class ObservedApplier:
         except WatchersFailed as failed:
             raise failed.__cause__ or failed from None
 
-    def _applied(self, entry: Entry, outcome: ApplyResult) -> None:
+    def _applied(self, entry: Entry, outcome: EntryResult) -> None:
         before, self.index = self.index, entry.index
         run = self._run
         if run.invariants.check_apply(run.member_id, entry, before, outcome.value):

@@ -38,7 +38,7 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.watchers import MATCHES_MAX
 from kvd.store.state_machine import StateMachine
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 from kvd.testing.clock import SimulatedProcess
 from kvd.testing.worker import SimulatedWorker
@@ -157,7 +157,7 @@ class Run:
 
     node: Node
     raft: Raft
-    auth: Auth
+    auth: AuthStore
     v2: V2
     v3: V3
     cluster: ClusterMachine
@@ -287,7 +287,7 @@ class Run:
             entries=log.entries,
             randbelow=machine.random.randrange,
         )
-        self.auth = Auth()
+        self.auth = AuthStore()
         self.v2 = factories.v2(auth=self.auth)
         self.v3 = factories.v3(matches_max=tuning.watch_matches_max)
         self.cluster = factories.cluster(feature_level_max=machine.feature_level_max)

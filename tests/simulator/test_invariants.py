@@ -7,7 +7,7 @@ from kvd.raft.messages import (
     Entry,
     EntryKind,
     HardState,
-    Role,
+    RaftRole,
     SnapshotMeta,
 )
 from tests.simulator.invariants import DurableLog, Invariants, Violated
@@ -33,7 +33,7 @@ def save(invariants, member_id, entries=(), hard_state=None, snapshot=None):
     invariants.saved(member_id)
 
 
-def finish_iteration(invariants, member_id, term, commit=0, role=Role.FOLLOWER):
+def finish_iteration(invariants, member_id, term, commit=0, role=RaftRole.FOLLOWER):
     log = invariants.logs[member_id]
     invariants.after_iteration(
         member_id, term=term, role=role, commit=commit, term_at=log.volatile_term
@@ -41,10 +41,10 @@ def finish_iteration(invariants, member_id, term, commit=0, role=Role.FOLLOWER):
 
 
 def test_two_leaders_in_one_term_are_detected(invariants):
-    finish_iteration(invariants, 1, 2, role=Role.LEADER)
-    finish_iteration(invariants, 2, 3, role=Role.LEADER)
+    finish_iteration(invariants, 1, 2, role=RaftRole.LEADER)
+    finish_iteration(invariants, 2, 3, role=RaftRole.LEADER)
     with pytest.raises(Violated, match="election safety"):
-        finish_iteration(invariants, 3, 2, role=Role.LEADER)
+        finish_iteration(invariants, 3, 2, role=RaftRole.LEADER)
 
 
 def test_different_entries_with_same_index_and_term_are_detected(invariants):
@@ -81,18 +81,18 @@ def test_checker_detects_logs_that_share_an_entry_but_differ_before_it(invariant
 
 def test_leader_missing_a_committed_entry_is_detected(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 1)])
-    finish_iteration(invariants, 1, 1, commit=2, role=Role.LEADER)
+    finish_iteration(invariants, 1, 1, commit=2, role=RaftRole.LEADER)
     save(invariants, 2, [entry(1, 1)])
     with pytest.raises(Violated, match="leader completeness"):
-        finish_iteration(invariants, 2, 2, role=Role.LEADER)
+        finish_iteration(invariants, 2, 2, role=RaftRole.LEADER)
 
 
 def test_checker_allows_a_stale_leader_to_lack_entries_committed_in_a_later_term(
     invariants,
 ):
     save(invariants, 1, [entry(1, 3)])
-    finish_iteration(invariants, 1, 3, commit=1, role=Role.LEADER)
-    finish_iteration(invariants, 2, 2, role=Role.LEADER)
+    finish_iteration(invariants, 1, 3, commit=1, role=RaftRole.LEADER)
+    finish_iteration(invariants, 2, 2, role=RaftRole.LEADER)
 
 
 def test_decreasing_commit_index_is_detected(invariants):
@@ -244,8 +244,8 @@ def test_checker_requires_force_new_cluster_to_keep_the_survivors_committed_entr
     committed = [entry(1, 1), entry(2, 1), entry(3, 2)]
     applied(invariants, 1, *committed)
     save(invariants, 2, committed[:2], HardState(term=1, commit=1))
-    finish_iteration(invariants, 1, 1, role=Role.LEADER)
-    finish_iteration(invariants, 3, 2, role=Role.LEADER)
+    finish_iteration(invariants, 1, 1, role=RaftRole.LEADER)
+    finish_iteration(invariants, 3, 2, role=RaftRole.LEADER)
     branch = invariants.branch(2)
     assert branch.leaders == {1: 1}
     with pytest.raises(Violated, match="state machine safety"):
@@ -279,12 +279,12 @@ def test_checker_lets_a_cluster_restored_from_backup_elect_a_leader_in_a_used_te
 ):
     # Seed 102713: the member knew a later term than that of its last entry.
     save(invariants, 1, [entry(1, 2)], HardState(term=3))
-    finish_iteration(invariants, 2, 3, role=Role.LEADER)
+    finish_iteration(invariants, 2, 3, role=RaftRole.LEADER)
     for backup in (True, False):
         branch = invariants.branch(1, backup=backup)
         branch.started(4)
         if backup:
-            finish_iteration(branch, 4, 3, role=Role.LEADER)
+            finish_iteration(branch, 4, 3, role=RaftRole.LEADER)
         else:
             with pytest.raises(Violated, match="election safety"):
-                finish_iteration(branch, 4, 3, role=Role.LEADER)
+                finish_iteration(branch, 4, 3, role=RaftRole.LEADER)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from kvd.raft.messages import Role
+from kvd.raft.messages import RaftRole
 from tests.simulator.member import CheckedRun, OperatedMachine
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def _holds_requests(run: CheckedRun) -> bool:
 
 
 def _is_campaigning(run: CheckedRun) -> bool:
-    return run.ready and run.raft.role is Role.CANDIDATE
+    return run.ready and run.raft.role is RaftRole.CANDIDATE
 
 
 def _is_saving(run: CheckedRun) -> bool:

@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import ROOT, Principal
+from kvd.store.mvcc.accounts import ROOT, V3Identity
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.simulator.invariants import Violated
 from tests.simulator.member import TOKEN_SECONDS
@@ -19,7 +19,7 @@ from tests.simulator.random_client import RandomClient
 if TYPE_CHECKING:
     from tests.simulator.member import CheckedRun
 
-AS_ROOT: Final = Principal(ROOT, 1 << 62)
+AS_ROOT: Final = V3Identity(ROOT, 1 << 62)
 """The root user, with an auth revision that is never outdated."""
 
 _NAMES: Final = ("ann", "bob")
@@ -88,12 +88,12 @@ class V3AuthClient(RandomClient):
         if random.random() < 0.7:
             revision = max(1, run.v3.accounts.revision - random.randrange(2))
             self._propose(
-                run, self._write(), Principal(random.choice(_NAMES), revision)
+                run, self._write(), V3Identity(random.choice(_NAMES), revision)
             )
         else:
             self._propose(run, self._change(), AS_ROOT)
 
-    def _propose(self, run: CheckedRun, request: pb.Request, by: Principal) -> None:
+    def _propose(self, run: CheckedRun, request: pb.Request, by: V3Identity) -> None:
         body = request.SerializeToString() + by.encode_requester_field()
         run.node.propose("v3", body).addErrback(self._ignore_unavailable)
 
@@ -105,7 +105,7 @@ class V3AuthClient(RandomClient):
         age = cluster.timeline.now - self._issued_at
         if age > 3 * TOKEN_SECONDS:
             self._issued("")
-            issuing = run.tokens.issue(Principal(ROOT, run.v3.accounts.revision))
+            issuing = run.tokens.issue(V3Identity(ROOT, run.v3.accounts.revision))
             issued = Deferred.fromCoroutine(issuing).addCallback(self._issued)
             issued.addErrback(self._ignore_unavailable)
         elif age > TOKEN_SECONDS and run.tokens.verify(self._token) is not None:

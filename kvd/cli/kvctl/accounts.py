@@ -12,7 +12,7 @@ from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.node import encode_json, escape_path
 from kvd.cli.kvctl.streams import prompt_password
-from kvd.cli.kvctl.transport import JSON, EndpointResponse, Request
+from kvd.cli.kvctl.transport import JSON, ClientRequest, EndpointResponse
 
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
 _AUTH_ENABLE_PATH: Final = "/v2/auth/enable"
@@ -50,7 +50,9 @@ class Account(NamedTuple):
         """
         path = _account_path(self.kind, self.name)
         body = (encode_json(document).encode(), JSON) if document else ()
-        response = self.cluster.send(Request(method, path, *body), deadline=deadline)
+        response = self.cluster.send(
+            ClientRequest(method, path, *body), deadline=deadline
+        )
         documents.check_status_with_message(response, accepted)
         return response
 
@@ -80,7 +82,7 @@ def _account_from_args(context: Context) -> Account:
 
 def list_accounts(context: Context) -> None:
     kind = context.path[-2]
-    response = _connect(context).send(Request("GET", _account_path(kind, "")))
+    response = _connect(context).send(ClientRequest("GET", _account_path(kind, "")))
     if kind == "user":
         documents.check_status_with_message(response, (200,))
     else:
@@ -99,7 +101,7 @@ def remove_account(context: Context) -> None:
 
 def toggle_auth(context: Context) -> None:
     verb = context.path[-1]
-    request = Request("PUT" if verb == "enable" else "DELETE", _AUTH_ENABLE_PATH)
+    request = ClientRequest("PUT" if verb == "enable" else "DELETE", _AUTH_ENABLE_PATH)
     documents.check_status_with_message(_connect(context).send(request), (200, 201))
     context.print_lines(f"Authentication {verb.title()}d")
 

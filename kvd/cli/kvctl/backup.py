@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transport import EndpointResponse, Request
+from kvd.cli.kvctl.transport import ClientRequest, EndpointResponse
 from kvd.errors import StorageError, UpgradeRequired
 from kvd.replica.apply.sections import SectionReader
 from kvd.replica.archive.encryption import load_key
@@ -62,7 +62,7 @@ class _BackupDownload(NamedTuple):
     chunks: Iterator[bytes]
 
 
-def _send(context: Context, request: Request) -> EndpointResponse:
+def _send(context: Context, request: ClientRequest) -> EndpointResponse:
     """Send a request that :mod:`kvd.frontend.backup` serves, and check its status."""
     response = context.connect(sync=False).send(request)
     if response.status != 200:
@@ -77,13 +77,15 @@ def _send(context: Context, request: Request) -> EndpointResponse:
 
 def take_over(context: Context) -> None:
     """Make the cluster the owner of the archive at its ``backup-url``."""
-    response = _send(context, Request("POST", "/backup/take-over", long_poll=True))
+    response = _send(
+        context, ClientRequest("POST", "/backup/take-over", long_poll=True)
+    )
     context.print_lines(response.body.decode().strip())
 
 
 def _download(context: Context, what: str) -> _BackupDownload:
     """Download a member's snapshot or checksum from ``/backup/<what>``."""
-    request = Request("GET", f"/backup/{what}", long_poll=True, streamed=True)
+    request = ClientRequest("GET", f"/backup/{what}", long_poll=True, streamed=True)
     response = _send(context, request)
     # The stream's last line is "end". The transport raises an error if the connection
     # closes before that line.

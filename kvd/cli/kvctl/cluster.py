@@ -17,7 +17,12 @@ from kvd.cli.kvctl.errors import (
     V2Disabled,
 )
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_members
-from kvd.cli.kvctl.transport import JSON, EndpointResponse, HttpTransport, Request
+from kvd.cli.kvctl.transport import (
+    JSON,
+    BlockingTransport,
+    ClientRequest,
+    EndpointResponse,
+)
 from kvd.net.client_core import (
     Endpoint,
     Verdict,
@@ -48,7 +53,7 @@ class Cluster:
     def __init__(
         self,
         endpoints: Sequence[Endpoint],
-        transport: HttpTransport,
+        transport: BlockingTransport,
         *,
         total_seconds: float,
         shuffle: Shuffle,
@@ -90,7 +95,11 @@ class Cluster:
         return self._clock() + self._total_seconds
 
     def send(
-        self, request: Request, *, once: bool = False, deadline: float | None = None
+        self,
+        request: ClientRequest,
+        *,
+        once: bool = False,
+        deadline: float | None = None,
     ) -> EndpointResponse:
         """
         Try each endpoint in order, and return the first final response.
@@ -133,7 +142,11 @@ class Cluster:
         raise AllEndpointsFailed(failures)
 
     def _send_with_backoff(
-        self, endpoint: Endpoint, request: Request, deadline: float | None, untried: int
+        self,
+        endpoint: Endpoint,
+        request: ClientRequest,
+        deadline: float | None,
+        untried: int,
     ) -> EndpointResponse:
         """
         Send a request to one endpoint, and repeat it while the member is overloaded.
@@ -176,7 +189,7 @@ class Cluster:
         except ValueError as error:
             raise EndpointFailed(url, str(error)) from None
         method, content_type = ("GET", "") if body is None else ("POST", JSON)
-        request = Request(method, target, body, content_type, anonymous=True)
+        request = ClientRequest(method, target, body, content_type, anonymous=True)
         return self.transport.send(endpoint, request, self.deadline())
 
     def sync(self) -> None:
@@ -190,7 +203,7 @@ class Cluster:
         :raises NoEndpoints: if no member advertises a client URL.
         :raises ClusterError: if no member is reachable, or none returns a member list.
         """
-        response = self.send(Request("GET", MEMBERS_PATH))
+        response = self.send(ClientRequest("GET", MEMBERS_PATH))
         documents.check_status(response, 200)
         members = parse_members(documents.parse_object(response.body))
         urls = [url for item in members for url in item.client_urls]

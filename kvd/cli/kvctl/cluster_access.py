@@ -18,7 +18,7 @@ from kvd.cli.kvctl.errors import (
 from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
 from kvd.cli.kvctl.streams import prompt_password
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.cli.kvctl.transport import HttpTransport, TransportSettings
+from kvd.cli.kvctl.transport import BlockingTransport, TransportSettings
 from kvd.net.client_core import Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def connect(
     """
     debug_log = context.warn if context.is_set("debug") else None
     endpoints = configured_endpoints(context)
-    transport = HttpTransport(
+    transport = BlockingTransport(
         request_settings or build_settings(context), debug_log=debug_log
     )
     context.closing.callback(transport.close)

@@ -112,7 +112,7 @@ class _BaseCommand(click.Command):
         return ParsedCommand(self.load_handler(), path, (*args,), option_values(ctx))
 
 
-class Command(_BaseCommand):
+class CliCommand(_BaseCommand):
     """
     A command of kvctl, or a subcommand of ``kvd``.
 
@@ -142,7 +142,7 @@ class Group(_BaseCommand, click.Group):
         self,
         name: str,
         help: str,
-        *commands: Command,
+        *commands: CliCommand,
         options: Sequence[click.Option] = (),
     ) -> None:
         super().__init__(

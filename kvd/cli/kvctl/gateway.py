@@ -24,7 +24,7 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     etcdctl_error,
 )
-from kvd.cli.kvctl.transport import JSON, Request
+from kvd.cli.kvctl.transport import JSON, ClientRequest
 from kvd.net.client_core import ErrorKind, encode_message, parse_error
 
 # Exit statuses of etcdctl 3.
@@ -65,7 +65,7 @@ class LoginFailed(ErrorResponse):
     """The cluster rejected the user name or password."""
 
 
-class Gateway:
+class BlockingGatewayClient:
     """
     A client for a cluster's v3 JSON gateway.
 
@@ -154,7 +154,7 @@ class Gateway:
             cluster rejected the call.
         """
         target, body = f"/v3/{method}", encode_message(message)
-        request = Request("POST", target, body, JSON, token=self.token, **options)
+        request = ClientRequest("POST", target, body, JSON, token=self.token, **options)
         # Writes are sent with ``long_poll`` set. They must not be retried on another
         # endpoint.
         once, deadline = request.long_poll, self._deadline or self.cluster.deadline()
@@ -244,7 +244,7 @@ def _parse_response(body: bytes, status: int) -> Message:
     return response
 
 
-def connect_gateway(context: Context, *formats: str) -> Gateway:
+def connect_gateway(context: Context, *formats: str) -> BlockingGatewayClient:
     """
     Connect to the v3 gateway of the given endpoints.
 
@@ -267,7 +267,7 @@ def connect_gateway(context: Context, *formats: str) -> Gateway:
     dial_seconds = min(settings.dial_seconds, settings.request_seconds or inf)
     settings = settings._replace(dial_seconds=dial_seconds)
     cluster = connect(context, sync=False, request_settings=settings)
-    return Gateway(cluster, settings.auth)
+    return BlockingGatewayClient(cluster, settings.auth)
 
 
 def _convert_int64_strings(pairs: list[tuple[str, Any]]) -> Message:

@@ -10,14 +10,14 @@ from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError, etcdctl_error
 from kvd.cli.kvctl.node import (
     KeysResponse,
-    Node,
+    V2Node,
     encode_form,
     key_request_path,
     parse_response,
     print_response,
     walk,
 )
-from kvd.cli.kvctl.transport import FORM, Request
+from kvd.cli.kvctl.transport import FORM, ClientRequest
 
 
 def value_argument(context: Context, missing: CommandError | None = None) -> str:
@@ -49,7 +49,7 @@ def send_key_request(
     """
     body = encode_form(fields).encode("ascii") if method in {"PUT", "POST"} else None
     content_type = "" if method == "GET" else FORM
-    request = Request(method, key_request_path(key, query), body, content_type)
+    request = ClientRequest(method, key_request_path(key, query), body, content_type)
     # Only reads, updates and plain sets are idempotent. Repeating any other write that
     # took effect would report a false error, or create a second in-order key.
     overwrites = method == "PUT" and (not query or query.get("prevExist") == "true")
@@ -103,7 +103,7 @@ def ls(context: Context) -> None:
             )
 
 
-def print_tree(context: Context, node: Node) -> None:
+def print_tree(context: Context, node: V2Node) -> None:
     """Print a node's descendants as a tree, with values if ``--values`` is given."""
     from kvd.cli.kvctl.tree import draw_tree, style_for_locale  # noqa: PLC0415 -- lazy import
 

@@ -15,7 +15,7 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.errors import AllEndpointsFailed, ClusterError, InvalidResponse
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_list import MEMBERS_PATH
-from kvd.cli.kvctl.membership import Membership
+from kvd.cli.kvctl.membership import MembershipClient
 from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import (
@@ -75,7 +75,7 @@ class MemberStatusCollector:
     _cluster: Cluster
     _jobs: JobPool
     _clock: Callable[[], float] = attrs.field(default=time.monotonic, kw_only=True)
-    _memberships: dict[str, Membership] = attrs.field(factory=dict, init=False)
+    _memberships: dict[str, MembershipClient] = attrs.field(factory=dict, init=False)
 
     def discover_members(self) -> DiscoveredCluster:
         """
@@ -132,7 +132,7 @@ class MemberStatusCollector:
     def _fetch_members(self, url: str) -> list[Member]:
         # Keep one membership client per URL, so that kvctl logs in there only once.
         if url not in self._memberships:
-            self._memberships[url] = Membership(self._cluster.restricted_to(url))
+            self._memberships[url] = MembershipClient(self._cluster.restricted_to(url))
         try:
             members = self._memberships[url].members()
         except AllEndpointsFailed as error:

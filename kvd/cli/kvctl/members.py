@@ -18,7 +18,7 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     etcdctl_error,
 )
-from kvd.cli.kvctl.membership import Membership
+from kvd.cli.kvctl.membership import MembershipClient
 from kvd.frontend.checks.member import Member
 
 if TYPE_CHECKING:
@@ -66,8 +66,8 @@ def _format_member(member: Member, *, is_leader: bool) -> str:
     )
 
 
-def _connect(context: Context) -> Membership:
-    return Membership(context.cluster, context.cluster.deadline())
+def _connect(context: Context) -> MembershipClient:
+    return MembershipClient(context.cluster, context.cluster.deadline())
 
 
 def list_members(context: Context) -> None:
@@ -123,7 +123,7 @@ def update_member(context: Context) -> None:
     context.print_lines(f"Updated member with ID {member.member_id} in cluster")
 
 
-def _find_member(membership: Membership, given: str) -> Member:
+def _find_member(membership: MembershipClient, given: str) -> Member:
     """
     Return the member with this ID, or else the only member with this name.
 
@@ -235,7 +235,7 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
     """
     cluster = context.connect(sync=False)
     try:
-        return cluster, Membership(cluster).members()
+        return cluster, MembershipClient(cluster).members()
     except ClusterError as error:
         context.print_lines("cluster may be unhealthy: failed to list members")
         raise etcdctl_error(error) from None

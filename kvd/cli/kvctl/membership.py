@@ -22,17 +22,17 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     V2Disabled,
 )
-from kvd.cli.kvctl.gateway import Gateway, Message, is_auth_error
+from kvd.cli.kvctl.gateway import BlockingGatewayClient, Message, is_auth_error
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_member, parse_members
 from kvd.cli.kvctl.node import encode_json
-from kvd.cli.kvctl.transport import JSON, Request
+from kvd.cli.kvctl.transport import JSON, ClientRequest
 from kvd.frontend.checks.member import Member
 
 T = TypeVar("T")
 _MEMBER_NOT_FOUND: Final = "member not found"
 
 
-class Membership:
+class MembershipClient:
     """
     A client for a cluster's membership.
 
@@ -47,7 +47,7 @@ class Membership:
     def __init__(self, cluster: Cluster, deadline: float | None = None) -> None:
         self.cluster = cluster
         self._deadline = deadline
-        self._gateway = Gateway(cluster, cluster.transport.auth, deadline)
+        self._gateway = BlockingGatewayClient(cluster, cluster.transport.auth, deadline)
 
     def members(self) -> list[Member]:
         """Return all members, sorted by ID."""
@@ -146,7 +146,7 @@ class Membership:
         """
         api = "v3"
         with suppress(ClusterError):
-            request = Request("GET", "/v2/auth/enable", anonymous=True)
+            request = ClientRequest("GET", "/v2/auth/enable", anonymous=True)
             response = self.cluster.send(request, deadline=self._deadline)
             if documents.parse_object(response.body).get("enabled") is True:
                 api = "v2"
@@ -167,7 +167,7 @@ class Membership:
         self, method: str, name: str = "", message: Mapping[str, object] | None = None
     ) -> Message:
         body = (encode_json(message).encode(), JSON) if message else ()
-        request = Request(method, f"{MEMBERS_PATH}/{name}".rstrip("/"), *body)
+        request = ClientRequest(method, f"{MEMBERS_PATH}/{name}".rstrip("/"), *body)
         response = self.cluster.send(request, deadline=self._deadline)
         if response.status == HTTPStatus.NO_CONTENT and method in ("PUT", "DELETE"):
             return {}

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 KEYS: Final = "/v2/keys"
 
 
-class Node(NamedTuple):
+class V2Node(NamedTuple):
     """
     A v2 key or directory.
 
@@ -31,7 +31,7 @@ class Node(NamedTuple):
     key: str
     is_dir: bool
     value: str
-    nodes: Sequence[Node] | None
+    nodes: Sequence[V2Node] | None
     created_index: int = 0
     modified_index: int = 0
     expiration: str = ""
@@ -46,8 +46,8 @@ class KeysResponse(NamedTuple):
     """
 
     action: str
-    node: Node
-    previous: Node | None
+    node: V2Node
+    previous: V2Node | None
     etcd_index: int
 
 
@@ -112,7 +112,7 @@ def response_json(response: KeysResponse) -> str:
     return encode_json(document)
 
 
-def walk(node: Node) -> Iterator[Node]:
+def walk(node: V2Node) -> Iterator[V2Node]:
     """Yield a node's descendants depth first, each directory before its contents."""
     stack = list(reversed(node.nodes or ()))
     while stack:
@@ -170,14 +170,14 @@ def _require_str(value: object) -> str:
     return value
 
 
-def _parse_node(document: dict[str, Any]) -> Node:
+def _parse_node(document: dict[str, Any]) -> V2Node:
     """
     Parse a v2 node and its descendants.
 
     The recursion is safe, because the JSON parser has already limited the depth.
     """
     children = document.get("nodes")
-    return Node(
+    return V2Node(
         key=_require_str(document.get("key", "")),
         is_dir=bool(document.get("dir", False)),
         value=_require_str(document.get("value", "")),
@@ -189,7 +189,7 @@ def _parse_node(document: dict[str, Any]) -> Node:
     )
 
 
-def _node_to_json(node: Node) -> dict[str, Any]:
+def _node_to_json(node: V2Node) -> dict[str, Any]:
     return {
         "key": node.key,
         **({"dir": True} if node.is_dir else {}),

@@ -11,9 +11,9 @@ import shlex
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError
-from kvd.cli.kvctl.gateway import Gateway, as_bytes, prefix_range_end
+from kvd.cli.kvctl.gateway import BlockingGatewayClient, as_bytes, prefix_range_end
 from kvd.cli.kvctl.node import key_request_path, parse_response, walk
-from kvd.cli.kvctl.transport import Request
+from kvd.cli.kvctl.transport import ClientRequest
 
 
 def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
@@ -57,7 +57,7 @@ def _count_keys(
     try:
         if _other_api_version(context) == "2":
             query = {"recursive": "true"} if below else None
-            request = Request("GET", key_request_path(key, query))
+            request = ClientRequest("GET", key_request_path(key, query))
             node = parse_response(cluster.send(request)).node
             if not below:
                 return int(bool(node.key or node.nodes))
@@ -65,7 +65,9 @@ def _count_keys(
         name = as_bytes(key)
         end = prefix_range_end(name) if below else b""
         message = {"key": name or b"\0", "range_end": end, "count_only": True}
-        found = Gateway(cluster, None).call("kv/range", message, reads=True)
+        found = BlockingGatewayClient(cluster, None).call(
+            "kv/range", message, reads=True
+        )
         return int(found.get("count", 0))
     except (ClusterError, CommandError, KeysApiError):
         return 0

@@ -13,7 +13,13 @@ import click
 
 from kvd import __version__
 from kvd.cli.kvctl import table, v2_table
-from kvd.cli.kvctl.command import Command, Context, Group, HelpRequested, ParsedCommand
+from kvd.cli.kvctl.command import (
+    CliCommand,
+    Context,
+    Group,
+    HelpRequested,
+    ParsedCommand,
+)
 from kvd.cli.kvctl.documents import to_command_error
 from kvd.cli.kvctl.errors import (
     BAD_ARGUMENTS,
@@ -105,7 +111,7 @@ def run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> in
 
 
 def run_kvd_subcommand(
-    command: Command, words: Sequence[str], streams: Streams | None = None
+    command: CliCommand, words: Sequence[str], streams: Streams | None = None
 ) -> int:
     """
     Run a subcommand of ``kvd``, such as ``kvd backup``. See :func:`run`.

@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from kvd.cli.kvctl.command import Command, Group
+from kvd.cli.kvctl.command import CliCommand, Group
 from kvd.cli.kvctl.flags import PATH, argument, duration, flag, integer, option
 
 VALUE_HELP: Final = (
@@ -27,7 +27,7 @@ SOURCE_OPTIONS: Final = (
 _BACKUP: Final = Group(
     "backup",
     "Save, list and verify backups.",
-    Command(
+    CliCommand(
         "save",
         "backup:save",
         "Save all data over the network, to a file or an archive.",
@@ -37,14 +37,14 @@ _BACKUP: Final = Group(
         "backup has the keys of both APIs, leases, users and roles. It needs the root "
         "role. Restore it with kvd restore.",
     ),
-    Command(
+    CliCommand(
         "list",
         "backup:list_timelines",
         "Show the times and revisions that an archive can restore.",
         argument("url"),
         _BACKUP_KEY,
     ),
-    Command(
+    CliCommand(
         "verify",
         "backup:verify",
         "Check that a backup restores. Compare an archive with the cluster.",
@@ -53,7 +53,7 @@ _BACKUP: Final = Group(
         flag("--offline", "Only replay the archive. Do not contact a cluster."),
         epilog="SOURCE is anything that kvd restore accepts.",
     ),
-    Command(
+    CliCommand(
         "take-over",
         "backup:take_over",
         "Make this cluster the owner of the archive at its backup-url.",
@@ -64,8 +64,8 @@ _BACKUP: Final = Group(
 _MEMBER: Final = Group(
     "member",
     "List, add, remove and update members.",
-    Command("list", "members:list_members", "List all members and the leader."),
-    Command(
+    CliCommand("list", "members:list_members", "List all members and the leader."),
+    CliCommand(
         "add",
         "members:add_member",
         "Add a member, before starting it.",
@@ -73,13 +73,13 @@ _MEMBER: Final = Group(
         argument("peer_url"),
         flag("--read-replica", "Add a member that serves clients but never votes."),
     ),
-    Command(
+    CliCommand(
         "remove",
         "members:remove_member",
         "Remove a member, given by ID or name, which then shuts down.",
         argument("member"),
     ),
-    Command(
+    CliCommand(
         "update",
         "members:update_member",
         "Set the comma-separated peer URLs of a member.",
@@ -87,7 +87,7 @@ _MEMBER: Final = Group(
         argument("peer_urls"),
     ),
 )
-_MOVE: Final = Command(
+_MOVE: Final = CliCommand(
     "move",
     "move.command:run",
     "Migrate the keys of a running cluster to another one.",
@@ -115,14 +115,14 @@ COMMANDS: Final = (
     _BACKUP,
     _MEMBER,
     _MOVE,
-    Command("status", "status:run", "Show the members and the cluster's health."),
-    Command(
+    CliCommand("status", "status:run", "Show the members and the cluster's health."),
+    CliCommand(
         "cluster-health",
         "members:check_health",
         "Check the health of the members and of the cluster.",
         flag("--forever -f", "Check again every 10 seconds, until interrupted."),
     ),
-    Command(
+    CliCommand(
         "top",
         "top:run",
         "Show the load of all members, and their heaviest clients.",
@@ -130,7 +130,7 @@ COMMANDS: Final = (
         option("--interval", "Refresh interval.", duration, "2s"),
         option("--sort", "Rank by cpu, memory, requests or watchers.", default="cpu"),
     ),
-    Command(
+    CliCommand(
         "check",
         "check.command:run",
         "Diagnose members, disks, clocks, DNS and certificates.",
@@ -139,7 +139,7 @@ COMMANDS: Final = (
         epilog="With --config, the cluster is checked only if --endpoints is given. "
         "The exit status is 1 if a problem is found. Warnings do not affect it.",
     ),
-    Command(
+    CliCommand(
         "import",
         "transfer.import_command:run",
         "Import keys from an export file, or - for standard input.",
@@ -154,7 +154,7 @@ COMMANDS: Final = (
         epilog="Without --overwrite or --skip, the import stops at the first existing "
         "key whose content differs.",
     ),
-    Command(
+    CliCommand(
         "certificates",
         "certificates:run",
         "Generate a CA and certificates for members and clients.",
@@ -173,10 +173,12 @@ COMMANDS: Final = (
         "completion",
         "Print a completion script for a shell.",
         *(
-            Command(shell, "completion:print_script", f"Print the script for {shell}.")
+            CliCommand(
+                shell, "completion:print_script", f"Print the script for {shell}."
+            )
             for shell in ("bash", "zsh", "fish")
         ),
-        Command(
+        CliCommand(
             "candidates",
             "completion:print_candidates",
             "Complete the last word, for the scripts.",
@@ -184,7 +186,7 @@ COMMANDS: Final = (
             hidden=True,
         ),
     ),
-    Command(
+    CliCommand(
         "help",
         "program:print_help",
         "List the commands, or show the help of one.",

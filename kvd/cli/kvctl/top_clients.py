@@ -14,7 +14,7 @@ from kvd.cli.kvctl.command import align_columns
 from kvd.cli.kvctl.errors import ClusterError
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import DiscoveredCluster
-from kvd.cli.kvctl.transport import Request
+from kvd.cli.kvctl.transport import ClientRequest
 from kvd.frontend.checks.observations import format_bytes
 from kvd.net.client_core import parse_endpoint
 
@@ -81,7 +81,7 @@ class ClientUsageCollector:
         # advertised URL must not receive a password.
         given = found.given_endpoints.get(member_id)
         endpoint = parse_endpoint(given or found.endpoints[member_id])
-        request = Request("GET", _PATH, anonymous=given is None)
+        request = ClientRequest("GET", _PATH, anonymous=given is None)
         try:
             response = cluster.transport.send(endpoint, request, cluster.deadline())
         except ClusterError as error:

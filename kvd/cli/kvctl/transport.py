@@ -28,7 +28,7 @@ FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
 CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
 """
-A ``Connection`` header option that tells the member to treat kvctl's TLS client
+A ``BlockingConnection`` header option that tells the member to treat kvctl's TLS client
 certificate as the caller's identity, rather than a proxy's.
 
 This copies a constant in :mod:`kvd.net.http.headers`, which is slow to import.
@@ -41,7 +41,7 @@ _PASSWORD_METHODS: Final = ("/authenticate", "/auth/user/add", "/auth/user/chang
 DebugLog = Callable[[str], object]
 
 
-class Request(NamedTuple):
+class ClientRequest(NamedTuple):
     """
     An HTTP request that can be sent to any endpoint.
 
@@ -71,7 +71,7 @@ class EndpointResponse(NamedTuple):
     :ivar endpoint: the endpoint's URL.
     :ivar headers: the headers, keyed by lowercase name.
     :ivar lines: the lines of a streamed body. Iterating raises the same errors as
-        :meth:`HttpTransport.send`.
+        :meth:`BlockingTransport.send`.
     """
 
     endpoint: str
@@ -98,7 +98,7 @@ class TransportSettings(NamedTuple):
     auth: tuple[str, str] | None = None
 
 
-class Connection(HTTPConnection):
+class BlockingConnection(HTTPConnection):
     """
     An HTTP connection to one endpoint over TCP or a Unix socket, optionally with TLS.
 
@@ -155,7 +155,7 @@ def error_text(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 
-class HttpTransport:
+class BlockingTransport:
     """
     A thread-safe blocking HTTP client that reuses idle connections.
 
@@ -175,11 +175,11 @@ class HttpTransport:
         self._debug_log = debug_log
         self._clock = clock
         # Idle connections by URL. Their number is bounded by the peak concurrency.
-        self._idle: dict[str, list[Connection]] = {}
+        self._idle: dict[str, list[BlockingConnection]] = {}
         self._tls: ssl.SSLContext | None = None
         self.auth = settings.auth
 
-    def _credential_headers(self, request: Request) -> dict[str, str]:
+    def _credential_headers(self, request: ClientRequest) -> dict[str, str]:
         """
         Return the headers that identify the caller of a request.
 
@@ -200,7 +200,7 @@ class HttpTransport:
         return {"Authorization": f"Basic {base64.b64encode(named).decode('ascii')}"}
 
     def send(
-        self, endpoint: Endpoint, request: Request, deadline: float | None
+        self, endpoint: Endpoint, request: ClientRequest, deadline: float | None
     ) -> EndpointResponse:
         """
         Send a request once. A redirect is an error, because members never send one.
@@ -250,7 +250,7 @@ class HttpTransport:
 
     @contextmanager
     def _translate_errors(
-        self, endpoint: Endpoint, connection: Connection, due: float
+        self, endpoint: Endpoint, connection: BlockingConnection, due: float
     ) -> Iterator[dict[str, Verdict]]:
         """
         Convert connection errors to ``EndpointFailed`` or ``DeadlineExceeded``.
@@ -281,7 +281,7 @@ class HttpTransport:
             raise
 
     def _stream_lines(
-        self, endpoint: Endpoint, connection: Connection, response: HTTPResponse
+        self, endpoint: Endpoint, connection: BlockingConnection, response: HTTPResponse
     ) -> Iterator[bytes]:
         """Yield the lines of a streamed response body as they arrive."""
         bytes_max = self._settings.body_bytes_max
@@ -304,7 +304,7 @@ class HttpTransport:
             while connections:
                 connections.pop().close()
 
-    def _get_connection(self, endpoint: Endpoint) -> Connection:
+    def _get_connection(self, endpoint: Endpoint) -> BlockingConnection:
         # The lookup raises LookupError if the pool has no idle connection to this
         # endpoint.
         with suppress(LookupError):
@@ -316,7 +316,7 @@ class HttpTransport:
             idle.close()
         return self._new_connection(endpoint)
 
-    def _new_connection(self, endpoint: Endpoint) -> Connection:
+    def _new_connection(self, endpoint: Endpoint) -> BlockingConnection:
         """
         Create a connection object that is not yet connected and is not part of the
         pool.
@@ -324,9 +324,11 @@ class HttpTransport:
         if endpoint.secure and self._tls is None:
             self._tls = self._settings.files.context()
         name = self._settings.files.server_name or endpoint.server_name
-        return Connection(endpoint, self._tls if endpoint.secure else None, name)
+        return BlockingConnection(
+            endpoint, self._tls if endpoint.secure else None, name
+        )
 
-    def _apply_deadline(self, connection: Connection, due: float) -> None:
+    def _apply_deadline(self, connection: BlockingConnection, due: float) -> None:
         """
         Set the connection's socket timeout to the time remaining until ``due``.
 
@@ -338,7 +340,7 @@ class HttpTransport:
         connection.set_timeout(None if seconds == inf else seconds)
 
     def _send_request(
-        self, connection: Connection, endpoint: Endpoint, request: Request
+        self, connection: BlockingConnection, endpoint: Endpoint, request: ClientRequest
     ) -> HTTPResponse:
         headers = {"User-Agent": "kvctl", **self._credential_headers(request)}
         if request.content_type:
@@ -355,7 +357,7 @@ class HttpTransport:
         return connection.getresponse()
 
     def _read_body(
-        self, connection: Connection, response: HTTPResponse, deadline: float
+        self, connection: BlockingConnection, response: HTTPResponse, deadline: float
     ) -> bytes:
         """
         Read the whole response body.
@@ -388,7 +390,7 @@ def _too_large_error(bytes_max: int) -> InvalidResponse:
     )
 
 
-def curl_command(endpoint: Endpoint, request: Request) -> str:
+def curl_command(endpoint: Endpoint, request: ClientRequest) -> str:
     """The request as the curl command line that ``--debug`` prints."""
     line = f"curl -X {request.method} {endpoint.url.rstrip('/')}{request.target}"
     if request.body is not None and not request.target.endswith(_PASSWORD_METHODS):

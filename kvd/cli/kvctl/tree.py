@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from kvd.base.gocompat.strings import printable
-from kvd.cli.kvctl.node import Node
+from kvd.cli.kvctl.node import V2Node
 
 _VALUE_CHARACTERS_MAX: Final = 60
 
@@ -39,7 +39,7 @@ def style_for_locale(environ: Mapping[str, str]) -> TreeStyle:
     return ASCII
 
 
-def draw_tree(node: Node, style: TreeStyle, *, values: bool = False) -> Iterator[str]:
+def draw_tree(node: V2Node, style: TreeStyle, *, values: bool = False) -> Iterator[str]:
     """
     Yield the lines of a tree diagram of a node and its descendants.
 
@@ -58,7 +58,7 @@ def draw_tree(node: Node, style: TreeStyle, *, values: bool = False) -> Iterator
         )
 
 
-def _children_reversed(node: Node) -> list[tuple[Node, bool]]:
+def _children_reversed(node: V2Node) -> list[tuple[V2Node, bool]]:
     """
     Return (child, is the last child) pairs for a node, in reverse order for a stack.
     """
@@ -66,7 +66,7 @@ def _children_reversed(node: Node) -> list[tuple[Node, bool]]:
     return [(child, position == 0) for position, child in enumerate(reversed(nodes))]
 
 
-def _node_label(name: str, node: Node, style: TreeStyle, *, values: bool) -> str:
+def _node_label(name: str, node: V2Node, style: TreeStyle, *, values: bool) -> str:
     shown = printable(name)
     if node.is_dir:
         return shown if shown.endswith("/") else f"{shown}/"

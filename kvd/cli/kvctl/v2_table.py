@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from kvd.cli.kvctl.command import Command, Group
+from kvd.cli.kvctl.command import CliCommand, Group
 from kvd.cli.kvctl.flags import KEY, PATH, argument, duration, flag, integer, option
 from kvd.cli.kvctl.table import TREE_OPTIONS, VALUE_HELP
 
@@ -33,8 +33,8 @@ _PERMISSION: Final = (
     flag("--readwrite --rw", "Permission to read and write."),
 )
 COMMANDS: Final = (
-    Command("get", "keys:get", "Show the value of a key.", _KEY, *_READ),
-    Command(
+    CliCommand("get", "keys:get", "Show the value of a key.", _KEY, *_READ),
+    CliCommand(
         "ls",
         "keys:ls",
         "List a directory.",
@@ -44,7 +44,7 @@ COMMANDS: Final = (
         flag("-p", "Append a slash to directories."),
         *TREE_OPTIONS,
     ),
-    Command(
+    CliCommand(
         "set",
         "keys:set_key",
         "Set the value of a key.",
@@ -53,7 +53,7 @@ COMMANDS: Final = (
         option("--swap-with-index", "Only if it has this modified index.", integer),
         epilog=VALUE_HELP,
     ),
-    Command(
+    CliCommand(
         "mk",
         "keys:mk",
         "Create a key, and fail if it exists.",
@@ -61,10 +61,10 @@ COMMANDS: Final = (
         flag("--in-order", "Generate an increasing name in the directory KEY."),
         epilog=VALUE_HELP,
     ),
-    Command(
+    CliCommand(
         "update", "keys:update", "Change an existing key.", *_WRITE, epilog=VALUE_HELP
     ),
-    Command(
+    CliCommand(
         "rm",
         "keys:rm",
         "Remove a key or a directory.",
@@ -74,24 +74,24 @@ COMMANDS: Final = (
         option("--with-value", "Only if the key has this value."),
         option("--with-index", "Only if it has this modified index.", integer),
     ),
-    Command("mkdir", "keys:mkdir", "Create a new directory.", _KEY, _TTL),
-    Command(
+    CliCommand("mkdir", "keys:mkdir", "Create a new directory.", _KEY, _TTL),
+    CliCommand(
         "setdir",
         "keys:setdir",
         "Turn a key into a directory, or create one.",
         _KEY,
         _TTL,
     ),
-    Command("updatedir", "keys:updatedir", "Change a directory's TTL.", _KEY, _TTL),
-    Command("rmdir", "keys:rmdir", "Remove a key or an empty directory.", _KEY),
-    Command(
+    CliCommand("updatedir", "keys:updatedir", "Change a directory's TTL.", _KEY, _TTL),
+    CliCommand("rmdir", "keys:rmdir", "Remove a key or an empty directory.", _KEY),
+    CliCommand(
         "watch",
         "watch_commands:watch",
         "Wait for a key to change.",
         *_WATCH,
         flag("--forever -f", "Keep watching until interrupted."),
     ),
-    Command(
+    CliCommand(
         "exec-watch",
         "watch_commands:exec_watch",
         "Run a command whenever a key changes.",
@@ -101,7 +101,7 @@ COMMANDS: Final = (
         "ETCD_WATCH_ACTION, ETCD_WATCH_KEY, ETCD_WATCH_VALUE and "
         "ETCD_WATCH_MODIFIED_INDEX. If COMMAND has options, put -- before it.",
     ),
-    Command(
+    CliCommand(
         "export",
         "transfer.export_command:run",
         "Export keys to a file, or - for standard output.",
@@ -115,30 +115,36 @@ COMMANDS: Final = (
     Group(
         "user",
         "Manage v2 users.",
-        Command("add", "accounts:add_user", "Create or update USER[:PASSWORD].", _USER),
-        Command("get", "accounts:show_user", "Show a user's roles.", _USER),
-        Command("list", "accounts:list_accounts", "List all users."),
-        Command("remove", "accounts:remove_account", "Remove a user.", _USER),
-        Command("grant", "accounts:change_roles", "Grant roles.", _USER, _ROLES),
-        Command("revoke", "accounts:change_roles", "Revoke roles.", _USER, _ROLES),
-        Command("passwd", "accounts:change_password", "Change a password.", _USER),
+        CliCommand(
+            "add", "accounts:add_user", "Create or update USER[:PASSWORD].", _USER
+        ),
+        CliCommand("get", "accounts:show_user", "Show a user's roles.", _USER),
+        CliCommand("list", "accounts:list_accounts", "List all users."),
+        CliCommand("remove", "accounts:remove_account", "Remove a user.", _USER),
+        CliCommand("grant", "accounts:change_roles", "Grant roles.", _USER, _ROLES),
+        CliCommand("revoke", "accounts:change_roles", "Revoke roles.", _USER, _ROLES),
+        CliCommand("passwd", "accounts:change_password", "Change a password.", _USER),
     ),
     Group(
         "role",
         "Manage v2 roles and their permissions.",
-        Command("add", "accounts:add_role", "Create a role.", _ROLE),
-        Command("get", "accounts:show_role", "Show a role's permissions.", _ROLE),
-        Command("list", "accounts:list_accounts", "List all roles."),
-        Command("remove", "accounts:remove_account", "Remove a role.", _ROLE),
-        Command("grant", "accounts:change_permissions", "Grant access.", *_PERMISSION),
-        Command(
+        CliCommand("add", "accounts:add_role", "Create a role.", _ROLE),
+        CliCommand("get", "accounts:show_role", "Show a role's permissions.", _ROLE),
+        CliCommand("list", "accounts:list_accounts", "List all roles."),
+        CliCommand("remove", "accounts:remove_account", "Remove a role.", _ROLE),
+        CliCommand(
+            "grant", "accounts:change_permissions", "Grant access.", *_PERMISSION
+        ),
+        CliCommand(
             "revoke", "accounts:change_permissions", "Revoke access.", *_PERMISSION
         ),
     ),
     Group(
         "auth",
         "Enable or disable v2 authentication.",
-        Command("enable", "accounts:toggle_auth", "Enable it, once user root exists."),
-        Command("disable", "accounts:toggle_auth", "Give all clients full access."),
+        CliCommand(
+            "enable", "accounts:toggle_auth", "Enable it, once user root exists."
+        ),
+        CliCommand("disable", "accounts:toggle_auth", "Give all clients full access."),
     ),
 )

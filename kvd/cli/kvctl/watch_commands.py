@@ -23,7 +23,7 @@ from kvd.cli.kvctl.node import (
     parse_response,
     print_response,
 )
-from kvd.cli.kvctl.transport import Request
+from kvd.cli.kvctl.transport import ClientRequest
 
 RUNNING_MAX: Final = 1000
 """Maximum number of commands that ``exec-watch`` runs concurrently."""
@@ -46,7 +46,7 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
             "recursive": "true" if context.is_set("recursive") else "false",
         }
         try:
-            request = Request("GET", key_request_path(key, query), long_poll=True)
+            request = ClientRequest("GET", key_request_path(key, query), long_poll=True)
             response = parse_response(context.cluster.send(request))
         except InvalidResponse as error:
             if str(error) == EMPTY_BODY:

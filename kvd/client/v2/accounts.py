@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.client.errors import RequestRejected
 from kvd.client.failover import Failover
-from kvd.client.http_transport import Request, json_request
+from kvd.client.http_transport import ClientRequest, json_request
 from kvd.client.v2.parsers import (
     expect_success,
     parse_auth_enabled,
@@ -41,24 +41,24 @@ class Auth:
 
     def enabled(self) -> Deferred[bool]:
         """Check whether authentication is enabled."""
-        return self._send(Request("GET", _AUTH_ENABLE_PATH), parse_auth_enabled)
+        return self._send(ClientRequest("GET", _AUTH_ENABLE_PATH), parse_auth_enabled)
 
     def enable(self) -> Deferred[None]:
         """Enable authentication. The user ``root`` must exist."""
-        return self._send(Request("PUT", _AUTH_ENABLE_PATH), expect_success)
+        return self._send(ClientRequest("PUT", _AUTH_ENABLE_PATH), expect_success)
 
     def disable(self) -> Deferred[None]:
         """Disable authentication, which gives every client full access."""
-        return self._send(Request("DELETE", _AUTH_ENABLE_PATH), expect_success)
+        return self._send(ClientRequest("DELETE", _AUTH_ENABLE_PATH), expect_success)
 
     def users(self) -> Deferred[tuple[User, ...]]:
         """List all users, sorted by name."""
-        return self._send(Request("GET", "/v2/auth/users"), parse_users)
+        return self._send(ClientRequest("GET", "/v2/auth/users"), parse_users)
 
     def user(self, name: str) -> Deferred[User]:
         """Read one user."""
         return self._send(
-            Request("GET", _user_or_role_url_path("users", name)), parse_user
+            ClientRequest("GET", _user_or_role_url_path("users", name)), parse_user
         )
 
     def create_user(
@@ -98,17 +98,18 @@ class Auth:
     def remove_user(self, name: str) -> Deferred[None]:
         """Remove a user."""
         return self._send(
-            Request("DELETE", _user_or_role_url_path("users", name)), expect_success
+            ClientRequest("DELETE", _user_or_role_url_path("users", name)),
+            expect_success,
         )
 
     def roles(self) -> Deferred[tuple[Role, ...]]:
         """List all roles, sorted by name."""
-        return self._send(Request("GET", "/v2/auth/roles"), parse_roles)
+        return self._send(ClientRequest("GET", "/v2/auth/roles"), parse_roles)
 
     def role(self, name: str) -> Deferred[Role]:
         """Read one role."""
         return self._send(
-            Request("GET", _user_or_role_url_path("roles", name)), parse_role
+            ClientRequest("GET", _user_or_role_url_path("roles", name)), parse_role
         )
 
     def create_role(
@@ -132,7 +133,8 @@ class Auth:
     def remove_role(self, name: str) -> Deferred[None]:
         """Remove a role. Users that had the role may still list its name."""
         return self._send(
-            Request("DELETE", _user_or_role_url_path("roles", name)), expect_success
+            ClientRequest("DELETE", _user_or_role_url_path("roles", name)),
+            expect_success,
         )
 
     async def _set_password(

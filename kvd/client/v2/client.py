@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.endpoints import normalize_endpoint
 from kvd.client.failover import Failover
-from kvd.client.http_transport import RawResponse, Request, json_request
+from kvd.client.http_transport import ClientRequest, RawResponse, json_request
 from kvd.client.retries import Backoff
 from kvd.client.v2.accounts import Auth
 from kvd.client.v2.keys import (
@@ -345,7 +345,9 @@ class Client(ClusterClient):
 
     def version(self, endpoint: str | None = None) -> Deferred[Version]:
         """Get the server and cluster versions from a member."""
-        return self._query_endpoint(Request("GET", "/version"), parse_version, endpoint)
+        return self._query_endpoint(
+            ClientRequest("GET", "/version"), parse_version, endpoint
+        )
 
     def health(self, endpoint: str | None = None) -> Deferred[bool]:
         """
@@ -353,7 +355,7 @@ class Client(ClusterClient):
 
         :raises kvd.client.NoResponse: the member is unreachable.
         """
-        request = Request("GET", "/health", final=frozenset({503}))
+        request = ClientRequest("GET", "/health", final=frozenset({503}))
         return self._query_endpoint(request, parse_health, endpoint)
 
     def stats(
@@ -373,7 +375,7 @@ class Client(ClusterClient):
                 f"unknown statistics {what!r}; expected self, store or leader"
             )
         return self._query_endpoint(
-            Request("GET", f"/v2/stats/{what}"), parse_document, endpoint
+            ClientRequest("GET", f"/v2/stats/{what}"), parse_document, endpoint
         )
 
     # -- Internals ---------------------------------------------------------------------
@@ -385,7 +387,10 @@ class Client(ClusterClient):
         return self._send(build_write_request(key, method="PUT", **fields))
 
     def _query_endpoint(
-        self, request: Request, parse: Callable[[RawResponse], T], endpoint: str | None
+        self,
+        request: ClientRequest,
+        parse: Callable[[RawResponse], T],
+        endpoint: str | None,
     ) -> Deferred[T]:
         has_tls = all(url.startswith("https:") for url in self.endpoints)
         only = (
@@ -393,7 +398,7 @@ class Client(ClusterClient):
         )
         return self._failover.send_and_parse(request, parse, only)
 
-    def _send(self, request: Request) -> Deferred[Response]:
+    def _send(self, request: ClientRequest) -> Deferred[Response]:
         if self._request_options:
             request = attrs.evolve(request, **self._request_options)
 
@@ -433,7 +438,7 @@ class Members:
 
     def list(self) -> Deferred[tuple[Member, ...]]:
         """List all members, sorted by ID."""
-        return self._send(Request("GET", _MEMBERS_PATH), parse_members)
+        return self._send(ClientRequest("GET", _MEMBERS_PATH), parse_members)
 
     def leader(self) -> Deferred[Member]:
         """
@@ -441,7 +446,7 @@ class Members:
 
         :raises kvd.client.NoResponse: no member knows of a leader.
         """
-        return self._send(Request("GET", f"{_MEMBERS_PATH}/leader"), parse_member)
+        return self._send(ClientRequest("GET", f"{_MEMBERS_PATH}/leader"), parse_member)
 
     def add(self, peer_urls: Sequence[str]) -> Deferred[Member]:
         """Add a member to the cluster. Start the new member afterward."""
@@ -458,7 +463,7 @@ class Members:
     def remove(self, member_id: str) -> Deferred[None]:
         """Remove a member from the cluster permanently."""
         return self._send(
-            Request("DELETE", _member_url_path(member_id)), expect_success
+            ClientRequest("DELETE", _member_url_path(member_id)), expect_success
         )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypeAlias
 from urllib.parse import quote_from_bytes, urlencode
 
-from kvd.client.http_transport import FORM, Request
+from kvd.client.http_transport import FORM, ClientRequest
 from kvd.client.values import Text
 
 Field: TypeAlias = str | bytes | int | bool | None
@@ -26,39 +26,41 @@ def key_url_path(key: Text) -> str:
     return "/v2/keys/" + "/".join(quote_from_bytes(part, safe="") for part in parts)
 
 
-def build_get_request(key: Text, **fields: Field) -> Request:
+def build_get_request(key: Text, **fields: Field) -> ClientRequest:
     """Build a GET of a key."""
-    return Request("GET", _key_url_with_query(key, **fields))
+    return ClientRequest("GET", _key_url_with_query(key, **fields))
 
 
-def build_watch_request(key: Text, *, recursive: bool, index: int) -> Request:
+def build_watch_request(key: Text, *, recursive: bool, index: int) -> ClientRequest:
     """Build a long-poll GET for the first event at or after an index."""
     target = _key_url_with_query(key, wait=True, waitIndex=index, recursive=recursive)
-    return Request("GET", target, long_poll=True)
+    return ClientRequest("GET", target, long_poll=True)
 
 
-def build_delete_request(key: Text, **fields: Field) -> Request:
+def build_delete_request(key: Text, **fields: Field) -> ClientRequest:
     """Build a DELETE of a key."""
-    return Request("DELETE", _key_url_with_query(key, **fields))
+    return ClientRequest("DELETE", _key_url_with_query(key, **fields))
 
 
-def build_write_request(key: Text, *, method: str = "PUT", **fields: Field) -> Request:
+def build_write_request(
+    key: Text, *, method: str = "PUT", **fields: Field
+) -> ClientRequest:
     """
     Build a PUT or POST of a key.
 
     All fields go in the body, which has a higher size limit than the request line.
     """
-    return Request(
+    return ClientRequest(
         method, key_url_path(key), _encode_form(fields).encode("ascii"), FORM
     )
 
 
-def build_import_request(key: Text, **fields: Field) -> Request:
+def build_import_request(key: Text, **fields: Field) -> ClientRequest:
     """
     Build the request that imports a key with its original indexes (a kvd extension).
     """
     target = key_url_path(key).replace("/v2/keys/", "/v2/import/", 1)
-    return Request("PUT", target, _encode_form(fields).encode("ascii"), FORM)
+    return ClientRequest("PUT", target, _encode_form(fields).encode("ascii"), FORM)
 
 
 def is_visible_to_watch(watched: Text, key: str) -> bool:

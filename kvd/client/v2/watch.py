@@ -15,7 +15,7 @@ from twisted.web.iweb import IResponse
 
 from kvd.client.errors import Attempt, ClientError, NoResponse, Unacknowledged
 from kvd.client.failover import Failover
-from kvd.client.http_transport import RawResponse, Request, parse_etcd_index
+from kvd.client.http_transport import ClientRequest, RawResponse, parse_etcd_index
 from kvd.client.limits import Limits
 from kvd.client.liveness import (
     QuorumProbe,
@@ -309,7 +309,7 @@ class Watch(Stream[Change]):
             self.current_seconds = start_seconds
         return found
 
-    async def _long_poll(self, request: Request, endpoint: str) -> RawResponse:
+    async def _long_poll(self, request: ClientRequest, endpoint: str) -> RawResponse:
         """
         Wait for a watch response, and give up if the member becomes unhealthy.
 

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.errors import CompareFailed
 from kvd.client.retries import Backoff
-from kvd.client.v3.gateway import Gateway, Message
+from kvd.client.v3.gateway import GatewayClient, Message
 from kvd.client.v3.lease import Lease, grant_lease, put_with_ttl
 from kvd.client.v3.messages import (
     Compare,
@@ -90,7 +90,7 @@ class Client(ClusterClient):
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         streams = StreamHealthMonitor(self._failover, self.clock, self._limits)
-        self._gateway = Gateway(self._failover, streams, self._auth)
+        self._gateway = GatewayClient(self._failover, streams, self._auth)
         self._keyspace = Keyspace(self._namespace)
 
     @property
@@ -345,7 +345,7 @@ class Client(ClusterClient):
         """
         Call a v3 RPC, first refreshing the list of endpoints if it is out of date.
 
-        :param options: passed to :meth:`Gateway.call`.
+        :param options: passed to :meth:`GatewayClient.call`.
         """
 
         async def sync_endpoints_and_send() -> T:

@@ -2,7 +2,7 @@
 Calls the v3 API through the members' JSON gateway.
 
 The rest of the v3 client does not depend on JSON or HTTP, so a gRPC transport could
-replace :class:`Gateway`.
+replace :class:`GatewayClient`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.client.errors import Attempt, BadResponse, NoResponse, RequestRejected
 from kvd.client.failover import Failover
-from kvd.client.http_transport import JSON, RawResponse, Request
+from kvd.client.http_transport import JSON, ClientRequest, RawResponse
 from kvd.client.ownership import Waiters
 from kvd.client.v3.errors import (
     is_token_error,
@@ -77,7 +77,7 @@ class TokenCache:
 
 
 @attrs.define(eq=False, repr=False, slots=False)
-class Gateway:
+class GatewayClient:
     """
     Calls v3 methods with endpoint failover and token authentication.
 
@@ -119,8 +119,8 @@ class Gateway:
         Call a unary method, and return the response as parsed by ``read``.
 
         :param method: the method's path relative to ``/v3/``.
-        :param options: attributes of :class:`Request`. For example, ``idempotent``
-            allows a retry on the next endpoint if the response is lost.
+        :param options: attributes of :class:`ClientRequest`. For example,
+            ``idempotent`` allows a retry on the next endpoint if the response is lost.
         :raises ClientError: the call failed.
         """
 
@@ -128,7 +128,7 @@ class Gateway:
             self._record_response_revision(document)
             return read(document)
 
-        async def send_and_parse(request: Request) -> T:
+        async def send_and_parse(request: ClientRequest) -> T:
             return _parse_response(await self._failover.send(request), parse_document)
 
         return await self._send_with_token(
@@ -162,7 +162,7 @@ class Gateway:
             received(document, responses)
             has_started = True
 
-        async def open_stream(request: Request) -> None:
+        async def open_stream(request: ClientRequest) -> None:
             endpoint = self._failover.endpoints.in_retry_order[0]
             request = attrs.evolve(
                 request,
@@ -190,8 +190,8 @@ class Gateway:
 
     async def _send_with_token(
         self,
-        request: Request,
-        send: Callable[[Request], Awaitable[T]],
+        request: ClientRequest,
+        send: Callable[[ClientRequest], Awaitable[T]],
         may_renew: Callable[[RequestRejected], bool] = is_token_error,
     ) -> T:
         """
@@ -222,8 +222,10 @@ class Gateway:
         return _parse_response(http_response, lambda document: str(document["token"]))
 
 
-def _build_request(method: str, message: Message, **options: Any) -> Request:  # noqa: ANN401 -- the option types vary
-    return Request("POST", f"/v3/{method}", encode_message(message), JSON, **options)
+def _build_request(method: str, message: Message, **options: Any) -> ClientRequest:  # noqa: ANN401 -- the option types vary
+    return ClientRequest(
+        "POST", f"/v3/{method}", encode_message(message), JSON, **options
+    )
 
 
 def _parse_response(http_response: RawResponse, read: Callable[[Message], T]) -> T:

@@ -18,7 +18,7 @@ from kvd.client.renewal import (
     renewal_options,
 )
 from kvd.client.retries import Retries
-from kvd.client.v3.gateway import Gateway
+from kvd.client.v3.gateway import GatewayClient
 from kvd.net.client_core import ErrorKind, error_kind
 
 
@@ -26,7 +26,7 @@ from kvd.net.client_core import ErrorKind, error_kind
 class _LeaseRenewal(Renewal):
     _missing_reason = "the lease expired or was revoked"
 
-    _gateway: Gateway
+    _gateway: GatewayClient
     _lease_id: int
 
     async def _renew(self) -> bool:
@@ -57,7 +57,7 @@ class Lease(Ownership):
         return f"<Lease {self.id:x} ttl={self.ttl}: {self.peek_loss() or 'held'}>"
 
 
-async def grant_lease(gateway: Gateway, retries: Retries, ttl: int) -> Lease:
+async def grant_lease(gateway: GatewayClient, retries: Retries, ttl: int) -> Lease:
     """
     Grant a lease and start keeping it alive.
 
@@ -79,7 +79,7 @@ async def grant_lease(gateway: Gateway, retries: Retries, ttl: int) -> Lease:
 
 
 async def put_with_ttl(
-    gateway: Gateway, ttl: int, put: Callable[[int], Awaitable[int]]
+    gateway: GatewayClient, ttl: int, put: Callable[[int], Awaitable[int]]
 ) -> int:
     """Grant a lease that is never renewed, and call ``put`` with its ID."""
     lease_id = await gateway.call(
@@ -102,7 +102,7 @@ def new_lease_id() -> int:
     return 1 + secrets.randbits(62)
 
 
-async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
+async def grant(gateway: GatewayClient, lease_id: int, ttl: int) -> int:
     """
     Grant a lease with the given ID, and return its TTL. Safe to retry.
 
@@ -124,7 +124,7 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
         return ttl
 
 
-async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:
+async def keep_alive(gateway: GatewayClient, lease_id: int, ttl: int) -> bool:
     """
     Renew a lease once. Return False if it has expired or was revoked.
 
@@ -139,7 +139,7 @@ async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:
     )
 
 
-async def revoke(gateway: Gateway, lease_id: int) -> None:
+async def revoke(gateway: GatewayClient, lease_id: int) -> None:
     """
     Revoke a lease, which deletes its keys.
 

@@ -18,7 +18,7 @@ from kvd.client.v2.values import Event, LastEventOfTransaction, Node, Response
 from kvd.client.v2.watch import Change as TreeChange
 from kvd.client.v2.watch import Relisted as TreeRelisted
 from kvd.client.v3.errors import LeaseNotFound
-from kvd.client.v3.gateway import Gateway
+from kvd.client.v3.gateway import GatewayClient
 from kvd.client.v3.lease import grant, keep_alive, new_lease_id, revoke
 from kvd.client.v3.messages import (
     Compare,
@@ -84,7 +84,7 @@ class V2StyleAdapter:
     """
 
     _client: _V3ClientLike
-    _gateway: Gateway
+    _gateway: GatewayClient
     _lease_id: int = attrs.field(factory=new_lease_id, init=False)
     _has_lease: bool = attrs.field(default=False, init=False)
 
@@ -285,7 +285,7 @@ class V2StyleWatch:
 
     _watch: Watch
     _key: str
-    _gateway: Gateway
+    _gateway: GatewayClient
 
     @property
     def index(self) -> int | None:

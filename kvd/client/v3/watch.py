@@ -20,7 +20,7 @@ from kvd.client.liveness import is_stale
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
 from kvd.client.v3.errors import Compacted, make_request_error
-from kvd.client.v3.gateway import Gateway, Message
+from kvd.client.v3.gateway import GatewayClient, Message
 from kvd.client.v3.messages import Keys, Keyspace, KeyValue, Listing
 from kvd.client.v3.streams import ResponseStream
 
@@ -120,7 +120,7 @@ class Watch(Stream[Change]):
 
     _noun = "watch"
 
-    _gateway: Gateway
+    _gateway: GatewayClient
     _clock: IReactorTime
     _backoff: Backoff
     _keyspace: Keyspace

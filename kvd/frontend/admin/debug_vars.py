@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted
-from kvd.raft.messages import Role
+from kvd.raft.messages import RaftRole
 from kvd.raft.status import RaftStatus
 
 _JSON = b"Content-Type: application/json; charset=utf-8\r\n"
@@ -51,7 +51,7 @@ def _raft_status_json(status: RaftStatus) -> str:
         f"{other.member_id:x}": (other.match, other.next, other.state)
         for other in status.progress
     }
-    if status.role is Role.LEADER:
+    if status.role is RaftRole.LEADER:
         last = status.last_index
         progress[f"{status.member_id:x}"] = (last, last + 1, "replicate")
     shown = ",".join(

@@ -14,7 +14,7 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.replica.node.node import Node
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
 
@@ -32,7 +32,7 @@ class MemberContext:
     node: Node
     v2: V2
     v3: V3
-    auth: Auth
+    auth: AuthStore
     cluster: ClusterMachine
     diagnostics: ProcessDiagnostics
     late_imports: LateImports

@@ -115,7 +115,7 @@ def _decode_varint(body: bytes, at: int) -> tuple[int, int]:
     raise ValueError("the protobuf varint is not terminated")
 
 
-class RequestParser:
+class MessageParser:
     """Parses the protobuf requests of one RPC method, within size and field limits."""
 
     def __init__(self, method: Method) -> None:

@@ -17,10 +17,10 @@ from kvd.frontend.v3.calls import (
     Rpcs,
     parse_grpc_timeout,
 )
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
 from kvd.net.http2.request_headers import TIMEOUT, RequestHeaders
-from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 from kvd.store.mvcc.messages import METHODS
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 
@@ -63,7 +63,7 @@ class Services:
         return StreamingMethod(rpc, self, counts)
 
     def receiver_for(
-        self, headers: RequestHeaders, client: Client
+        self, headers: RequestHeaders, client: ClientIdentity
     ) -> StreamReceiver | None:
         """
         Return the handler for an HTTP/2 request, or None if it is not a gRPC call.
@@ -124,6 +124,6 @@ class _CallRejecter(StreamReceiver):
     def __init__(self, rejection: Rejection) -> None:
         self._error_frame = trailers_only_error(rejection)
 
-    def on_open(self, stream: Stream) -> None:
+    def on_open(self, stream: Http2Stream) -> None:
         """Send the error as soon as the request headers arrive."""
         stream.layer.send_headers(stream, self._error_frame)

@@ -24,7 +24,7 @@ from kvd.frontend.grpc.metadata import (
     error_trailers,
     trailers_only_error,
 )
-from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     Caller,
@@ -39,7 +39,7 @@ from kvd.frontend.v3.long_responses import SHED_ERROR, SHED_STREAM_ERROR
 from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.net.http2.request_headers import STREAM_BYTES
-from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
@@ -59,13 +59,13 @@ class StreamingMethod(StreamReceiver):
     def __init__(self, rpc: Rpc, services: Services, counts: CallCounts) -> None:
         self.rpc = rpc
         self.open = cast(StreamHandler, rpc.open)
-        self.parse = RequestParser(counts.method).parse
+        self.parse = MessageParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
         self.counts = counts
         self.is_client_streaming = counts.method.client_streams
 
-    def on_open(self, stream: Stream) -> None:
+    def on_open(self, stream: Http2Stream) -> None:
         """
         Start a streaming call on a new HTTP/2 stream, and make it the stream's
         receiver.
@@ -90,7 +90,7 @@ class StreamingCall(StreamReceiver):
                       `-------------------^       stopped, or has ended the call itself
     """
 
-    def __init__(self, method: StreamingMethod, stream: Stream) -> None:
+    def __init__(self, method: StreamingMethod, stream: Http2Stream) -> None:
         self._method = method
         self._stream = stream
         self._reader = MessageReader(method.bytes_max, stream.headers)
@@ -131,7 +131,7 @@ class StreamingCall(StreamReceiver):
 
     # -- StreamReceiver ----------------------------------------------------------------
 
-    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Http2Stream, data: bytes, ended: bool) -> None:
         """Buffer request data, and pass each complete message to the RPC handler."""
         self._reader.feed(data)
         self._input_ended = ended
@@ -145,31 +145,31 @@ class StreamingCall(StreamReceiver):
                 missing=missing,
             )
 
-    def time_out(self, stream: Stream) -> None:  # noqa: ARG002
+    def time_out(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """
         Abort the call if the client has stalled, but not if the RPC handler is slow.
         """
         if not self._is_waiting:
             self.on_deadline_exceeded()
 
-    def cancel_to_free_memory(self, stream: Stream) -> None:  # noqa: ARG002
+    def cancel_to_free_memory(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """Abort the call to free its memory."""
         is_resumable = self._method.is_client_streaming
         self._abort(SHED_STREAM_ERROR if is_resumable else SHED_ERROR)
 
-    def drain(self, stream: Stream) -> None:  # noqa: ARG002
+    def drain(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """
         End the call at shutdown, so that the client fails over to another
         member.
         """
         self._abort(rpc_errors.STOPPED)
 
-    def on_resume(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_resume(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """Tell the RPC handler that the client is reading responses again."""
         if self._requests is not None:
             self._requests.resume()
 
-    def on_close(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_close(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """Cancel the call, because its HTTP/2 stream was reset or lost."""
         if not self._has_ended:
             self._has_ended = True

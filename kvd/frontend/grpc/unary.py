@@ -24,13 +24,13 @@ from kvd.frontend.grpc.metadata import (
     RESPONSE_HEADERS,
     trailers_only_error,
 )
-from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     Caller,
     ChunkedMessage,
     Encoded,
-    PendingResponse,
+    PendingRpc,
     Rpc,
     UnaryHandler,
     UnaryResult,
@@ -44,7 +44,7 @@ from kvd.net.admission.timing import RequestTiming
 from kvd.net.http2 import frames
 from kvd.net.http2.request_bodies import END_STREAM_BYTES
 from kvd.net.http2.request_headers import STREAM_BYTES
-from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
@@ -71,18 +71,18 @@ class UnaryMethod(StreamReceiver):
         self._handler = cast(UnaryHandler, rpc.unary)
         # Only the KV service is written to keep little memory for a waiting call.
         self._is_coroutine = not counts.method.path.startswith("/etcdserverpb.KV/")
-        self._parse = RequestParser(counts.method).parse
+        self._parse = MessageParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
         self.seconds = services.seconds
         self.counts = counts
 
     # The ``stream`` argument is unused, because this only updates a counter.
-    def on_open(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_open(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """Count a new call."""
         self.counts.started += 1
 
-    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Http2Stream, data: bytes, ended: bool) -> None:
         """Handle request data. A request in a single frame takes a fast path."""
         size = len(data) - PREFIX_BYTES
         if (
@@ -98,11 +98,11 @@ class UnaryMethod(StreamReceiver):
             stream.receiver.on_data(stream, data, ended)
 
     # The ``stream`` argument is unused, because this only updates a counter.
-    def on_close(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_close(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """Count a call that was canceled before its request was complete."""
         self.counts.count_failed(Status.CANCELLED)
 
-    def call(self, stream: Stream, body: bytes) -> None:
+    def call(self, stream: Http2Stream, body: bytes) -> None:
         """
         Parse a complete request, call the handler, and arrange to send its response.
         """
@@ -140,7 +140,7 @@ class UnaryMethod(StreamReceiver):
         seconds = parse_grpc_timeout(stream.timeout)
         if seconds is not None:
             self.deadlines.add(pending, seconds)
-        if isinstance(response, PendingResponse):
+        if isinstance(response, PendingRpc):
             response.listener = pending.on_response, pending.on_failure
         else:
             response.addCallbacks(pending.on_response, pending.on_failure)
@@ -176,7 +176,9 @@ class UnaryMethod(StreamReceiver):
             )
         )
 
-    def respond(self, stream: Stream, response: Encoded, timing: RequestTiming) -> None:
+    def respond(
+        self, stream: Http2Stream, response: Encoded, timing: RequestTiming
+    ) -> None:
         """Send a call's response, followed by OK trailers."""
         self.counts.count_succeeded(timing, self.seconds())
         layer = stream.layer
@@ -198,12 +200,12 @@ class UnaryMethod(StreamReceiver):
         )
         layer.end(stream, OK_TRAILERS.encode_for_stream(stream.id))
 
-    def reject(self, stream: Stream, rejection: Rejection) -> None:
+    def reject(self, stream: Http2Stream, rejection: Rejection) -> None:
         """End a call with an error, before any response has been sent."""
         self.counts.count_failed(rejection.status)
         stream.layer.send_headers(stream, trailers_only_error(rejection))
 
-    def fail(self, stream: Stream, failure: Failure) -> None:
+    def fail(self, stream: Http2Stream, failure: Failure) -> None:
         """End a call whose handler failed, with the corresponding gRPC status."""
         activity = f"handling {self.counts.method.path}"
         self.reject(stream, translate_failure(failure, activity))
@@ -212,12 +214,12 @@ class UnaryMethod(StreamReceiver):
 class _MultiFrameRequest(StreamReceiver):
     """Buffers a unary request that arrives in several frames, or is compressed."""
 
-    def __init__(self, method: UnaryMethod, stream: Stream) -> None:
+    def __init__(self, method: UnaryMethod, stream: Http2Stream) -> None:
         self._method = method
         self._reader = MessageReader(method.bytes_max, stream.headers)
         self._body: bytes | None = None
 
-    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Http2Stream, data: bytes, ended: bool) -> None:
         """Buffer request data, and start the call once the request is complete."""
         reader = self._reader
         reader.feed(data)
@@ -249,7 +251,7 @@ class _MultiFrameRequest(StreamReceiver):
             stream.layer.bodies.on_body_complete(stream, len(self._body))
             self._method.call(stream, self._body)
 
-    def _must_wait_to_decompress(self, stream: Stream) -> bool:
+    def _must_wait_to_decompress(self, stream: Http2Stream) -> bool:
         reader = self._reader
         if not reader.decoded_bytes:
             return False
@@ -260,18 +262,18 @@ class _MultiFrameRequest(StreamReceiver):
         memory.resize(max(memory.size, reader.unread_bytes))
         return not memory.request(reader.decoded_bytes, partial(self._resume, stream))
 
-    def _resume(self, stream: Stream) -> None:
+    def _resume(self, stream: Http2Stream) -> None:
         self.on_data(stream, b"", stream.has_ended)
 
-    def time_out(self, stream: Stream) -> None:
+    def time_out(self, stream: Http2Stream) -> None:
         """Reject the call, because its request did not arrive in time."""
         self._method.reject(stream, rpc_errors.DEADLINE_EXCEEDED)
 
-    def cancel_to_free_memory(self, stream: Stream) -> None:
+    def cancel_to_free_memory(self, stream: Http2Stream) -> None:
         """Reject the call to free the memory of its incomplete request."""
         self._method.reject(stream, SHED_ERROR)
 
-    def on_close(self, stream: Stream) -> None:
+    def on_close(self, stream: Http2Stream) -> None:
         """Count the call as canceled."""
         self._method.on_close(stream)
 
@@ -282,14 +284,14 @@ class _PendingCall(StreamReceiver):
     def __init__(
         self,
         method: UnaryMethod,
-        stream: Stream,
-        response: Deferred[Encoded] | PendingResponse,
+        stream: Http2Stream,
+        response: Deferred[Encoded] | PendingRpc,
         timing: RequestTiming,
     ) -> None:
         self._timing = timing
         self._method = method
         self._stream = stream
-        self._response: Deferred[Encoded] | PendingResponse | None = response
+        self._response: Deferred[Encoded] | PendingRpc | None = response
 
     def on_response(self, response: Encoded) -> None:
         """Send the response."""
@@ -329,12 +331,12 @@ class _PendingCall(StreamReceiver):
         """Whether the method may wait indefinitely, as ``Lock`` does."""
         return self._method.counts.may_wait_indefinitely
 
-    def drain(self, stream: Stream) -> None:  # noqa: ARG002
+    def drain(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """Abort a call that may wait indefinitely, because the server is stopping."""
         if self.is_idle:
             self._abort(rpc_errors.STOPPED)
 
-    def cancel_to_free_memory(self, stream: Stream) -> None:
+    def cancel_to_free_memory(self, stream: Http2Stream) -> None:
         """Abort the call to free its memory. A write may still take effect."""
         if stream.headers.is_read_only:
             self._abort(SHED_ERROR)
@@ -363,7 +365,7 @@ class _PendingCall(StreamReceiver):
         self._response = None
         self._method.deadlines.remove(self)
 
-    def on_close(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_close(self, stream: Http2Stream) -> None:  # noqa: ARG002
         """Stop waiting for the response, because the stream was reset or lost."""
         response = self._response
         self._end_failed_call()

@@ -216,7 +216,7 @@ class ListingQuery:
 
 
 @attrs.frozen
-class Listing:
+class DirectoryPage:
     """
     One page of a directory listing.
 

@@ -22,7 +22,7 @@ from kvd.frontend.ui.metric_rings import (
     SampledMetric,
     truncate_member_id,
 )
-from kvd.raft.messages import Role
+from kvd.raft.messages import RaftRole
 from kvd.replica.node.interfaces import MemberStatus
 
 NO_VOTES_SECONDS: Final = 3
@@ -181,7 +181,10 @@ class MetricSampler:
             self.record_incident(incident, self._node.disk_space.free_bytes or 0)
 
     def _record_failed_election(self, status: MemberStatus) -> None:
-        is_campaigning = status.raft.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}
+        is_campaigning = status.raft.role in {
+            RaftRole.PRE_CANDIDATE,
+            RaftRole.CANDIDATE,
+        }
         if status.leader:
             self._leaderless_seconds = 0
         elif is_campaigning or self._leaderless_seconds:

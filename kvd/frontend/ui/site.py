@@ -48,7 +48,7 @@ from kvd.net.http.exchange import AnyResponse, Request, Response, StreamedRespon
 from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http.query import parse_query_into
 from kvd.net.http.resources import ResponseResource, endpoint, kvd_request_of
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.text import Value
 
@@ -251,7 +251,7 @@ class UiApi:
         """
         auth, v3 = self._member.auth, self._member.v3
         value = request.headers.authorization
-        of_v2, of_v3 = Principal(), ""
+        of_v2, of_v3 = V2Identity(), ""
         if auth.enabled:
             v2_pending = self._authorization.authenticate(request)
             found = await v2_pending if isinstance(v2_pending, Deferred) else v2_pending

@@ -8,7 +8,12 @@ from typing import Final, cast
 import attrs
 
 from kvd.errors import RequestError
-from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, not_found_error
+from kvd.frontend.ui.endpoints import (
+    DirectoryPage,
+    ListingQuery,
+    QueryError,
+    not_found_error,
+)
 from kvd.frontend.ui.values import (
     count_names_fitting_in_response,
     full_value_json,
@@ -40,7 +45,7 @@ class V2Tree:
 
     def list_children(
         self, query: ListingQuery, readable_tree: ReadableTree
-    ) -> Generator[None, None, Listing]:
+    ) -> Generator[None, None, DirectoryPage]:
         """
         List one page of a v2 directory, yielding to the reactor between batches of
         names.
@@ -62,7 +67,7 @@ class V2Tree:
             )
             for name in shown
         ]
-        return Listing(path, count, index, len(shown) < len(names), children)
+        return DirectoryPage(path, count, index, len(shown) < len(names), children)
 
     def describe_key(
         self, path: str, readable_tree: ReadableTree

@@ -13,7 +13,12 @@ from typing import Final
 
 import attrs
 
-from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, not_found_error
+from kvd.frontend.ui.endpoints import (
+    DirectoryPage,
+    ListingQuery,
+    QueryError,
+    not_found_error,
+)
 from kvd.frontend.ui.readable_keys import (
     BYTE_AFTER_SLASH,
     ReadableKeys,
@@ -50,7 +55,9 @@ class V3Tree:
 
     store: ReadableKeys
 
-    def list_children(self, query: ListingQuery) -> Generator[None, None, Listing]:
+    def list_children(
+        self, query: ListingQuery
+    ) -> Generator[None, None, DirectoryPage]:
         """
         List one page of a v3 directory, yielding to the reactor between batches of
         keys.
@@ -78,7 +85,7 @@ class V3Tree:
             self._listing_entry(len(prefix), key, record) for key, record in shown
         ]
         more = len(shown) < len(selector.page)
-        return Listing(query.directory, selector.count, index, more, children)
+        return DirectoryPage(query.directory, selector.count, index, more, children)
 
     def describe_key(self, path: str) -> dict[str, object]:
         """

@@ -13,8 +13,8 @@ from kvd.net.http.exchange import Request
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.permissions import UserPermissions
 from kvd.store.v2.accounts import GUEST
-from kvd.store.v2.auth import Auth
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.auth import AuthStore
+from kvd.store.v2.commands import V2Identity
 from kvd.store.v2.permissions import EVERYTHING, NOTHING, OptionalStrings, Permissions
 
 AuthMethod: TypeAlias = Literal["password", "certificate", "nobody"]
@@ -106,10 +106,10 @@ class Viewer:
     :ivar user_of_v3: the authenticated v3 user's name, or an empty string.
     """
 
-    _principal: Principal
+    _principal: V2Identity
     user_of_v3: str
     _request: Request
-    _auth: Auth
+    _auth: AuthStore
     _v3: V3
 
     @property

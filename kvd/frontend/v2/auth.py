@@ -53,7 +53,7 @@ from kvd.store.v2.auth_codec import (
     SetAuthEnabled,
     encode_auth_request,
 )
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 
 T = TypeVar("T")
 ACCOUNTS_BYTES_MAX = 1 << 20
@@ -180,7 +180,7 @@ class AuthApi:
 
     # -- users --
 
-    def _handle_user(self, by: Principal, name: str, request: Request) -> RouteResult:
+    def _handle_user(self, by: V2Identity, name: str, request: Request) -> RouteResult:
         if request.method == "GET":
             return self._user_response(name, request)
         if request.method == "PUT":
@@ -206,7 +206,7 @@ class AuthApi:
             roles.append(role)
         return self._json_response(account_json.user_json_parts(name, roles))
 
-    def _put_user(self, by: Principal, name: str, request: Request) -> RouteResult:
+    def _put_user(self, by: V2Identity, name: str, request: Request) -> RouteResult:
         form = self._parse_body(request, account_json.read_user)
         if isinstance(form, Response):
             return form
@@ -237,7 +237,7 @@ class AuthApi:
 
     # -- roles --
 
-    def _handle_role(self, by: Principal, name: str, request: Request) -> RouteResult:
+    def _handle_role(self, by: V2Identity, name: str, request: Request) -> RouteResult:
         if request.method == "GET":
             role = self._get_role(name)
             if role is None:
@@ -247,7 +247,7 @@ class AuthApi:
             return self._put_role(by, name, request)
         return self._propose_change(request, by, RemoveRole(name))
 
-    def _put_role(self, by: Principal, name: str, request: Request) -> RouteResult:
+    def _put_role(self, by: V2Identity, name: str, request: Request) -> RouteResult:
         role = self._parse_body(request, account_json.read_role)
         if isinstance(role, Response):
             return role
@@ -266,7 +266,7 @@ class AuthApi:
     # -- Enabling and disabling --------------------------------------------------------
 
     def _set_enabled(
-        self, request: Request, by: Principal, *, on: bool
+        self, request: Request, by: V2Identity, *, on: bool
     ) -> Deferred[AnyResponse]:
         auth = self._member.auth
         # Count two reads in the store statistics to match etcd, which reads its
@@ -280,7 +280,7 @@ class AuthApi:
     # -- Proposals ---------------------------------------------------------------------
 
     def _propose_change(
-        self, request: Request, by: Principal, change: Change
+        self, request: Request, by: V2Identity, change: Change
     ) -> Deferred[AnyResponse]:
         is_full = self._member.auth.size >= ACCOUNTS_BYTES_MAX
         if is_full and self._grows_users_or_roles(change):
@@ -306,7 +306,7 @@ class AuthApi:
         )
 
     def _on_applied(
-        self, applied: AppliedResult, by: Principal, change: Change
+        self, applied: AppliedResult, by: V2Identity, change: Change
     ) -> AnyResponse | Deferred[AnyResponse]:
         value = applied.value
         if isinstance(change, SetAuthEnabled) and isinstance(value, AuthResult):

@@ -22,7 +22,7 @@ from kvd.frontend.admin.passwords import (
 )
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 
 _SCHEME = b"basic "
 _BASE64 = re.compile(
@@ -62,8 +62,8 @@ def read_credentials(value: bytes) -> Credentials | None:
 class _PendingPasswordCheck:
     """A password check in flight, and the requests that are waiting for it."""
 
-    waiters: dict[Deferred[Principal | None], Flow] = attrs.field(factory=dict)
-    result: Deferred[Principal | None] | None = None
+    waiters: dict[Deferred[V2Identity | None], Flow] = attrs.field(factory=dict)
+    result: Deferred[V2Identity | None] | None = None
 
 
 class Authentication:
@@ -105,7 +105,7 @@ class Authentication:
 
     def authenticate(
         self, value: bytes, address: str, count_get: Callable[[bool], None]
-    ) -> Principal | Deferred[Principal | None] | None:
+    ) -> V2Identity | Deferred[V2Identity | None] | None:
         """
         Return the user of an ``Authorization`` header, or None if the credentials are
         wrong.
@@ -132,10 +132,10 @@ class Authentication:
 
     def _look_up_or_verify(
         self, value: bytes, credentials: Credentials, address: str
-    ) -> Principal | Deferred[Principal | None] | None:
+    ) -> V2Identity | Deferred[V2Identity | None] | None:
         password_hash = self._password_hash_of(credentials.user)
         if self._accepted.has(value, password_hash):
-            return Principal(credentials.user, self._auth_index())
+            return V2Identity(credentials.user, self._auth_index())
         if self._rejected.has(value, password_hash):
             return None
         return self._wait_for_password_check(value, credentials, address)
@@ -154,10 +154,10 @@ class Authentication:
 
     def _wait_for_password_check(
         self, field: bytes, credentials: Credentials, address: str
-    ) -> Deferred[Principal | None]:
+    ) -> Deferred[V2Identity | None]:
         check = self._in_flight.get(field) or _PendingPasswordCheck()
 
-        def cancel_wait(waiter: Deferred[Principal | None]) -> None:
+        def cancel_wait(waiter: Deferred[V2Identity | None]) -> None:
             if check.waiters.pop(waiter, None) is None:
                 # The password check has finished, so there is nothing to cancel.
                 return
@@ -165,7 +165,7 @@ class Authentication:
                 self._in_flight.pop(field, None)
                 check.result.cancel()
 
-        waiter: Deferred[Principal | None] = Deferred(cancel_wait)
+        waiter: Deferred[V2Identity | None] = Deferred(cancel_wait)
         check.waiters[waiter] = self._scheduler.current_flow
         if check.result is None:
             self._in_flight[field] = check
@@ -176,7 +176,7 @@ class Authentication:
 
     async def _verify_password(
         self, field: bytes, credentials: Credentials, address: str
-    ) -> Principal | None:
+    ) -> V2Identity | None:
         """
         Verify a password, repeating the check if the user's hash changed meanwhile.
         """
@@ -189,11 +189,11 @@ class Authentication:
         is_correct = is_equal and password_hash != self._unknown_user_hash
         self._checks.record_login_result(address, is_correct=is_correct)
         (self._accepted if is_correct else self._rejected).add(field, password_hash)
-        return Principal(user, self._auth_index()) if is_correct else None
+        return V2Identity(user, self._auth_index()) if is_correct else None
 
     def _on_password_check_done(
         self,
-        result: Principal | Failure | None,
+        result: V2Identity | Failure | None,
         field: bytes,
         check: _PendingPasswordCheck,
     ) -> None:
@@ -204,10 +204,10 @@ class Authentication:
         connection, and is queued if other clients are waiting.
         """
         self._in_flight.pop(field, None)
-        user = result.user if isinstance(result, Principal) else ""
+        user = result.user if isinstance(result, V2Identity) else ""
         password_hash, scheduler = self._password_hash_of(user), self._scheduler
 
-        def resume_request(waiter: Deferred[Principal | None]) -> None:
+        def resume_request(waiter: Deferred[V2Identity | None]) -> None:
             if not waiter.called:
                 # The password may have changed while the request was queued.
                 is_current = self._password_hash_of(user) == password_hash

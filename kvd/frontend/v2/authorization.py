@@ -13,13 +13,13 @@ from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.root_users import RootUsers
 from kvd.net.http import common_responses
-from kvd.net.http.exchange import AnyResponse, Client, Request, RouteResult
+from kvd.net.http.exchange import AnyResponse, ClientIdentity, Request, RouteResult
 from kvd.store.v2.auth import INSUFFICIENT
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 from kvd.store.v2.stats import StoreStats
 
-AuthenticationResult: TypeAlias = Principal | Deferred[Principal | None] | None
-_GUEST = Principal()
+AuthenticationResult: TypeAlias = V2Identity | Deferred[V2Identity | None] | None
+_GUEST = V2Identity()
 DENIED = common_responses.json_error(401, INSUFFICIENT)
 ONLY_V3 = (
     "authentication is enabled only for the v3 API, so only v3 root users can write "
@@ -32,7 +32,7 @@ class _CachedLogin(NamedTuple):
     """An accepted ``Authorization`` header and its user, cached on the connection."""
 
     value: bytes
-    principal: Principal
+    principal: V2Identity
 
 
 class Authorization:
@@ -93,11 +93,11 @@ class Authorization:
             known = bool(self._auth.password_hash(name))
             self._count_store_read(known)
             if known:
-                return Principal(name, self._auth.index)
+                return V2Identity(name, self._auth.index)
         return _GUEST
 
     def _authenticate_password(
-        self, value: bytes, client: Client
+        self, value: bytes, client: ClientIdentity
     ) -> AuthenticationResult:
         """
         Authenticate by an ``Authorization`` header.
@@ -114,12 +114,12 @@ class Authorization:
         found = self._authentication.authenticate(
             value, client.address, self._count_store_read
         )
-        if isinstance(found, Principal):
+        if isinstance(found, V2Identity):
             client.authenticated = _CachedLogin(value, found)
         return found
 
     def allows_key_access(
-        self, principal: Principal | None, path: str, *, write: bool, recursive: bool
+        self, principal: V2Identity | None, path: str, *, write: bool, recursive: bool
     ) -> bool:
         """
         Return whether a user may access a key, according to this member's current
@@ -141,7 +141,7 @@ class Authorization:
         return allowed
 
     def require_root(
-        self, request: Request, handle: Callable[[Principal], RouteResult]
+        self, request: Request, handle: Callable[[V2Identity], RouteResult]
     ) -> RouteResult:
         """
         Call ``handle`` if the request's user is root or no authentication is required.
@@ -162,9 +162,9 @@ class Authorization:
 
     def _call_if_root(
         self,
-        principal: Principal | None,
+        principal: V2Identity | None,
         request: Request,
-        handle: Callable[[Principal], RouteResult],
+        handle: Callable[[V2Identity], RouteResult],
     ) -> AnyResponse | Deferred[AnyResponse]:
         if principal is not None:
             self.attribute_to_user(request, principal)
@@ -173,7 +173,7 @@ class Authorization:
         # The cast is needed because mypy treats Deferred as invariant.
         return cast(AnyResponse | Deferred[AnyResponse], handle(principal))
 
-    def attribute_to_user(self, request: Request, principal: Principal) -> None:
+    def attribute_to_user(self, request: Request, principal: V2Identity) -> None:
         """
         Record the authenticated user of a request, for the audit log and for per-user
         CPU and memory limits.

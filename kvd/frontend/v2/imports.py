@@ -22,7 +22,7 @@ from kvd.net.http import common_responses
 from kvd.net.http.exchange import AnyResponse, Request, Response
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.net.http.query import form_fields
-from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from kvd.store.v2.events import Event
 from kvd.store.v2.expiry import expiration_from_ttl
 
@@ -51,10 +51,10 @@ class ImportApi:
         )
         return cast("AnyResponse | Deferred[AnyResponse]", result)
 
-    def _start_import(self, request: Request, by: Principal) -> Deferred[Response]:
+    def _start_import(self, request: Request, by: V2Identity) -> Deferred[Response]:
         return Deferred.fromCoroutine(self._import_key(request, by))
 
-    async def _import_key(self, request: Request, by: Principal) -> Response:
+    async def _import_key(self, request: Request, by: V2Identity) -> Response:
         if len(request.body) > LONG_BYTES:
             request = await read_long_form(self._scheduler, request)
         try:
@@ -75,7 +75,7 @@ class ImportApi:
         headers = error_headers(event.etcd_index, self._cluster_id)
         return Response(200, headers, event_json(event, now_ns=event.time_ns))
 
-    def _build_import_command(self, request: Request, by: Principal) -> Command:
+    def _build_import_command(self, request: Request, by: V2Identity) -> Command:
         """
         Build the store command for an import request.
 

@@ -38,7 +38,7 @@ from kvd.net.http.exchange import (
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.auth import INSUFFICIENT
-from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from kvd.store.v2.events import Event
 from kvd.store.v2.expiry import expiration_from_ttl
 
@@ -148,7 +148,7 @@ class Keys:
         return self._write(request, parsed, None)
 
     def _write(
-        self, request: Request, parsed: _KeysRequest, principal: Principal | None
+        self, request: Request, parsed: _KeysRequest, principal: V2Identity | None
     ) -> _KeysResult:
         """
         Propose a v2 write to Raft, and return its pending response.
@@ -195,7 +195,7 @@ class Keys:
         return response.addErrback(self._on_failure, parsed.method, parsed)
 
     def _authorize(
-        self, principal: Principal | None, request: Request, parsed: _KeysRequest
+        self, principal: V2Identity | None, request: Request, parsed: _KeysRequest
     ) -> AnyResponse | Deferred[AnyResponse]:
         allowed = self._authorization.allows_key_access(
             principal,
@@ -214,7 +214,7 @@ class Keys:
         return error_response(error, self._cluster_id)
 
     def _execute_request(
-        self, request: Request, parsed: _KeysRequest, principal: Principal | None
+        self, request: Request, parsed: _KeysRequest, principal: V2Identity | None
     ) -> AnyResponse | Deferred[AnyResponse]:
         """
         Execute an authorized request as a read, a watch or a write.
@@ -331,7 +331,7 @@ class Keys:
             return self._error_response("GET", error)
 
     def _encode_command(
-        self, parsed: _KeysRequest, principal: Principal | None, *, slash: bool
+        self, parsed: _KeysRequest, principal: V2Identity | None, *, slash: bool
     ) -> bytes:
         """
         Encode a write as a command for the Raft log.

@@ -32,7 +32,7 @@ from kvd.net.http.resources import (
     render_routing_error,
 )
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 
 _JSON_TYPE = "application/json"
 _BODY: json_struct.Struct = {"peerURLs": list}
@@ -93,7 +93,7 @@ class MembersApi:
         """Add a member (POST), change its peer URLs (PUT) or remove it (DELETE)."""
         http_request = kvd_request_of(request)
 
-        def propose_change(by: Principal) -> Deferred[Response]:
+        def propose_change(by: V2Identity) -> Deferred[Response]:
             who = f"{by.user or 'a client'} at {http_request.client.address}"
             return Deferred.fromCoroutine(
                 self._propose_change(http_request, member_id, who)

@@ -15,10 +15,10 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.authentication import Authentication
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.accounts import ROOT
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 
 
 def password_hash_in_v3(v3: V3, name: str) -> str:
@@ -56,8 +56,8 @@ class RootUsers:
         return password_hash_in_v3(self._v3, name)
 
     def authenticate_root(
-        self, value: bytes, client: Client
-    ) -> Principal | Deferred[Principal | None] | None:
+        self, value: bytes, client: ClientIdentity
+    ) -> V2Identity | Deferred[V2Identity | None] | None:
         """
         Return the root user that made a request, or None if it was not made by one.
 
@@ -70,7 +70,7 @@ class RootUsers:
                 value, client.address, lambda _: None
             )
         names = [name for name in client.names if self._is_root(name)]
-        return Principal(names[0]) if names else None
+        return V2Identity(names[0]) if names else None
 
     def _is_root(self, name: str) -> bool:
         users = self._v3.accounts.users

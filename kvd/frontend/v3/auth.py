@@ -19,9 +19,9 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.accounts import ROOT, Accounts, Principal, permission_messages
+from kvd.store.mvcc.accounts import ROOT, Accounts, V3Identity, permission_messages
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from kvd.store.v2.auth import Auth as AuthOfV2
+from kvd.store.v2.auth import AuthStore
 
 _log: Final = Logger(__name__)
 _LOGGED_ROOTS_MAX: Final = 20
@@ -37,7 +37,7 @@ _ENTRY_FIELDS: Final = {
 
 
 @attrs.define(kw_only=True, eq=False)
-class Auth:
+class AuthService:
     """
     Implements the v3 Auth service.
 
@@ -52,7 +52,7 @@ class Auth:
     _checks: PasswordChecks
     _secret: bytes
     _authorize: Authorize
-    _v2: AuthOfV2 | None = None
+    _v2: AuthStore | None = None
 
     @cached_property
     def _passwords(self) -> Authentication:
@@ -86,7 +86,7 @@ class Auth:
 
     async def _check_password(
         self, caller: Caller, request: pb.AuthenticateRequest
-    ) -> Principal:
+    ) -> V3Identity:
         """
         Verify a user's password.
 
@@ -104,7 +104,7 @@ class Auth:
         if not await self._passwords.is_correct(credentials, caller.client.address):
             raise RequestRejected(rpc_errors.AUTH_FAILED)
         self._context.admission.attribute_to_user(caller.client.flow, name)
-        return Principal(name, revision)
+        return V3Identity(name, revision)
 
     # -- changes -----------------------------------------------------------------------
 

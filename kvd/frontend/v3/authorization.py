@@ -27,7 +27,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.replica.node.node import Node
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.messages import (
     MemberListRequest,
     Message,
@@ -52,7 +52,7 @@ _NEVER_STALE_REVISION: Final = (1 << 63) - 1
 class Tokens(Protocol):
     """Issues and verifies authentication tokens, either simple or signed (JWT)."""
 
-    async def issue(self, principal: Principal) -> str:
+    async def issue(self, principal: V3Identity) -> str:
         """
         Issue a token for a user whose password has been verified.
 
@@ -60,7 +60,7 @@ class Tokens(Protocol):
             tokens.
         """
 
-    def verify(self, token: str) -> Principal | None:
+    def verify(self, token: str) -> V3Identity | None:
         """
         Return the user of a token, or None if the token is invalid or has expired.
         """
@@ -190,10 +190,10 @@ class Authorization:
         caller.principal = principal
         if accounts.is_user_recreated(principal):
             return rpc_errors.AUTH_OLD_REVISION
-        now = Principal(principal.user, accounts.revision)
+        now = V3Identity(principal.user, accounts.revision)
         return self._store.check_permission(now, request)
 
-    def _find_principal(self, caller: Caller) -> Principal | Rejection:
+    def _find_principal(self, caller: Caller) -> V3Identity | Rejection:
         """Identify the caller by its token, or else by its client certificate."""
         if caller.principal is not None:
             return caller.principal
@@ -208,7 +208,7 @@ class Authorization:
         name = next(iter(caller.client.names), None)
         if name is None:
             return rpc_errors.USER_EMPTY
-        return Principal(name, _NEVER_STALE_REVISION)
+        return V3Identity(name, _NEVER_STALE_REVISION)
 
     def user_of_token(self, token: bytes) -> str:
         """Return the user of a valid token, or else an empty string."""
@@ -220,7 +220,7 @@ class Authorization:
         identified = Caller(caller.client, caller.metadata)
         if self._store.accounts.enabled:
             principal = self._find_principal(caller)
-            if isinstance(principal, Principal):
+            if isinstance(principal, V3Identity):
                 identified.principal = principal
                 self._admission.attribute_to_user(caller.client.flow, principal.user)
         identified.audit_record = caller.audit_record

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, c
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
-from kvd.net.http.exchange import NO_CLIENT, Client
+from kvd.net.http.exchange import NO_CLIENT, ClientIdentity
 from kvd.replica.node.interfaces import ApplyObserver
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.messages import METHODS, AlarmRequest, Message, Method
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
@@ -101,11 +101,13 @@ class Caller:
     """
 
     def __init__(
-        self, client: Client = NO_CLIENT, metadata: Mapping[str, bytes] | None = None
+        self,
+        client: ClientIdentity = NO_CLIENT,
+        metadata: Mapping[str, bytes] | None = None,
     ) -> None:
         self.client = client
         self.metadata: Mapping[str, bytes] = metadata or {}
-        self.principal: Principal | None = None
+        self.principal: V3Identity | None = None
         self.audit_record: AuditedCall | None = None
 
     def audit_observer(self) -> ApplyObserver | None:
@@ -244,11 +246,11 @@ ResponseCallbacks: TypeAlias = tuple[
     Callable[[Encoded], None], Callable[[Failure], None]
 ]
 """
-The success and failure callbacks of a :class:`PendingResponse`. Neither may raise.
+The success and failure callbacks of a :class:`PendingRpc`. Neither may raise.
 """
 
 
-class PendingResponse:
+class PendingRpc:
     """
     A lightweight substitute for a Deferred response, used on the hot path of writes.
 
@@ -277,13 +279,13 @@ class PendingResponse:
         return response
 
 
-UnaryResult: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
+UnaryResult: TypeAlias = Encoded | Deferred[Encoded] | PendingRpc
 """The return value of a unary method: its response, immediate or pending."""
 
 
 def as_value_or_deferred(result: UnaryResult) -> Encoded | Deferred[Encoded]:
-    """Wrap a :class:`PendingResponse` in a Deferred; return other results unchanged."""
-    return result.as_deferred() if isinstance(result, PendingResponse) else result
+    """Wrap a :class:`PendingRpc` in a Deferred; return other results unchanged."""
+    return result.as_deferred() if isinstance(result, PendingRpc) else result
 
 
 # The request is typed as Any because each handler takes its own message class.

@@ -33,7 +33,7 @@ _REJECTION_ERRORS: Final = {
 
 
 @attrs.define(eq=False)
-class Cluster:
+class ClusterService:
     """
     Implements the v3 Cluster service.
 

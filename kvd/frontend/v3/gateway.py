@@ -48,7 +48,7 @@ from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import (
     AnyResponse,
-    Client,
+    ClientIdentity,
     Request,
     Response,
     StreamedResponse,
@@ -386,7 +386,7 @@ def _strip_prefix(path: str) -> str:
     return path[path.find("/", 1) + 1 :]
 
 
-def _client_identity(request: Request) -> Client:
+def _client_identity(request: Request) -> ClientIdentity:
     """
     Return the client's identity for authenticating a gateway request. By default, this
     omits the names in its TLS certificate.
@@ -400,7 +400,7 @@ def _client_identity(request: Request) -> Client:
         if client.names and request.headers.requests_certificate_auth()
         else ()
     )
-    return Client(client.address, names, client.flow)
+    return ClientIdentity(client.address, names, client.flow)
 
 
 def _read_metadata(request: Request) -> dict[str, bytes]:

@@ -38,7 +38,7 @@ from kvd.frontend.v3.message_json import (
     response_json_chunks,
 )
 from kvd.net.admission.control import AdmissionControl
-from kvd.net.http.channel import Connection
+from kvd.net.http.channel import Http1Connection
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.store.mvcc.messages import Message
 from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
@@ -354,7 +354,7 @@ class GatewayStream:
                 if not self._scheduler.has_time_left():
                     yield b""
         else:
-            if isinstance(outlet, Connection) and size <= HTTP_CHUNK_BYTES:
+            if isinstance(outlet, Http1Connection) and size <= HTTP_CHUNK_BYTES:
                 # A chunk starts with its size. Rendering the line twice avoids holding
                 # a copy of it for each watcher.
                 line_bytes = len(start) + len(end)

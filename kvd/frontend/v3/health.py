@@ -19,7 +19,7 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 _UNKNOWN: Final = Rejection(Status.NOT_FOUND, "unknown service")
 
 
-class Health:
+class HealthService:
     """
     Implements the gRPC Health service.
 

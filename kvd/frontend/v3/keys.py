@@ -16,7 +16,7 @@ from kvd.frontend.v3.calls import (
     CHUNK_BYTES,
     Caller,
     Encoded,
-    PendingResponse,
+    PendingRpc,
     ResponseCallbacks,
     ResponseOutlet,
     UnaryResult,
@@ -631,7 +631,7 @@ class Keys:
         return self._compaction_response(result)
 
 
-class _Proposal(PendingResponse):
+class _Proposal(PendingRpc):
     """
     A KV request in flight through Raft, which delivers the response once it is applied.
 

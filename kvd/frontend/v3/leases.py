@@ -29,7 +29,7 @@ from kvd.frontend.v3.lease_deadlines import lease_id_of
 from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.ranges import ITEM_BYTES
 from kvd.store.mvcc.records import varint
@@ -173,7 +173,7 @@ class Leases:
         return await result if isinstance(result, Deferred) else result
 
     def _list_leases(
-        self, principal: Principal | None
+        self, principal: V3Identity | None
     ) -> Generator[None, None, Encoded]:
         """List all leases, after checking that the user may read their keys."""
         if principal is not None:

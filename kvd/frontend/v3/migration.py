@@ -14,7 +14,7 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 
 
 @attrs.frozen
-class Migration:
+class MigrationService:
     """Serves requests that import keys from etcd. Only the root user may make them."""
 
     _context: ServiceContext

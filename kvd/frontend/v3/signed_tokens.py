@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from kvd.config import TokenSigning
 from kvd.errors import ConfigError
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _REVISIONS: Final = 1 << 63
@@ -66,7 +66,7 @@ class SignedTokens:
         """
         settings = self._settings
         try:
-            token = self._sign(Principal("", 0))
+            token = self._sign(V3Identity("", 0))
         except (AttributeError, TypeError, ValueError, self._failure):
             raise _invalid_key_error(
                 settings.private_key, f"private key for {settings.method}"
@@ -76,13 +76,13 @@ class SignedTokens:
                 settings.public_key, f"public key that matches {settings.private_key}"
             )
 
-    async def issue(self, principal: Principal) -> str:
+    async def issue(self, principal: V3Identity) -> str:
         """Return a signed JWT for a user. This requires the private key."""
         if self._private is None:
             raise RequestRejected(_VERIFY_ONLY)
         return self._sign(principal)
 
-    def _sign(self, principal: Principal) -> str:
+    def _sign(self, principal: V3Identity) -> str:
         now = self._wall_time_ns() // 10**9
         claims = {
             "username": principal.user,
@@ -91,7 +91,7 @@ class SignedTokens:
         }
         return self._jwt.encode(claims, self._private, self._settings.method)
 
-    def verify(self, token: str) -> Principal | None:
+    def verify(self, token: str) -> V3Identity | None:
         """Return the user of a JWT, or None if it is invalid or has expired."""
         try:
             claims = self._jwt.decode(
@@ -104,7 +104,7 @@ class SignedTokens:
             return None
         return self._principal_from_claims(claims)
 
-    def _principal_from_claims(self, claims: Mapping[str, object]) -> Principal | None:
+    def _principal_from_claims(self, claims: Mapping[str, object]) -> V3Identity | None:
         user, revision, end = map(claims.get, ("username", "revision", "exp"))
         if (
             not isinstance(user, str)
@@ -114,7 +114,7 @@ class SignedTokens:
             or end * 10**9 <= self._wall_time_ns()
         ):
             return None
-        return Principal(user, int(revision))
+        return V3Identity(user, int(revision))
 
 
 # The key type depends on the algorithm.

@@ -15,7 +15,7 @@ from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.store.membership.feature_level import HASHED_TOKENS
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.messages import IssueTokenRequest, Request
 
 TOKENS_MAX: Final = 100_000
@@ -59,13 +59,13 @@ class SimpleTokens:
         self._ttl_seconds = self._context.config.auth_token_ttl
         # Each hashed token with its user and the time of its last use; the least
         # recently used first.
-        self._tokens: OrderedDict[str, tuple[Principal, float]] = OrderedDict()
+        self._tokens: OrderedDict[str, tuple[V3Identity, float]] = OrderedDict()
         # When the last ReadIndex request was sent, and when the last successful one was
         # sent. All entries committed before the latter have been applied.
         self._requested_at = self._current_at = -inf
         self._context.store.token_issued = self._store_token
 
-    async def issue(self, principal: Principal) -> str:
+    async def issue(self, principal: V3Identity) -> str:
         """
         Create a random token for a user, and replicate its hash through the Raft log.
 
@@ -81,7 +81,7 @@ class SimpleTokens:
         done = await propose(self._context.member, caller, Request(issue_token=issue))
         return secret + cast(str, done.value).removeprefix(issue.secret)
 
-    def verify(self, token: str) -> Principal | None:
+    def verify(self, token: str) -> V3Identity | None:
         """Return the user of a token, or None if it is unknown or has expired."""
         now = self._context.clock.seconds()
         if now - self._requested_at > self._ttl_seconds / _FRESHNESS_CHECKS_PER_TTL:
@@ -107,7 +107,7 @@ class SimpleTokens:
 
         self._context.member.read_index().addCallbacks(on_read_index, lambda _: None)
 
-    def _store_token(self, token: str, principal: Principal, time_ns: int) -> None:
+    def _store_token(self, token: str, principal: V3Identity, time_ns: int) -> None:
         """Store a new token, and evict up to two expired or excess ones."""
         if not token.startswith(_HASHED):
             token = _hash_secret(token)

@@ -30,11 +30,11 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.store.mvcc.messages import AuthenticateRequest, AuthenticateResponse, Method
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
-from kvd.store.v2.auth import Auth
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.auth import AuthStore
+from kvd.store.v2.commands import V2Identity
 
 _READS: Final = frozenset(("reads",))
 V2_ROOT_REQUIRED: Final = Rejection(
@@ -44,7 +44,7 @@ V2_ROOT_REQUIRED: Final = Rejection(
 )
 
 AuthenticateRoot: TypeAlias = Callable[
-    [bytes, Client], "Deferred[Principal | None] | Principal | None"
+    [bytes, ClientIdentity], "Deferred[V2Identity | None] | V2Identity | None"
 ]
 """Authenticates a v2 root user by Basic credentials or certificate, or returns None."""
 
@@ -53,7 +53,10 @@ class V2AuthGuard:
     """An interceptor that requires a v2 root user for v3 methods that change state."""
 
     def __init__(
-        self, context: ServiceContext, users: Auth, authenticate_root: AuthenticateRoot
+        self,
+        context: ServiceContext,
+        users: AuthStore,
+        authenticate_root: AuthenticateRoot,
     ) -> None:
         self._context = context
         self._users = users
@@ -96,7 +99,7 @@ class V2AuthGuard:
         metadata = caller.metadata
         credentials = metadata.get("token") or metadata.get("authorization", b"")
 
-        def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
+        def on_authenticated(root: V2Identity | None) -> Encoded | Deferred[Encoded]:
             if root is None:
                 raise RequestRejected(V2_ROOT_REQUIRED)
             if caller.audit_record is not None:
@@ -118,7 +121,7 @@ class V2AuthGuard:
         name_and_password = f"{request.name}:{request.password}".encode()
         credentials = b"Basic " + b64encode(name_and_password)
 
-        def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
+        def on_authenticated(root: V2Identity | None) -> Encoded | Deferred[Encoded]:
             if root is None:
                 # The handler rejects this call, because v3 authentication is disabled.
                 return as_value_or_deferred(handler(caller, request))
@@ -131,6 +134,6 @@ class V2AuthGuard:
 
     def _authenticate_v2_root(
         self, credentials: bytes, caller: Caller
-    ) -> Deferred[Principal | None]:
+    ) -> Deferred[V2Identity | None]:
         found = self._authenticate_root(credentials, caller.client)
         return found if isinstance(found, Deferred) else succeed(found)

@@ -29,7 +29,7 @@ from kvd.net.http.exchange import (
     SWITCHING_PROTOCOLS,
     AnyResponse,
     BodyProducer,
-    Client,
+    ClientIdentity,
     Handler,
     Request,
     Response,
@@ -66,7 +66,7 @@ class CallRequest:
     target: bytes
     fields: Sequence[tuple[bytes, bytes]] = ()
     body: Callable[[int], bytes | None] = lambda _: b""
-    client: Client = attrs.field(factory=Client)
+    client: ClientIdentity = attrs.field(factory=ClientIdentity)
     prefix: bytes = b""
     is_http10: bool = False
     trusted: bool = False
@@ -308,7 +308,9 @@ class Call:
         request = Request(line.method, path, line.query, block, line.is_http10)
         request.client = call.client
         if call.client.flow is None:
-            request.client = Client(call.client.address, call.client.names, self._flow)
+            request.client = ClientIdentity(
+                call.client.address, call.client.names, self._flow
+            )
         if block.expects_other:
             return lambda _: common_responses.EXPECTATION_FAILED, request
         if limit:

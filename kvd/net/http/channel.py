@@ -32,7 +32,7 @@ from kvd.net.http.exchange import (
     SWITCHING_PROTOCOLS,
     AnyResponse,
     BodyProducer,
-    Client,
+    ClientIdentity,
     Handler,
     PendingResponse,
     Request,
@@ -49,7 +49,7 @@ from kvd.net.http.response_framing import (
     encode_rejection,
 )
 from kvd.net.http.write_buffer import (
-    Transport,
+    PausableTransport,
     WriteBuffer,
     blocked_write_bytes,
     is_secure,
@@ -67,7 +67,7 @@ _READ_AHEAD_MAX: Final = 16 << 10
 _SERVICE_UNAVAILABLE = "503 Service Unavailable"
 
 
-class Connection:
+class Http1Connection:
     """
     An HTTP/1 connection that reads requests and writes their responses in order.
 
@@ -75,13 +75,13 @@ class Connection:
     producer.
     """
 
-    _transport: Transport
+    _transport: PausableTransport
     _buffer: WriteBuffer
     _flow: Flow
     _request_memory: MemoryReservation
     _unsent_memory: MemoryReservation
 
-    def __init__(self, port: HttpPort, client: Client) -> None:
+    def __init__(self, port: HttpPort, client: ClientIdentity) -> None:
         self._port = port
         self._settings = port.settings
         self._framing = port.framing
@@ -116,7 +116,7 @@ class Connection:
     # -- Called by the transport -------------------------------------------------------
 
     def makeConnection(self, transport: ITransport) -> None:
-        self._transport = cast(Transport, transport)
+        self._transport = cast(PausableTransport, transport)
         self.connectionMade()
 
     def connectionMade(self) -> None:
@@ -680,4 +680,4 @@ class Connection:
 
 # Using @implementer, or subclassing Twisted's Protocol, would keep mypyc from compiling
 # this as a native class.
-classImplements(Connection, IProtocol, IPushProducer, IHalfCloseableProtocol)
+classImplements(Http1Connection, IProtocol, IPushProducer, IHalfCloseableProtocol)

@@ -16,7 +16,7 @@ SWITCHING_PROTOCOLS: Final = 101
 """Status 101: a response that upgrades its HTTP/1 connection to another protocol."""
 
 
-class Client:
+class ClientIdentity:
     """
     The identity of an HTTP client: its address and the names in its certificate.
 
@@ -37,7 +37,7 @@ class Client:
         self.authenticated: object = None
 
 
-NO_CLIENT = Client()
+NO_CLIENT = ClientIdentity()
 
 
 class Request:

@@ -17,9 +17,9 @@ from kvd.net.admission.principals import Flow
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.http import common_responses
 from kvd.net.http.calls import STOPPING, Call
-from kvd.net.http.channel import Connection
+from kvd.net.http.channel import Http1Connection
 from kvd.net.http.connection_limit import ConnectionsByPrincipal
-from kvd.net.http.exchange import Client, Handler, Request, Response
+from kvd.net.http.exchange import ClientIdentity, Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock, HeaderBlockCache
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, OriginPolicy
 from kvd.net.http.port_connection import PortConnection
@@ -127,11 +127,11 @@ class HttpPort(Factory):
     # type.
     def buildProtocol(  # type: ignore[override]
         self, addr: IAddress | None
-    ) -> Connection | None:
+    ) -> Http1Connection | None:
         """Create a connection, or return None to close the socket during shutdown."""
         if self.is_draining:
             return None
-        return Connection(self, Client(getattr(addr, "host", "")))
+        return Http1Connection(self, ClientIdentity(getattr(addr, "host", "")))
 
     def limit_connections(self, connections: int) -> None:
         """Lower the connection limit, because file descriptors are scarce."""
@@ -192,7 +192,11 @@ class HttpPort(Factory):
         drained, self._drained = self._drained, None
         drained.callback(None)
 
-    def add_certificate_names(self, client: Client, transport: object) -> Client:  # noqa: ARG002 -- used by subclasses
+    def add_certificate_names(
+        self,
+        client: ClientIdentity,
+        transport: object,  # noqa: ARG002 -- used by subclasses
+    ) -> ClientIdentity:
         """Return the client's identity. Subclasses add the names in its certificate."""
         return client
 
@@ -201,7 +205,7 @@ class HttpPort(Factory):
         """Whether authentication is enabled."""
         return False
 
-    def track_connection(self, client: Client) -> Flow:
+    def track_connection(self, client: ClientIdentity) -> Flow:
         """
         Start tracking a new connection's CPU time and memory use for admission control.
         """
@@ -270,7 +274,7 @@ class HttpPort(Factory):
         return True
 
     def upgrade_to_http2(
-        self, connection: PortConnection, client: Client
+        self, connection: PortConnection, client: ClientIdentity
     ) -> IProtocol | None:
         """
         Replace an HTTP/1 connection with a new HTTP/2 connection, and return it.
@@ -287,7 +291,7 @@ class HttpPort(Factory):
         self._by_principal.add(successor)
         return cast(IProtocol, successor)
 
-    def create_http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- used by subclasses
+    def create_http2_connection(self, client: ClientIdentity) -> PortConnection | None:  # noqa: ARG002 -- used by subclasses
         """
         Create an HTTP/2 connection, or return None if this port does not support it.
         """

@@ -24,7 +24,7 @@ _UNSENT_BYTES: Final = 128 << 10
 _UNSENT_OPTION: int | None = getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
 
-class Transport(Protocol):
+class PausableTransport(Protocol):
     """A transport that can be written to, paused and aborted."""
 
     def write(self, data: bytes) -> None: ...
@@ -78,7 +78,9 @@ def is_secure(transport: object) -> bool:
     return INegotiated.providedBy(transport)
 
 
-def replace_protocol(transport: Transport, protocol: IProtocol, data: bytes) -> None:
+def replace_protocol(
+    transport: PausableTransport, protocol: IProtocol, data: bytes
+) -> None:
     """Hand a transport to another protocol, and deliver ``data`` to that protocol."""
     if isinstance(transport, ProtocolWrapper):
         transport.wrappedProtocol = protocol
@@ -97,7 +99,7 @@ class WriteBuffer:
     :ivar written_bytes: the size of the latest write.
     """
 
-    def __init__(self, transport: Transport) -> None:
+    def __init__(self, transport: PausableTransport) -> None:
         self._transport = transport
         self._joined: list[bytes] = []
         self._joined_bytes = 0

@@ -17,9 +17,9 @@ from twisted.python.failure import Failure
 from zope.interface import classImplements
 
 from kvd.net.admission.principals import Flow
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.net.http.write_buffer import (
-    Transport,
+    PausableTransport,
     WriteBuffer,
     blocked_write_bytes,
     is_secure,
@@ -30,7 +30,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.http_requests import HttpRequests
 from kvd.net.http2.request_headers import RequestHeaders
-from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
@@ -45,7 +45,7 @@ _CHARGE_BYTES: Final = 64 << 10
 
 
 def _assign_stream_receiver(
-    receiver_for: Callable[[RequestHeaders, Client], StreamReceiver | None],
+    receiver_for: Callable[[RequestHeaders, ClientIdentity], StreamReceiver | None],
     http: HttpRequests,
     headers: RequestHeaders,
 ) -> None:
@@ -54,11 +54,11 @@ def _assign_stream_receiver(
     headers.receiver = http if receiver is None else receiver
 
 
-def _time_out_stream(stream: Stream) -> None:
+def _time_out_stream(stream: Http2Stream) -> None:
     stream.receiver.time_out(stream)
 
 
-def _drain_stream(stream: Stream) -> None:
+def _drain_stream(stream: Http2Stream) -> None:
     stream.receiver.drain(stream)
 
 
@@ -76,14 +76,14 @@ class Http2Connection:
         belongs to the port's HTTP routes.
     """
 
-    _transport: Transport
+    _transport: PausableTransport
     _buffer: WriteBuffer
 
     def __init__(
         self,
         port: HttpPort,
-        client: Client,
-        receiver_for: Callable[[RequestHeaders, Client], StreamReceiver | None],
+        client: ClientIdentity,
+        receiver_for: Callable[[RequestHeaders, ClientIdentity], StreamReceiver | None],
     ) -> None:
         config, clock = port.settings, port.clock
         self._port = port
@@ -127,7 +127,7 @@ class Http2Connection:
         self._is_resuming = False  # more output is scheduled for a later iteration
         self._is_paused = False  # reading from the transport is paused
         # Streams whose bodies were incomplete when the body timeout last expired.
-        self._overdue_streams: set[Stream] = set()
+        self._overdue_streams: set[Http2Stream] = set()
         # The count of complete frames when the request timeout started, to detect a
         # stalled frame.
         self._completed = 0
@@ -135,7 +135,7 @@ class Http2Connection:
     # -- Called by the transport -------------------------------------------------------
 
     def makeConnection(self, transport: ITransport) -> None:
-        self._transport = cast(Transport, transport)
+        self._transport = cast(PausableTransport, transport)
         self.connectionMade()
 
     def connectionMade(self) -> None:
@@ -299,7 +299,7 @@ class Http2Connection:
     # -- Operations on all streams -----------------------------------------------------
 
     def _for_each_stream(
-        self, streams: list[Stream], action: Callable[[Stream], None]
+        self, streams: list[Http2Stream], action: Callable[[Http2Stream], None]
     ) -> None:
         """
         Apply an action to each stream, spread over several time slices if needed.
@@ -317,7 +317,7 @@ class Http2Connection:
             apply()
 
     def _apply_to_remaining_streams(
-        self, streams: list[Stream], action: Callable[[Stream], None]
+        self, streams: list[Http2Stream], action: Callable[[Http2Stream], None]
     ) -> None:
         while streams:
             stream = streams.pop()

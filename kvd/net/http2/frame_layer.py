@@ -20,7 +20,7 @@ from kvd.net.http2.header_decoder import HeaderBlockError
 from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeaderReader
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.net.http2.request_headers import RequestHeaders
-from kvd.net.http2.stream import Stream
+from kvd.net.http2.stream import Http2Stream
 
 OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 """Rate limit for frames that carry no request data, such as PING and SETTINGS."""
@@ -290,7 +290,7 @@ class FrameLayer(FrameSender):
         ):
             self._reject_stream(stream_id, frames.REFUSED_STREAM)
             return
-        stream = Stream(
+        stream = Http2Stream(
             self, stream_id, headers, self._stream_window, STREAM_WINDOW_BYTES
         )
         stream.timeout = self._header_reader.timeout
@@ -358,7 +358,7 @@ class FrameLayer(FrameSender):
         else:
             self._grow_send_window(stream, increment)
 
-    def _grow_send_window(self, stream: Stream, increment: int) -> None:
+    def _grow_send_window(self, stream: Http2Stream, increment: int) -> None:
         stream.send_window += increment
         if stream.send_window > WINDOW_MAX:
             self.reset(stream, frames.FLOW_CONTROL_ERROR)

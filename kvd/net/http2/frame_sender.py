@@ -19,7 +19,7 @@ from kvd.net.admission.principals import Flow
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import FRAME_BYTES_MAX, WINDOW_BYTES, WINDOW_MAX, HeaderFrame
 from kvd.net.http2.request_bodies import RequestBodies
-from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 
 _log: Final = Logger(__name__)
 
@@ -52,7 +52,7 @@ class FrameSender:
     :ivar streams: the open streams, by ID.
     :ivar bodies: tracks requests whose bodies span several frames.
     :ivar is_blocked: true while the transport accepts no data.
-    :ivar stream_bytes: the sum of ``Stream.size`` over the open streams.
+    :ivar stream_bytes: the sum of ``Http2Stream.size`` over the open streams.
     :ivar responses_sent: the number of completed responses.
     """
 
@@ -63,7 +63,7 @@ class FrameSender:
         self._ledger: Final = admission.ledger
         self.flow: Final = flow
         self.bodies: Final = RequestBodies(admission, flow)
-        self.streams: dict[int, Stream] = {}
+        self.streams: dict[int, Http2Stream] = {}
         self._flush = flush
         self._last_id = 0
         self._first_rejected_id = WINDOW_MAX
@@ -77,7 +77,9 @@ class FrameSender:
         self._growing_from = self._growing_to = 0
         self._growing_bytes = 0
         self._burst_bytes = _BURST_BYTES
-        self._scheduled: deque[Stream] = deque()  # streams with data, in send order
+        self._scheduled: deque[Http2Stream] = (
+            deque()
+        )  # streams with data, in send order
         # IDs of streams that the server closed first. Frames still in transit for them
         # are not an error.
         self._abandoned: dict[int, None] = {}
@@ -97,7 +99,11 @@ class FrameSender:
             self._flush()
 
     def send_response(
-        self, stream: Stream, headers: HeaderFrame, data: bytes, trailers: HeaderFrame
+        self,
+        stream: Http2Stream,
+        headers: HeaderFrame,
+        data: bytes,
+        trailers: HeaderFrame,
     ) -> None:
         """Send headers, data and trailers, in one write if flow control allows."""
         size = len(data)
@@ -135,7 +141,7 @@ class FrameSender:
         self.end(stream, trailers.encode_for_stream(stream_id))
 
     def send_headers(
-        self, stream: Stream, headers: HeaderFrame, *, more: bool = False
+        self, stream: Http2Stream, headers: HeaderFrame, *, more: bool = False
     ) -> None:
         """
         Send a HEADERS frame, and finish the stream if it has END_STREAM set.
@@ -147,7 +153,7 @@ class FrameSender:
             self._finish_stream(stream)
         self._request_flush(more)
 
-    def send(self, stream: Stream, data: bytes, *, more: bool = False) -> None:
+    def send(self, stream: Http2Stream, data: bytes, *, more: bool = False) -> None:
         """
         Send a small amount of data now if flow control allows, or else queue it.
 
@@ -173,7 +179,7 @@ class FrameSender:
 
     def send_chunks(
         self,
-        stream: Stream,
+        stream: Http2Stream,
         chunks: Iterator[bytes],
         size: int,
         held_bytes: int,
@@ -193,7 +199,7 @@ class FrameSender:
         self._schedule_stream(stream)
         self._request_flush(more)
 
-    def end(self, stream: Stream, last: bytes = b"") -> None:
+    def end(self, stream: Http2Stream, last: bytes = b"") -> None:
         """
         End a stream after its queued data has been sent.
 
@@ -211,7 +217,7 @@ class FrameSender:
             self._finish_stream(stream)
         self._request_flush()
 
-    def reset(self, stream: Stream, code: int) -> None:
+    def reset(self, stream: Http2Stream, code: int) -> None:
         """Send RST_STREAM for a stream, and notify its receiver."""
         receiver = stream.receiver
         self._discard_stream(stream)
@@ -221,7 +227,7 @@ class FrameSender:
         self._request_flush()
 
     def grow_receive_window(
-        self, stream: Stream, size: int, *, now: bool = False
+        self, stream: Http2Stream, size: int, *, now: bool = False
     ) -> None:
         """
         Grow a stream's receive window by ``size`` bytes.
@@ -260,13 +266,13 @@ class FrameSender:
         self._scheduled.clear()
         self._flush = lambda: None  # Break the reference cycle with the connection.
 
-    def drop_stream(self, stream: Stream) -> None:
+    def drop_stream(self, stream: Http2Stream) -> None:
         """Remove a stream without sending RST_STREAM, and notify its receiver."""
         receiver = stream.receiver
         self._discard_stream(stream)
         receiver.on_close(stream)
 
-    def count_stream_memory(self, stream: Stream, size: int) -> None:
+    def count_stream_memory(self, stream: Http2Stream, size: int) -> None:
         """Add ``size`` bytes to the connection's memory use until this stream ends."""
         stream.size += size
         self.stream_bytes += size
@@ -300,7 +306,7 @@ class FrameSender:
         was_busy, self._is_busy = self._is_busy, True
         left = BATCH_BYTES
         scheduled = self._scheduled
-        resumed: list[Stream] = []
+        resumed: list[Http2Stream] = []
         while scheduled and left > 0 and self._send_window > 0:
             stream = scheduled.popleft()
             stream.is_scheduled = False
@@ -322,7 +328,7 @@ class FrameSender:
                 stream.receiver.on_resume(stream)
         self._is_busy = was_busy
 
-    def _send_data(self, stream: Stream, size: int) -> int:
+    def _send_data(self, stream: Http2Stream, size: int) -> int:
         """
         Send one DATA frame, and return the bytes to count against the per-write limit.
         """
@@ -375,12 +381,16 @@ class FrameSender:
             self._growing_id = self._growing_bytes = 0
 
     def _enqueue_data(
-        self, stream: Stream, data: bytes | Iterator[bytes], size: int, held_bytes: int
+        self,
+        stream: Http2Stream,
+        data: bytes | Iterator[bytes],
+        size: int,
+        held_bytes: int,
     ) -> None:
         stream.enqueue_data(data, size, held_bytes)
         self._track_unsent_bytes(stream, 0)
 
-    def _track_unsent_bytes(self, stream: Stream, sent: int) -> None:
+    def _track_unsent_bytes(self, stream: Http2Stream, sent: int) -> None:
         """Count a stream's unsent response data against the client's memory budget."""
         memory = stream.response_memory
         if not stream.unsent_bytes:
@@ -395,12 +405,12 @@ class FrameSender:
         memory.start_stall_timer()
         memory.record_bytes_transferred(sent, stream.unsent_bytes)
 
-    def _schedule_stream(self, stream: Stream) -> None:
+    def _schedule_stream(self, stream: Http2Stream) -> None:
         if not stream.is_scheduled and stream.send_window > 0:
             stream.is_scheduled = True
             self._scheduled.append(stream)
 
-    def _finish_stream(self, stream: Stream) -> None:
+    def _finish_stream(self, stream: Http2Stream) -> None:
         """Remove a stream whose response has been sent completely."""
         self.responses_sent += 1
         del self.streams[stream.id]
@@ -410,7 +420,7 @@ class FrameSender:
             self._remember_closed_stream(stream.id)
             self._output.append(frames.rst_stream(stream.id, frames.NO_ERROR))
 
-    def _discard_stream(self, stream: Stream) -> None:
+    def _discard_stream(self, stream: Http2Stream) -> None:
         stream.discard_unsent_data()
         self._track_unsent_bytes(stream, 0)
         if self.streams.pop(stream.id, None) is not None:
@@ -422,7 +432,7 @@ class FrameSender:
             self._scheduled.clear()
             self._scheduled.extend(left)
 
-    def _release_stream(self, stream: Stream) -> None:
+    def _release_stream(self, stream: Http2Stream) -> None:
         # Break the reference cycle between the stream and its receiver. Full garbage
         # collections are rare, so the cycle would keep the request in memory long after
         # it has stopped counting against the memory budget.

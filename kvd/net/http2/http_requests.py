@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Final
 from kvd.net.admission.control import SHED
 from kvd.net.http.calls import Call, CallRequest, body_bytes_max, split_header_lines
 from kvd.net.http.common_responses import RETRY_AFTER, plain_error
-from kvd.net.http.exchange import Client, Response
+from kvd.net.http.exchange import ClientIdentity, Response
 from kvd.net.http.headers import HOST
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import encode_header_block
 from kvd.net.http2.request_bodies import END_STREAM_BYTES
 from kvd.net.http2.request_headers import RequestHeaders
-from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
@@ -38,12 +38,12 @@ class HttpRequests(StreamReceiver):
     :ivar secure: true if the connection uses TLS.
     """
 
-    def __init__(self, server: HttpPort, client: Client) -> None:
+    def __init__(self, server: HttpPort, client: ClientIdentity) -> None:
         self.server = server
         self.client = client
         self.secure = False
 
-    def on_open(self, stream: Stream) -> None:
+    def on_open(self, stream: Http2Stream) -> None:
         """Create a separate request handler (stream receiver) for a new stream."""
         stream.receiver = _HttpRequest(stream, self)
         stream.receiver.on_open(stream)
@@ -54,7 +54,7 @@ class _HttpRequest(StreamReceiver):
     Collects one stream's request, submits it to ``HttpPort``, and sends the response.
     """
 
-    def __init__(self, stream: Stream, owner: HttpRequests) -> None:
+    def __init__(self, stream: Http2Stream, owner: HttpRequests) -> None:
         self._stream = stream
         self._owner = owner
         self._body = bytearray()
@@ -67,7 +67,7 @@ class _HttpRequest(StreamReceiver):
         """Whether the response is waiting for an event, like a watch."""
         return self._call is not None and self._call.is_idle
 
-    def on_open(self, stream: Stream) -> None:
+    def on_open(self, stream: Http2Stream) -> None:
         """Look up the route's body limit, and send ``100 Continue`` if expected."""
         if not stream.has_ended:
             self._body_max = body_bytes_max(self._owner.server, self._build_request())
@@ -75,7 +75,7 @@ class _HttpRequest(StreamReceiver):
             if self._body_max and _EXPECTED in stream.headers.fields:
                 stream.layer.send_headers(stream, _CONTINUE)
 
-    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Http2Stream, data: bytes, ended: bool) -> None:
         """Buffer body data, and submit the request once it is complete or too large."""
         if self._call is not None:
             return
@@ -100,7 +100,7 @@ class _HttpRequest(StreamReceiver):
             stream, size=size, buffered=buffered, missing=missing
         )
 
-    def cancel_to_free_memory(self, stream: Stream) -> None:
+    def cancel_to_free_memory(self, stream: Http2Stream) -> None:
         """
         Reject the request with status 429 to free memory, unless it has already
         started.
@@ -111,21 +111,21 @@ class _HttpRequest(StreamReceiver):
         self.on_close(stream)
         self.write_response(plain_error(429, SHED, RETRY_AFTER), b"")
 
-    def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
+    def time_out(self, stream: Http2Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Respond with status 408, because the request body is overdue."""
         self.write_response(plain_error(408, "Request Timeout"), b"")
 
-    def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
+    def drain(self, stream: Http2Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """End an open-ended request such as a watch, because the server is stopping."""
         if self._call is not None:
             self._call.drain()
 
-    def on_resume(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
+    def on_resume(self, stream: Http2Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Resume a streamed response, because the client is reading again."""
         if self._call is not None:
             self._call.resume()
 
-    def on_close(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
+    def on_close(self, stream: Http2Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Cancel the call, because the stream was reset or the connection was lost."""
         call, self._call = self._call, None
         if call is not None:

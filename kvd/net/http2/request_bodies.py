@@ -15,7 +15,7 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.admission.principals import Flow
 from kvd.net.http2.frames import WINDOW_BYTES
-from kvd.net.http2.stream import Stream
+from kvd.net.http2.stream import Http2Stream
 
 STREAM_WINDOW_BYTES: Final = WINDOW_BYTES
 """
@@ -46,11 +46,11 @@ class RequestBodies:
         self._admission: Final = admission
         self._flow: Final = flow
         # The number of body bytes that each incomplete request still has to send.
-        self.incomplete: Final[dict[Stream, int]] = {}
+        self.incomplete: Final[dict[Http2Stream, int]] = {}
 
     def on_data(
         self,
-        stream: Stream,
+        stream: Http2Stream,
         *,
         size: int,
         buffered: int,
@@ -87,10 +87,10 @@ class RequestBodies:
         ):
             self._wait_for_data(stream, missing)
 
-    def _on_granted(self, stream: Stream) -> None:
+    def _on_granted(self, stream: Http2Stream) -> None:
         self._wait_for_data(stream, self.incomplete.get(stream, 0))
 
-    def _wait_for_data(self, stream: Stream, size: int) -> None:
+    def _wait_for_data(self, stream: Http2Stream, size: int) -> None:
         """Let the client send ``size`` more bytes, and expect it to."""
         memory = stream.request_memory
         if memory is None:
@@ -103,18 +103,18 @@ class RequestBodies:
             increment = max(size - stream.receive_window - stream.credit, 0)
             stream.layer.grow_receive_window(stream, increment, now=True)
 
-    def is_waiting(self, stream: Stream) -> bool:
+    def is_waiting(self, stream: Http2Stream) -> bool:
         """Return whether a stream's body is waiting for memory, not for its client."""
         return stream.request_memory is not None and stream.request_memory.is_waiting
 
-    def on_body_complete(self, stream: Stream, size: int) -> None:
+    def on_body_complete(self, stream: Http2Stream, size: int) -> None:
         """Record that a body of ``size`` bytes is complete and awaits its response."""
         self.incomplete.pop(stream, None)
         memory = stream.request_memory
         if memory is not None:
             memory.complete(size)
 
-    def reserve_extra_memory(self, stream: Stream, size: int) -> MemoryReservation:
+    def reserve_extra_memory(self, stream: Http2Stream, size: int) -> MemoryReservation:
         """
         Reserve extra memory for a stream. The caller must close the returned
         reservation.
@@ -123,7 +123,7 @@ class RequestBodies:
         memory.resize(size)
         return memory
 
-    def release(self, stream: Stream) -> None:
+    def release(self, stream: Http2Stream) -> None:
         """Free the memory of a body that has been processed or abandoned."""
         memory, stream.request_memory = stream.request_memory, None
         if memory is not None:

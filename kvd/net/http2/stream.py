@@ -33,16 +33,16 @@ class StreamReceiver:
         """Whether the stream is waiting for an event, like a watch with no changes."""
         return False
 
-    def on_open(self, stream: Stream) -> None:
+    def on_open(self, stream: Http2Stream) -> None:
         """Handle a new stream whose request headers are complete."""
 
-    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Http2Stream, data: bytes, ended: bool) -> None:
         """Handle part of the request body. ``ended`` is true for the last part."""
 
-    def time_out(self, stream: Stream) -> None:
+    def time_out(self, stream: Http2Stream) -> None:
         """End a stream whose request body has not arrived in time."""
 
-    def cancel_to_free_memory(self, stream: Stream) -> None:
+    def cancel_to_free_memory(self, stream: Http2Stream) -> None:
         """
         Cancel a stream that has no unsent response data, to free its request's memory.
 
@@ -51,17 +51,17 @@ class StreamReceiver:
         """
         stream.layer.reset(stream, frames.INTERNAL_ERROR)
 
-    def drain(self, stream: Stream) -> None:
+    def drain(self, stream: Http2Stream) -> None:
         """End the stream if it could run forever, because the server is stopping."""
 
-    def on_resume(self, stream: Stream) -> None:
+    def on_resume(self, stream: Http2Stream) -> None:
         """Resume sending, because the stream is no longer blocked."""
 
-    def on_close(self, stream: Stream) -> None:
+    def on_close(self, stream: Http2Stream) -> None:
         """Clean up after the stream was reset or the connection was lost."""
 
 
-class Stream:
+class Http2Stream:
     """
     The flow-control windows and the send queue of one HTTP/2 stream.
 

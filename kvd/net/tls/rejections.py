@@ -42,7 +42,7 @@ _TEXT_MAX: Final = 200
 
 
 @attrs.define
-class Rejection:
+class CertificateRejection:
     """
     Why the peer's certificate was rejected during a handshake.
 
@@ -74,7 +74,7 @@ class VerifiedConnection(SSL.Connection):
     def __init__(self, context: SSL.Context, *, speaks_http2: bool = False) -> None:
         super().__init__(context, None)
         self.speaks_http2 = speaks_http2
-        self.rejection = Rejection()
+        self.rejection = CertificateRejection()
 
 
 class CertificateNotAllowed(Exception):

@@ -26,7 +26,7 @@ from kvd.store.state_machine import (
 _UNKNOWN_MACHINE = 300
 
 
-class ApplyResult(ValueClass):
+class EntryResult(ValueClass):
     """
     The result of applying one Raft entry.
 
@@ -85,7 +85,7 @@ class Applier:
         self._machines: dict[str, StateMachine] = {}
         self._sync_feature_level()
 
-    def apply(self, entry: Entry) -> ApplyResult:
+    def apply(self, entry: Entry) -> EntryResult:
         """Apply a ``NORMAL`` or ``NOOP`` Raft entry and return its result."""
         index, _, kind, data = entry
         self._check_next_index(index)
@@ -93,13 +93,13 @@ class Applier:
             kind != EntryKind.CHANGE,
             "a membership change must be applied with apply_config_change()",
         )
-        outcome = ApplyResult(None, None)
+        outcome = EntryResult(None, None)
         if kind == EntryKind.NORMAL:
             outcome = self._apply_request(index, data)
         self.applied_index = index
         return outcome
 
-    def apply_config_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
+    def apply_config_change(self, entry: Entry, change: ConfigChange) -> EntryResult:
         """
         Apply a membership change; return the affected member, or the error if it is
         invalid.
@@ -112,7 +112,7 @@ class Applier:
         value = self._cluster.change(change)
         self._apply_emulated_v2_writes(self._cluster)
         self.applied_index = entry.index
-        return ApplyResult(None, value)
+        return EntryResult(None, value)
 
     def is_request_supported(self, name: str, body: bytes) -> bool:
         """
@@ -142,11 +142,11 @@ class Applier:
             for level_aware in self._level_aware_machines.values():
                 level_aware.set_feature_level(level)
 
-    def _apply_request(self, index: int, data: bytes) -> ApplyResult:
+    def _apply_request(self, index: int, data: bytes) -> EntryResult:
         try:
             request = decode_request(data)
         except RequestError as error:
-            return ApplyResult(None, error)
+            return EntryResult(None, error)
         name, request_id, body = request.machine, request.request_id, request.body
         machine = self._machines.get(name)
         if machine is None:
@@ -157,14 +157,14 @@ class Applier:
                     body=body,
                     machines=self._machines.values(),
                 )
-                return ApplyResult(request_id, None)
+                return EntryResult(request_id, None)
             if name == revision_bump.NAME and self._feature_level >= REVISION_BUMP:
                 steps = revision_bump.apply_bump(
                     body, request.time_ns, list(self._machines.values()), self._cluster
                 )
-                return ApplyResult(request_id, IncrementalApply(steps))
+                return EntryResult(request_id, IncrementalApply(steps))
             unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
-            return ApplyResult(request_id, unknown)
+            return EntryResult(request_id, unknown)
         level_aware = self._level_aware_machines.get(name)
         if (
             level_aware
@@ -174,13 +174,13 @@ class Applier:
                 _UNKNOWN_MACHINE,
                 f"the cluster's feature level is too low for this {name!r} request",
             )
-            return ApplyResult(request_id, unknown)
+            return EntryResult(request_id, unknown)
         value = machine.apply(index=index, time_ns=request.time_ns, body=body)
         source = self._v2_write_sources.get(name)
         if source is not None:
             self._apply_emulated_v2_writes(source)
             self._sync_feature_level()
-        return ApplyResult(request_id, value)
+        return EntryResult(request_id, value)
 
     def _check_next_index(self, index: int) -> None:
         if index != self.applied_index + 1:

@@ -47,7 +47,7 @@ No client waits for their results.
 """
 
 
-class Request(ValueClass):
+class EntryRequest(ValueClass):
     """
     A request to a state machine, as stored in a Raft entry.
 
@@ -66,7 +66,7 @@ class Request(ValueClass):
         self.body: Final = body
 
 
-def encode_request(request: Request) -> bytes:
+def encode_request(request: EntryRequest) -> bytes:
     request_id = request.request_id
     name = request.machine.encode("ascii")
     header = _HEADER.pack(
@@ -75,7 +75,7 @@ def encode_request(request: Request) -> bytes:
     return b"".join((header, name, request.body))
 
 
-def decode_request(data: bytes) -> Request:
+def decode_request(data: bytes) -> EntryRequest:
     """
     Decode the request envelope in a Raft entry's data.
 
@@ -89,7 +89,7 @@ def decode_request(data: bytes) -> Request:
     name = data[_HEADER.size : body_at]
     if version != _VERSION or len(name) != size or not name.isascii():
         raise _malformed_request_error()
-    return Request(
+    return EntryRequest(
         name.decode("ascii"), RequestId(member_id, sequence), time_ns, data[body_at:]
     )
 

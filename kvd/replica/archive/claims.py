@@ -21,7 +21,7 @@ _ID: Final = r"(\d{4}\.\d{8}\.[0-9a-f]{1,16})"
 _NAME: Final = re.compile(rf"{_ID}-{_ID}-([0-9a-f]+)-(\d+)")
 
 
-class Claim(NamedTuple):
+class ArchiveClaim(NamedTuple):
     """
     One leader's right to write to the archive. The claim with the highest ID is valid.
 
@@ -50,14 +50,14 @@ def next_claim_id(generation: int, known: Sequence[str], nonce: int) -> str:
     return f"{generation:04}.{number:08}.{nonce:016x}"
 
 
-def read_claims(store: ObjectStore) -> list[Claim]:
+def read_claims(store: ObjectStore) -> list[ArchiveClaim]:
     """List an archive's claims, newest first."""
     matches = filter(None, map(_NAME.fullmatch, store.list_objects(DIRECTORY)))
-    claims = [Claim(it[1], it[2], int(it[3], 16), int(it[4])) for it in matches]
+    claims = [ArchiveClaim(it[1], it[2], int(it[3], 16), int(it[4])) for it in matches]
     return sorted(claims, reverse=True)
 
 
-def lineage(claims: Sequence[Claim]) -> Iterator[Claim]:
+def lineage(claims: Sequence[ArchiveClaim]) -> Iterator[ArchiveClaim]:
     """Yield the valid claim and its ancestors, given all claims, newest first."""
     parent = None
     for claim in claims:
@@ -66,7 +66,7 @@ def lineage(claims: Sequence[Claim]) -> Iterator[Claim]:
             yield claim
 
 
-def is_disowned(claim_id: str, claims: Sequence[Claim]) -> bool:
+def is_disowned(claim_id: str, claims: Sequence[ArchiveClaim]) -> bool:
     """Return whether the lineage skips a claim, which voids what its holder wrote."""
     return any(
         claim.parent < claim_id < claim.id

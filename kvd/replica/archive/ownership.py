@@ -22,7 +22,7 @@ from twisted.logger import Logger
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.messages import Entry
 from kvd.replica.archive import claims, timelines
-from kvd.replica.archive.claims import NO_CLAIM, Claim, generation_of
+from kvd.replica.archive.claims import NO_CLAIM, ArchiveClaim, generation_of
 from kvd.replica.archive.source import BackupSource
 from kvd.replica.archive.stores import ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import BackupTimeline, Position
@@ -72,7 +72,7 @@ class _Survey:
     :ivar timeline: a timeline that can be continued. Its last segment has ``entries``.
     """
 
-    head: Claim | None
+    head: ArchiveClaim | None
     generation: int | None = None
     elapsed_ms: int = 0
     last: Position | None = None
@@ -220,7 +220,7 @@ class Tenure:
         await self._add_claim(generation, found.head.id if found.head else NO_CLAIM)
         _log.warn("took over the backup archive as generation {n}", n=generation)
 
-    def _foreign(self, head: Claim) -> NotOwner:
+    def _foreign(self, head: ArchiveClaim) -> NotOwner:
         is_copy = head.cluster_id == self._source.node.cluster_id
         owner = "another history of cluster" if is_copy else "cluster"
         return _not_owner(f"the archive belongs to {owner} {head.cluster_id:x}")
@@ -242,7 +242,7 @@ class Tenure:
         own, cluster_id = self._own_ids, self._source.node.cluster_id
         nonce = self._randbelow(1 << 64)
         claim_id = claims.next_claim_id(generation, [*own, parent, *rivals], nonce)
-        claim = Claim(claim_id, parent, cluster_id, self.elapsed_ms)
+        claim = ArchiveClaim(claim_id, parent, cluster_id, self.elapsed_ms)
         kept = [it for it in own if it == parent or it in own[-PENDING_CLAIMS_MAX:]]
         await self._replicate([*kept, claim_id])
         put = partial(timelines.put_verified, self._store, claims.DIRECTORY, claim.name)

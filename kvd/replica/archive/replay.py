@@ -34,7 +34,7 @@ from kvd.replica.archive.timelines import (
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import IncrementalApply, run_to_completion
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
 _UNWATCHED_NS_MAX: Final = 600 * 10**9
@@ -45,7 +45,7 @@ class ReplayedState:
     """A standalone set of state machines, into which a backup is replayed offline."""
 
     def __init__(self) -> None:
-        auth = Auth()
+        auth = AuthStore()
         self.cluster = ClusterMachine()
         self.v2 = V2(auth=auth)
         self.v3 = V3()

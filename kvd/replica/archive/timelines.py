@@ -224,7 +224,7 @@ def archive_exists(store: ObjectStore) -> bool:
 
 
 def read_timeline(
-    store: ObjectStore, all_claims: Sequence[claims.Claim], name: str
+    store: ObjectStore, all_claims: Sequence[claims.ArchiveClaim], name: str
 ) -> BackupTimeline:
     """List a timeline's objects, and find the chain that leads furthest."""
     names = store.list_objects(name)

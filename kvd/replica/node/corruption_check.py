@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.raft.messages import Role
+from kvd.raft.messages import RaftRole
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.replica.node.context import NodeContext
 from kvd.store.state_machine import ChecksumSteps
@@ -84,7 +84,7 @@ class CorruptionCheck:
         elif self._reports_seen and now > self._last_report_at + REPORT_TIMEOUT_SECONDS:
             self._finish_check()
         due = self._seconds and now >= self._requested_at + self._seconds
-        if due and self._raft.role is Role.LEADER:
+        if due and self._raft.role is RaftRole.LEADER:
             self._requested_at = now
             # Skip the check in a single-member cluster, which has no followers to
             # compare with.

@@ -53,7 +53,7 @@ from kvd.raft.messages import (
     Ready,
     SnapshotMeta,
 )
-from kvd.replica.apply.applier import ApplyResult
+from kvd.replica.apply.applier import EntryResult
 from kvd.replica.apply.request import RequestId, split_request_id_from_change
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import AppliedResult
@@ -179,7 +179,7 @@ class Driver:
         self._apply_until = 0.0
         # The intermediate result of a long-running Raft entry that is only partly
         # applied. It holds the generator that resumes the work in the next iteration.
-        self._unfinished: ApplyResult | None = None
+        self._unfinished: EntryResult | None = None
         # The time spent so far on a Raft entry that takes several iterations to apply.
         self._unfinished_seconds = 0.0
         # The number of entries that took more than _SLOW_APPLY_SECONDS to apply.
@@ -481,7 +481,7 @@ class Driver:
                 and last.index - self._notified_index < FAN_OUT_ENTRIES_MAX
             )
 
-    def _apply_entry(self, entry: Entry) -> ApplyResult | None:
+    def _apply_entry(self, entry: Entry) -> EntryResult | None:
         """
         Apply an entry, or continue a partly applied one.
 
@@ -500,7 +500,7 @@ class Driver:
                     self._unfinished = outcome
                     return None
         except StopIteration as done:
-            return ApplyResult(outcome.request, done.value)
+            return EntryResult(outcome.request, done.value)
 
     def _notify_watchers(self, is_paused: bool = False) -> None:
         """

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.timers import Timers
 from kvd.errors import Unavailable
-from kvd.raft.messages import Role
+from kvd.raft.messages import RaftRole
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import AppliedResult
@@ -84,7 +84,7 @@ class Housekeeping:
         self._next_transfer = 0.0
 
     def _is_leader(self) -> bool:
-        return self._context.raft.role is Role.LEADER
+        return self._context.raft.role is RaftRole.LEADER
 
     def start(self) -> None:
         """Start the periodic tasks, with an immediate check of the free disk space."""

@@ -8,7 +8,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from kvd.raft.messages import Role
+from kvd.raft.messages import RaftRole
 from kvd.raft.quorum import majority
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.raft_traffic import RaftTraffic
@@ -109,7 +109,7 @@ class MembershipTracker:
         if (
             self.is_leaving
             and self._raft.is_config_known_to_quorum
-            and self._raft.role is not Role.LEADER
+            and self._raft.role is not RaftRole.LEADER
         ):
             self._leave_cluster("the change that removes this member was applied")
         self._leaderless_ticks = 0 if self._raft.leader else self._leaderless_ticks + 1

@@ -34,11 +34,11 @@ from kvd.raft.messages import (
     InstallSnapshot,
     Message,
     Propose,
-    Role,
+    RaftRole,
     SnapshotMeta,
 )
 from kvd.replica.apply.request import (
-    Request,
+    EntryRequest,
     RequestId,
     add_request_id_to_change,
     encode_request,
@@ -291,7 +291,7 @@ class Node:
     @property
     def is_leader(self) -> bool:
         """Whether this member believes it is the leader. It may already be deposed."""
-        return self._raft.role is Role.LEADER
+        return self._raft.role is RaftRole.LEADER
 
     @property
     def leader_id(self) -> int:
@@ -399,7 +399,7 @@ class Node:
     def _enqueue_proposal(
         self, request_id: RequestId, machine: str, body: bytes
     ) -> None:
-        request = Request(machine, request_id, self._wall_time_ns(), body)
+        request = EntryRequest(machine, request_id, self._wall_time_ns(), body)
         data = encode_request(request)
         self.proposals.enqueue(request_id, data, now=self._clock.seconds())
         self.driver.wake()
@@ -433,7 +433,8 @@ class Node:
             return False
         now, next_id = self._wall_time_ns(), self.proposals.next_request_id
         batch = [
-            encode_request(Request(machine, next_id(), now, body)) for body in bodies
+            encode_request(EntryRequest(machine, next_id(), now, body))
+            for body in bodies
         ]
         taken: list[bool] = []
         self.driver.run_guarded(lambda: taken.append(self._raft.propose(batch)))

@@ -7,7 +7,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from kvd.raft.messages import NOBODY, Role
+from kvd.raft.messages import NOBODY, RaftRole
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.driver import Driver
 from kvd.replica.node.raft_traffic import RaftTraffic
@@ -111,7 +111,7 @@ class SlowDiskDetector:
         """
         raft = self._raft
         if (
-            raft.role is not Role.LEADER
+            raft.role is not RaftRole.LEADER
             or raft.is_transferring_leadership
             or raft.is_being_removed
         ):

@@ -29,7 +29,7 @@ from kvd.replica.storage.directory_identity import (
     decode_directory_identity,
     encode_directory_identity,
 )
-from kvd.replica.storage.disk import Disk, Lock
+from kvd.replica.storage.disk import Disk, FileLock
 from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.replica.storage.records import FORMAT_VERSION
 
@@ -107,7 +107,7 @@ class DataDir:
         self.quarantine_path = f"{self.member_dir}/quarantine"
         self._forced_path = f"{self.member_dir}/forced"
         self._has_separate_wal_dir = bool(settings.wal_dir)
-        self._locks: list[Lock] = []
+        self._locks: list[FileLock] = []
         self.backup_of: Identity | None = None
 
     @property
@@ -288,7 +288,7 @@ def remove_files(disk: Disk, directory: str, suffixes: tuple[str, ...]) -> None:
             disk.remove(f"{directory}/{name}")
 
 
-def take_lock(disk: Disk, directory: str) -> Lock:
+def take_lock(disk: Disk, directory: str) -> FileLock:
     """
     Lock a directory against use by other kvd processes.
 

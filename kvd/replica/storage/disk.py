@@ -56,7 +56,7 @@ class OpenFile(Protocol):
     def close(self) -> None: ...
 
 
-class Lock(Protocol):
+class FileLock(Protocol):
     def release(self) -> None: ...
 
 
@@ -127,7 +127,7 @@ class Disk(ReadableDisk, Protocol):
 
     def sync_directory(self, path: str) -> None: ...
 
-    def lock(self, path: str) -> Lock:
+    def lock(self, path: str) -> FileLock:
         """
         Take an exclusive file lock. Raises ``BlockingIOError`` if it is already held.
         """
@@ -245,7 +245,7 @@ class _RealFile:
 
 class _RealLock:
     """
-    Implements :class:`Lock` with ``flock``, which is also released on process exit.
+    Implements :class:`FileLock` with ``flock``, which is also released on process exit.
     """
 
     def __init__(self) -> None:
@@ -356,7 +356,7 @@ class RealDisk:
         with _open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
             fsync(descriptor)
 
-    def lock(self, path: str) -> Lock:
+    def lock(self, path: str) -> FileLock:
         lock = _RealLock()
         try:
             # Lock the parent directory as well as the lock file, so that the lock still

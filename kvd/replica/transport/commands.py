@@ -137,7 +137,7 @@ def decode_initial_members(data: bytes) -> dict[int, int]:
     return dict(_INITIAL_MEMBER.iter_unpack(data))
 
 
-class Rpc(amp.Command):
+class PeerRpc(amp.Command):
     """
     The base class of the peer protocol's AMP commands that have a response.
 
@@ -179,7 +179,7 @@ The first request on every peer connection has them.
 """
 
 
-class Hello(Rpc):
+class Hello(PeerRpc):
     """
     The handshake, which must succeed before a connection carries anything else.
 
@@ -218,7 +218,7 @@ class Hello(Rpc):
     ]
 
 
-class MemberListRequest(Rpc):
+class MemberListRequest(PeerRpc):
     """
     Requests the cluster's member list, without a prior Hello handshake.
 
@@ -232,7 +232,7 @@ class MemberListRequest(Rpc):
     response = [(b"version", UInt64()), (b"size", UInt64()), (b"piece", amp.String())]
 
 
-class AutopilotStatusRequest(Rpc):
+class AutopilotStatusRequest(PeerRpc):
     """
     Requests the status of another kvd process, for automatic membership management.
 
@@ -273,7 +273,7 @@ class BytesReceived(amp.Command):
     requiresAnswer = False
 
 
-class GenericRpc(Rpc):
+class GenericRpc(PeerRpc):
     """
     A general-purpose RPC that the receiver serves without a Raft log entry.
 
@@ -286,11 +286,11 @@ class GenericRpc(Rpc):
     response = [(b"body", amp.String())]
 
 
-class Ping(Rpc):
+class Ping(PeerRpc):
     """Checks that the peer is alive. The response is empty."""
 
 
-class SnapshotStart(Rpc):
+class SnapshotStart(PeerRpc):
     """
     Starts a snapshot transfer.
 
@@ -302,13 +302,13 @@ class SnapshotStart(Rpc):
     response = [(b"window", UInt64(optional=True))]
 
 
-class SnapshotChunk(Rpc):
+class SnapshotChunk(PeerRpc):
     """Carries one chunk of a snapshot, which is acknowledged once it is written."""
 
     arguments = [(b"content", amp.String())]
 
 
-class SnapshotEnd(Rpc):
+class SnapshotEnd(PeerRpc):
     """
     Completes a snapshot transfer, and is acknowledged once the file is durable.
 

@@ -50,7 +50,7 @@ from kvd.replica.transport.settings import (
 
 if TYPE_CHECKING:
     from kvd.replica.transport.listener import PeerListener
-    from kvd.replica.transport.snapshot_receiver import SnapshotStream
+    from kvd.replica.transport.snapshot_receiver import IncomingSnapshot
 
 PING_SECONDS_MAX = 60.0
 
@@ -121,7 +121,7 @@ class InboundConnection(MessageConnection):
     ) -> None:
         super().__init__(clock=clock, settings=settings, identity=identity)
         self._listener = listener
-        self._incoming_snapshot: SnapshotStream | None = None
+        self._incoming_snapshot: IncomingSnapshot | None = None
         self._hello_call: IDelayedCall | None = None
         self.member_id = 0
         self.directory_id = self.process_id = 0
@@ -393,7 +393,7 @@ class InboundConnection(MessageConnection):
         )
         return response
 
-    def _current_snapshot_stream(self) -> SnapshotStream:
+    def _current_snapshot_stream(self) -> IncomingSnapshot:
         if self._incoming_snapshot is None:
             raise PeerError(
                 "the peer sent snapshot data before starting a snapshot transfer"

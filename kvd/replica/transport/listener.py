@@ -27,7 +27,7 @@ from kvd.replica.transport.inbound_connection import (
 from kvd.replica.transport.peer import Peer
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
-from kvd.replica.transport.snapshot_receiver import SnapshotReceiver, SnapshotStream
+from kvd.replica.transport.snapshot_receiver import IncomingSnapshot, SnapshotReceiver
 from kvd.store.membership.cluster_info import ClusterInfo, encode_cluster_info
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, DirectoryIds
 
@@ -389,7 +389,7 @@ class PeerListener:
 
     def start_snapshot_transfer(
         self, connection: InboundConnection, message: InstallSnapshot, size: int
-    ) -> SnapshotStream:
+    ) -> IncomingSnapshot:
         """Start receiving a snapshot from a peer."""
         return self._snapshot_receiver.start_transfer(connection, message, size)
 

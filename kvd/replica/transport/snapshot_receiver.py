@@ -26,7 +26,7 @@ from kvd.replica.transport.settings import PeerSettings
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
-class SnapshotStream:
+class IncomingSnapshot:
     """
     Writes one incoming snapshot to disk.
 
@@ -50,7 +50,7 @@ class SnapshotStream:
     size: int
     _ready: Deferred[None]
     _delivered: Callable[[InstallSnapshot], None]
-    _on_no_space: Callable[[SnapshotStream, InsufficientDiskSpace], None]
+    _on_no_space: Callable[[IncomingSnapshot, InsufficientDiskSpace], None]
     _clock: IReactorTime
     _settings: PeerSettings
 
@@ -264,13 +264,13 @@ class SnapshotReceiver:
     _settings: PeerSettings
 
     def __attrs_post_init__(self) -> None:
-        self._current: tuple[InboundConnection, SnapshotStream] | None = None
+        self._current: tuple[InboundConnection, IncomingSnapshot] | None = None
         self._disk_free: Deferred[None] = succeed(None)
         self._logged_no_space = False
 
     def start_transfer(
         self, connection: InboundConnection, message: InstallSnapshot, size: int
-    ) -> SnapshotStream:
+    ) -> IncomingSnapshot:
         """
         Start receiving a snapshot, aborting any transfer in progress.
 
@@ -281,7 +281,7 @@ class SnapshotReceiver:
                 raise PeerError("already receiving a snapshot from a newer leader")
             self._current[0].drop("superseded by a newer snapshot")
             self.abort_transfer(self._current[0], "superseded by a newer snapshot")
-        stream = SnapshotStream(
+        stream = IncomingSnapshot(
             persistence=self._persistence,
             connection=connection,
             message=message,
@@ -311,7 +311,9 @@ class SnapshotReceiver:
             self.abort_transfer(self._current[0], "this member is stopping")
         return completion_of(self._disk_free)
 
-    def _on_no_space(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
+    def _on_no_space(
+        self, stream: IncomingSnapshot, why: InsufficientDiskSpace
+    ) -> None:
         """
         Log that the leader's snapshot does not fit on the disk. Retries are not logged.
         """

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 
 from kvd.base.reactor import Reactor
 from kvd.config import Config
-from kvd.config.values import Members
+from kvd.config.values import InitialCluster
 from kvd.errors import ConfigError
 from kvd.replica.storage.persistence import Storage
 from kvd.server.bootstrap.identity import cluster_token
@@ -112,8 +112,8 @@ class InitialMemberDiscovery:
             clock=self._reactor,
             url=config.discovery_service,
             member_id=self._member_id(),
-            value=Members().format(((config.name, tuple(sorted(urls))),)),
-            parse_members=Members().parse,
+            value=InitialCluster().format(((config.name, tuple(sorted(urls))),)),
+            parse_members=InitialCluster().parse,
             may_be_registered=is_retry,
             before_register=before,
         )
@@ -153,7 +153,7 @@ class InitialMemberDiscovery:
             suffix=config.discovery_srv_name,
             name=config.name,
             advertised=config.initial_advertise_peer_urls,
-            parse_members=Members().parse,
+            parse_members=InitialCluster().parse,
         )
 
 

@@ -19,7 +19,7 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.snapshot import VERSION
 from kvd.store.state_machine import run_to_completion
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
 _CHUNK_BYTES: Final = 1 << 20
@@ -56,7 +56,7 @@ def load_etcd_snapshot(file: BinaryIO, *, skip_checksum: bool) -> ReplayedState:
 
 def _state_from_v3_store(v3: V3) -> ReplayedState:
     """Wrap a v3 store in a complete member state, with empty v2 data and no members."""
-    auth = Auth()
+    auth = AuthStore()
     applier = Applier([auth, V2(auth=auth), v3], _empty_cluster_state())
     applier.applied_index = 1
     # Serialize the state to a kvd snapshot and load it again, which also proves that a

@@ -24,7 +24,7 @@ from kvd.raft.messages import (
 from kvd.replica.apply import revision_bump
 from kvd.replica.apply.request import (
     NO_REQUEST,
-    Request,
+    EntryRequest,
     decode_request,
     encode_request,
     split_request_id_from_change,
@@ -147,7 +147,7 @@ def _voter_to_remove_last(
 
 def revision_bump_requests(
     cluster: ClusterMachine, body: bytes, time_ns: int
-) -> list[Request]:
+) -> list[EntryRequest]:
     """
     Return the Raft requests that bump the revisions of a single-member cluster.
 
@@ -162,20 +162,20 @@ def revision_bump_requests(
             own.member_id, own.name, own.client_urls, own.directory_id, REVISION_BUMP
         )
         requests += [
-            Request(cluster.name, NO_REQUEST, time_ns, publish),
-            Request(
+            EntryRequest(cluster.name, NO_REQUEST, time_ns, publish),
+            EntryRequest(
                 cluster.name,
                 NO_REQUEST,
                 time_ns,
                 encode_feature_level_request(REVISION_BUMP),
             ),
         ]
-    return [*requests, Request(revision_bump.NAME, NO_REQUEST, time_ns, body)]
+    return [*requests, EntryRequest(revision_bump.NAME, NO_REQUEST, time_ns, body)]
 
 
 def build_committed_entries(
     changes: Sequence[ConfigChange],
-    requests: Sequence[Request] = (),
+    requests: Sequence[EntryRequest] = (),
     *,
     last_index: int,
     member_id: int,

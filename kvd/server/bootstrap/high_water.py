@@ -17,7 +17,7 @@ from kvd.errors import ConfigError, RequestError
 from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.request import (
     NO_REQUEST,
-    Request,
+    EntryRequest,
     decode_request,
     encode_request,
 )
@@ -71,7 +71,7 @@ class HighWaterMark:
     def as_entry(self, *, index: int, term: int) -> Entry:
         """Encode the mark as the last log entry of a restored data directory."""
         body = json.dumps(attrs.asdict(self)).encode()
-        request = Request(_ENTRY_NAME, NO_REQUEST, self.time_ns, body)
+        request = EntryRequest(_ENTRY_NAME, NO_REQUEST, self.time_ns, body)
         return Entry(index, term, EntryKind.NORMAL, encode_request(request))
 
     def encode_bump(self, now_ns: int) -> bytes:
@@ -105,7 +105,7 @@ def write_rate(entries: int, span_ns: int) -> int:
     return entries * _SECOND_NS // max(span_ns, _SECOND_NS)
 
 
-def first_request(entries: Iterable[Entry]) -> Request | None:
+def first_request(entries: Iterable[Entry]) -> EntryRequest | None:
     """Return the first valid request among Raft entries, or None."""
     for entry in entries:
         if entry.kind is EntryKind.NORMAL:

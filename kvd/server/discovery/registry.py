@@ -44,7 +44,7 @@ _LOGGED_CHARS_MAX: Final = 200
 
 
 @attrs.frozen
-class Registration:
+class DiscoveryRegistration:
     """One member's registration with the discovery service."""
 
     member_id: str
@@ -61,7 +61,7 @@ class RegistrySnapshot:
     """
 
     index: int
-    entries: tuple[Registration, ...]
+    entries: tuple[DiscoveryRegistration, ...]
 
 
 @attrs.frozen
@@ -129,7 +129,7 @@ class RegistryV2:
         if not isinstance(nodes, list):
             raise bad_endpoint_error(response)
         entries = [
-            Registration(
+            DiscoveryRegistration(
                 _string_field(node, "key").rpartition("/")[2],
                 _string_field(node, "value"),
                 _int_field(node, "createdIndex"),

@@ -42,7 +42,7 @@ from kvd.server.discovery.fetch import DiscoveryHttpClient
 from kvd.server.discovery.registry import (
     REQUEST_SECONDS,
     WATCH_SECONDS,
-    Registration,
+    DiscoveryRegistration,
     RegistrySnapshot,
     bad_endpoint_error,
     check_available,
@@ -97,7 +97,7 @@ class RegistryV3:
         request = pb.RangeRequest(key=first, range_end=self._prefix + b"/members0")
         found = await self._call("kv/range", request, pb.RangeResponse)
         entries = [
-            Registration(
+            DiscoveryRegistration(
                 kv.key.removeprefix(first).decode(errors="replace"),
                 kv.value.decode(errors="replace").strip(),
                 kv.create_revision,

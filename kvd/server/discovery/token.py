@@ -21,7 +21,7 @@ from kvd.server.discovery.failures import (
     DuplicateName,
     InitialMembers,
 )
-from kvd.server.discovery.registry import Registration, RegistrySnapshot
+from kvd.server.discovery.registry import DiscoveryRegistration, RegistrySnapshot
 from kvd.server.discovery.retries import retry_until_reachable
 
 REREAD_DELAY_SECONDS: Final = 1.0
@@ -212,20 +212,24 @@ class TokenDiscovery:
         return ClusterIsFull(members)
 
     def _parse_distinct_members(
-        self, entries: Sequence[Registration]
+        self, entries: Sequence[DiscoveryRegistration]
     ) -> InitialMembers:
         members = self._parse_entries(entries)
         if len(members) != len(entries):
             raise DuplicateName
         return members
 
-    def _parse_entries(self, entries: Sequence[Registration]) -> InitialMembers:
+    def _parse_entries(
+        self, entries: Sequence[DiscoveryRegistration]
+    ) -> InitialMembers:
         try:
             return self._parse_members(",".join(entry.value for entry in entries))
         except ValueError as error:
             raise DiscoveryFailed(f"discovery: invalid URL: {error}") from None
 
-    def _own_registration(self, snapshot: RegistrySnapshot) -> Registration | None:
+    def _own_registration(
+        self, snapshot: RegistrySnapshot
+    ) -> DiscoveryRegistration | None:
         own = (it for it in snapshot.entries if it.member_id == self._member_id)
         return next(own, None)
 

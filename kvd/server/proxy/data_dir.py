@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from kvd.errors import StorageError
 from kvd.replica.storage.data_dir import replace_file, storage_error_from, take_lock
-from kvd.replica.storage.disk import Disk, Lock
+from kvd.replica.storage.disk import Disk, FileLock
 from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.server.proxy.documents import BYTES_MAX, decode_peer_urls, encode_peer_urls
 
@@ -28,7 +28,7 @@ class ProxyDataDir:
         self._data_dir = data_dir
         self._proxy_dir = f"{data_dir}/proxy"
         self._path = f"{self._proxy_dir}/cluster"
-        self._lock: Lock | None = None
+        self._lock: FileLock | None = None
 
     def open(self) -> tuple[str, ...]:
         """

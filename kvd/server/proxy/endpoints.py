@@ -27,7 +27,7 @@ _FAST_RETRY_SECONDS: Final = 1.0
 
 
 @attrs.define(kw_only=True, eq=False)
-class Endpoints:
+class Upstreams:
     """
     The members' client URLs, in the order in which the proxy tries them.
 
@@ -105,7 +105,7 @@ class EndpointRefresher:
     _log = Logger()
 
     _clock: IReactorTime
-    _endpoints: Endpoints
+    _endpoints: Upstreams
     _fetch_members: Callable[[tuple[str, ...]], Awaitable[MemberUrls]]
     _save_peer_urls: Callable[[tuple[str, ...]], Awaitable[None]]
     _interval_seconds: float

@@ -19,7 +19,7 @@ from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Request, Response
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.server.proxy.client import SAFE_METHODS, UpstreamClient, UpstreamRequest
-from kvd.server.proxy.endpoints import Endpoints
+from kvd.server.proxy.endpoints import Upstreams
 from kvd.server.proxy.header_fields import request_fields
 from kvd.server.proxy.relay import relay_response
 
@@ -94,7 +94,7 @@ class Forwarder:
         lock request may wait indefinitely.
     """
 
-    endpoints: Endpoints
+    endpoints: Upstreams
     _upstream: UpstreamClient
     bodies: SharedLimit
     counts: ForwardingStats

@@ -30,7 +30,7 @@ from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.replica.transport.connector import Connect
 from kvd.server.proxy.client import UpstreamClient, enable_keepalive
 from kvd.server.proxy.data_dir import ProxyDataDir
-from kvd.server.proxy.endpoints import EndpointRefresher, Endpoints
+from kvd.server.proxy.endpoints import EndpointRefresher, Upstreams
 from kvd.server.proxy.forwarder import Forwarder, ForwardingStats
 from kvd.server.proxy.member_query import MemberQuery
 from kvd.server.proxy.metrics import ProxyCollector
@@ -96,7 +96,7 @@ class ProxyService(PortService):
         # Use a second HTTP client to fetch the member list from etcd's peer ports,
         # because they need the peer certificates.
         self._peers = self._make_client(self._tls.connect)
-        self._endpoints = Endpoints(
+        self._endpoints = Upstreams(
             clock=reactor,
             shuffle=SystemRandom().shuffle,
             failure_wait_seconds=config.proxy_failure_wait / 1000,

@@ -52,7 +52,7 @@ The dict is copied before each change, so readers can keep a reference.
 """
 
 
-class Principal(ValueClass):
+class V3Identity(ValueClass):
     """An authenticated user name, and the auth revision at which it was verified."""
 
     __slots__ = ("user", "revision")
@@ -181,7 +181,7 @@ class Accounts:
 
     def check_permission(
         self,
-        principal: Principal | None,
+        principal: V3Identity | None,
         request: pb.Message,
         leases: Mapping[int, Lease],
     ) -> Rejection | None:
@@ -236,7 +236,7 @@ class Accounts:
         user = self.users.get(name) if self.enabled else None
         return None if user is None else LeaseOwner(user.name, user.created)
 
-    def is_credential_valid(self, principal: Principal) -> bool:
+    def is_credential_valid(self, principal: V3Identity) -> bool:
         """
         True if an authenticated user still exists, and its credential is still valid.
 
@@ -245,7 +245,7 @@ class Accounts:
         user = self.users.get(principal.user)
         return user is not None and principal.revision >= max(user.since, self.since)
 
-    def is_user_recreated(self, principal: Principal) -> bool:
+    def is_user_recreated(self, principal: V3Identity) -> bool:
         """
         True if the user was deleted and recreated after the credential was verified.
         """

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvd.errors import StorageError, WatchersFailed
 from kvd.store.mvcc import checksums, rpc_errors, snapshot
-from kvd.store.mvcc.accounts import Accounts, Principal
+from kvd.store.mvcc.accounts import Accounts, V3Identity
 from kvd.store.mvcc.backend_items import Item, key_bucket_items
 from kvd.store.mvcc.change_log import (
     OBSERVED_CHANGES_MAX,
@@ -196,7 +196,7 @@ class V3:
         self._lease_sum = 0
         self._alarms: dict[tuple[int, int], None] = {}
         self.accounts = Accounts()
-        self.token_issued: Callable[[str, Principal, int], object] | None = None
+        self.token_issued: Callable[[str, V3Identity, int], object] | None = None
         self.lease_expired: Callable[[int, int, int], object] | None = None
         self._live = WatcherGroup(FIRST_REVISION + 1, matches_max=matches_max)
         self._delivery_callbacks: list[Callable[[], None]] = []
@@ -506,11 +506,11 @@ class V3:
         by = request.requester
         if by.is_member:
             return None
-        principal = Principal(by.user, by.revision) if by.user else None
+        principal = V3Identity(by.user, by.revision) if by.user else None
         return self.check_permission(principal, operation)
 
     def check_permission(
-        self, principal: Principal | None, request: Message
+        self, principal: V3Identity | None, request: Message
     ) -> Rejection | None:
         """
         Return the error that denies a user's request, or None if it is allowed.
@@ -520,7 +520,7 @@ class V3:
         return self.accounts.check_permission(principal, request, self.leases)
 
     def check_lease_list_permission(
-        self, principal: Principal
+        self, principal: V3Identity
     ) -> Generator[None, None, None]:
         """
         Check that a user may read the keys of all leases, yielding between batches.
@@ -542,7 +542,7 @@ class V3:
             return rpc_errors.AUTH_NOT_ENABLED
         token = f"{request.secret}.{index}"
         if self.token_issued is not None:
-            principal = Principal(request.user, self.accounts.revision)
+            principal = V3Identity(request.user, self.accounts.revision)
             self.token_issued(token, principal, time_ns)
         return ApplyResult(self._store.revision, token)
 

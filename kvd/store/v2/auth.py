@@ -35,7 +35,7 @@ from kvd.store.v2.auth_codec import (
     encode_account,
     encode_auth,
 )
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 from kvd.store.v2.text import encode_text
 
 _VERSION = 1
@@ -72,7 +72,7 @@ class AccessDecision(NamedTuple):
     missing: int
 
 
-class Auth(V2WriteSourceBase):
+class AuthStore(V2WriteSourceBase):
     """
     The state machine for v2 users and roles.
 
@@ -127,7 +127,7 @@ class Auth(V2WriteSourceBase):
         return _non_hidden_names((*self._roles, ROOT))
 
     def check_access(
-        self, principal: Principal, path: str, *, write: bool, recursive: bool
+        self, principal: V2Identity, path: str, *, write: bool, recursive: bool
     ) -> AccessDecision:
         """
         Check whether a client may access a key, assuming authentication is enabled.
@@ -159,7 +159,7 @@ class Auth(V2WriteSourceBase):
                 return AccessDecision(True, found, missing)
         return AccessDecision(False, found, missing)
 
-    def is_root(self, principal: Principal) -> bool:
+    def is_root(self, principal: V2Identity) -> bool:
         """True if the user has the root role, or if authentication is disabled."""
         if not self.enabled:
             return True

@@ -12,7 +12,7 @@ import attrs
 
 from kvd.errors import ErrorCode, RequestError, StorageError
 from kvd.store.v2.accounts import PutRole, PutUser, Role, User
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 from kvd.store.v2.permissions import NOTHING, OptionalStrings, Permissions
 
 _CHUNK_BYTES = 32 << 10
@@ -45,7 +45,7 @@ class AuthRequest(NamedTuple):
     :ivar by: the authenticated client, which must be root if authentication is enabled.
     """
 
-    by: Principal
+    by: V2Identity
     change: Change
 
 
@@ -98,7 +98,9 @@ def decode_auth_request(body: bytes) -> AuthRequest:
         document = json.loads(body)
         match document:
             case {"by": [str(user), int(index)], "op": str(op)} if index >= 0:
-                return AuthRequest(Principal(user, index), _decode_change(op, document))
+                return AuthRequest(
+                    V2Identity(user, index), _decode_change(op, document)
+                )
     except (ValueError, RecursionError):
         pass
     raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a v2 auth request")

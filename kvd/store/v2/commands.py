@@ -53,7 +53,7 @@ _OPS: Final = {int(op): op for op in Op}
 _IMPORT: Final = int(Op.IMPORT)
 
 
-class Principal(NamedTuple):
+class V2Identity(NamedTuple):
     """
     The client that sent a v2 request, as authenticated by the receiving member.
 
@@ -108,7 +108,7 @@ class Command(ValueClass):
         prev_index: int = 0,
         recursive: bool = False,
         limit: int = 0,
-        by: Principal | None = None,
+        by: V2Identity | None = None,
         slash: bool = False,
     ) -> None:
         self.op: Final = op
@@ -253,7 +253,7 @@ def _decode_authenticated_command(body: bytes) -> Command:
     if slash > 1 or inner[:1] == b"\2":
         raise _undecodable_command_error("unknown version or trailing-slash flag")
     user = body[_AUTH_HEADER.size : at].decode("utf-8", "surrogateescape")
-    return decode_command(inner)._replace(by=Principal(user, index), slash=slash == 1)
+    return decode_command(inner)._replace(by=V2Identity(user, index), slash=slash == 1)
 
 
 def _decode_expiration(op: Op, instant: int) -> int | None:

@@ -14,11 +14,11 @@ from kvd.store.state_machine import (
     SnapshotSection,
 )
 from kvd.store.v2 import checksum, mutations, snapshot
-from kvd.store.v2.auth import INSUFFICIENT, Auth
+from kvd.store.v2.auth import INSUFFICIENT, AuthStore
 from kvd.store.v2.commands import (
     Command,
     Op,
-    Principal,
+    V2Identity,
     decode_command,
     encode_command,
     is_import,
@@ -40,7 +40,7 @@ SYNCS_MAX = 8
 FREED_AT_PUBLISH = 1000
 UNAUTHORIZED = 110
 _IMPORT_LEVEL = 5
-_UNCHECKED = Principal()
+_UNCHECKED = V2Identity()
 # Maps the action of an emulated write to its counter in /v2/stats/store. etcd stores
 # member and auth data in its v2 store, so those changes show in the statistics.
 _COUNTERS = {"create": "creates", "update": "updates", "delete": "deletes"}
@@ -72,9 +72,9 @@ class V2:
     required = True
     since_feature_level = 1
 
-    def __init__(self, history_max: int = 1000, auth: Auth | None = None) -> None:
+    def __init__(self, history_max: int = 1000, auth: AuthStore | None = None) -> None:
         self._store = Store(history_max)
-        self._auth = Auth() if auth is None else auth
+        self._auth = AuthStore() if auth is None else auth
 
     @property
     def index(self) -> int:

@@ -15,7 +15,7 @@ from kvd.frontend.client_port import ClientPort
 from kvd.frontend.v2.key_responses import error_response
 from kvd.net.http.exchange import (
     AnyResponse,
-    Client,
+    ClientIdentity,
     Handler,
     PendingResponse,
     Request,
@@ -27,7 +27,7 @@ from kvd.testing.memory.fault_plan import FaultKind, FaultPlan
 from kvd.testing.pipes import Pipe
 
 
-class _ClientWithConnection(Client):
+class _ClientWithConnection(ClientIdentity):
     """
     An HTTP client's identity together with its connection, so that a fault can drop it.
 
@@ -36,7 +36,7 @@ class _ClientWithConnection(Client):
 
     __slots__ = ("start_seconds", "pipe")
 
-    def __init__(self, client: Client, pipe: Pipe) -> None:
+    def __init__(self, client: ClientIdentity, pipe: Pipe) -> None:
         super().__init__(client.address, client.names)
         self.pipe = pipe
         self.start_seconds = 0.0
@@ -76,7 +76,11 @@ class MemorySite(ClientPort):
         self._name = self.member.config.name
         self._plan = plan
 
-    def add_certificate_names(self, client: Client, transport: Any) -> Client:  # noqa: ANN401 -- always a Pipe
+    def add_certificate_names(
+        self,
+        client: ClientIdentity,
+        transport: Any,  # noqa: ANN401 -- always a Pipe
+    ) -> ClientIdentity:
         return _ClientWithConnection(
             super().add_certificate_names(client, transport), transport
         )

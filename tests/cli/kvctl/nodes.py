@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from kvd.cli.kvctl.node import Node
+from kvd.cli.kvctl.node import V2Node
 
 TIME = "2030-01-01T00:00:00Z"
 
 
 def leaf(key, value="v", *, ttl=None):
-    return Node(key, False, value, None, 1, 1, "" if ttl is None else TIME, ttl or 0)
+    return V2Node(key, False, value, None, 1, 1, "" if ttl is None else TIME, ttl or 0)
 
 
 def directory(key, *nodes, ttl=None):
-    return Node(key, True, "", nodes, 1, 1, "" if ttl is None else TIME, ttl or 0)
+    return V2Node(key, True, "", nodes, 1, 1, "" if ttl is None else TIME, ttl or 0)
 
 
 def root(*nodes):

@@ -14,7 +14,7 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     NoEndpoints,
 )
-from kvd.cli.kvctl.transport import EndpointResponse, Request
+from kvd.cli.kvctl.transport import ClientRequest, EndpointResponse
 from kvd.net.client_core import Verdict, parse_endpoint
 from tests.cli.kvctl.fake_transport import make_context, run_command
 
@@ -74,28 +74,28 @@ def members(*urls):
 
 def test_request_fails_over_to_next_endpoint(transport):
     transport.responses = {A: connection_error(A), B: 503}
-    assert cluster(transport, A, B, C).send(Request("GET", "/x")).endpoint == C
+    assert cluster(transport, A, B, C).send(ClientRequest("GET", "/x")).endpoint == C
     assert transport.sent == [A, B, C]
 
 
 def test_last_working_endpoint_is_tried_first(transport):
     transport.responses = {A: connection_error(A)}
     client = cluster(transport, A, B, C)
-    client.send(Request("GET", "/x"))
-    client.send(Request("GET", "/x"))
+    client.send(ClientRequest("GET", "/x"))
+    client.send(ClientRequest("GET", "/x"))
     assert transport.sent == [A, B, B]
 
 
 def test_status_below_500_does_not_cause_failover(transport):
     transport.responses = {A: 404}
     for path in ("/x", "/v2/import"):
-        assert cluster(transport, A, B).send(Request("GET", path)).status == 404
+        assert cluster(transport, A, B).send(ClientRequest("GET", path)).status == 404
 
 
 def test_error_lists_every_failed_endpoint(transport):
     transport.responses = {A: connection_error(A), B: 502, C: 500}
     with pytest.raises(AllEndpointsFailed) as caught:
-        cluster(transport, A, B, C).send(Request("GET", "/x"))
+        cluster(transport, A, B, C).send(ClientRequest("GET", "/x"))
     assert caught.value.detail == (
         f"error #0: {A}: dial {A}\n"
         f"error #1: client: etcd member {B} returns server error [Bad Gateway]\n"
@@ -109,20 +109,23 @@ def test_non_idempotent_request_is_not_retried_on_next_endpoint(transport):
     transport.responses = {A: connection_error(A)}
     client = cluster(transport, A, B)
     with pytest.raises(EndpointFailed, match=f"^dial {A}$"):
-        client.send(Request("PUT", "/x"), once=True)
+        client.send(ClientRequest("PUT", "/x"), once=True)
     assert transport.sent == [A]
     # The next request starts with the next endpoint.
-    assert client.send(Request("PUT", "/x"), once=True).endpoint == B
+    assert client.send(ClientRequest("PUT", "/x"), once=True).endpoint == B
 
 
 def test_non_idempotent_request_fails_over_if_it_was_never_sent(transport):
     transport.responses = {A: EndpointFailed(A, "refused", verdict=Verdict.NOT_APPLIED)}
-    assert cluster(transport, A, B).send(Request("PUT", "/x"), once=True).endpoint == B
+    assert (
+        cluster(transport, A, B).send(ClientRequest("PUT", "/x"), once=True).endpoint
+        == B
+    )
     transport.responses[B] = EndpointFailed(
         B, "refused, too", verdict=Verdict.NOT_APPLIED
     )
     with pytest.raises(EndpointFailed, match="refused, too"):
-        cluster(transport, A, B).send(Request("PUT", "/x"), once=True)
+        cluster(transport, A, B).send(ClientRequest("PUT", "/x"), once=True)
 
 
 def test_v3_error_message_is_passed_through(transport):
@@ -130,13 +133,13 @@ def test_v3_error_message_is_passed_through(transport):
         A: (503, {"message": "etcdserver: request timed out", "code": 14})
     }
     with pytest.raises(AllEndpointsFailed, match="etcdserver: request timed out"):
-        cluster(transport, A).send(Request("POST", "/v3/kv/range"))
+        cluster(transport, A).send(ClientRequest("POST", "/v3/kv/range"))
 
 
 def test_failover_to_the_next_endpoint_stops_when_the_deadline_has_passed(transport):
     transport.responses = {A: DeadlineExceeded()}
     with pytest.raises(DeadlineExceeded):
-        cluster(transport, A, B).send(Request("GET", "/x"))
+        cluster(transport, A, B).send(ClientRequest("GET", "/x"))
     assert transport.sent == [A]
 
 
@@ -144,16 +147,16 @@ def test_command_timeout_applies_except_to_long_polls_and_explicit_deadlines(
     transport,
 ):
     client = cluster(transport, A)
-    client.send(Request("GET", "/x"))
-    client.send(Request("GET", "/x", long_poll=True))
-    client.send(Request("GET", "/x"), deadline=102.0)
+    client.send(ClientRequest("GET", "/x"))
+    client.send(ClientRequest("GET", "/x", long_poll=True))
+    client.send(ClientRequest("GET", "/x"), deadline=102.0)
     assert client.deadline() == 100.0 + TOTAL_SECONDS
     assert transport.deadlines == [100.0 + TOTAL_SECONDS, None, 102.0]
 
 
 def test_a_command_without_endpoints_fails(transport):
     with pytest.raises(NoEndpoints):
-        cluster(transport).send(Request("GET", "/x"))
+        cluster(transport).send(ClientRequest("GET", "/x"))
 
 
 def test_endpoint_sync_replaces_endpoints_with_the_members_client_urls(transport):
@@ -170,7 +173,7 @@ def test_syncing_an_unchanged_endpoint_list_keeps_the_last_working_endpoint_firs
     client = cluster(transport, A, B)
     client.sync()
     assert client.endpoints == (A, B)
-    client.send(Request("GET", "/x"))
+    client.send(ClientRequest("GET", "/x"))
     assert transport.sent == [A, B, B]
 
 
@@ -254,7 +257,7 @@ def cluster_with_pauses(transport, pauses, *urls):
 def test_write_to_an_overloaded_member_backs_off_and_then_fails_over(transport):
     transport.responses[A], pauses = OVERLOADED, []
     sender = cluster_with_pauses(transport, pauses, A, B)
-    assert sender.send(Request("POST", "/v3/kv/put"), once=True).endpoint == B
+    assert sender.send(ClientRequest("POST", "/v3/kv/put"), once=True).endpoint == B
     assert len(pauses) > 2
     assert pauses == sorted(pauses)
     assert sum(pauses) < TOTAL_SECONDS / 2
@@ -263,7 +266,7 @@ def test_write_to_an_overloaded_member_backs_off_and_then_fails_over(transport):
 def test_lasting_overload_is_reported_before_the_deadline(transport):
     transport.responses[A], pauses = OVERLOADED, []
     with pytest.raises(AllEndpointsFailed, match="too many requests"):
-        cluster_with_pauses(transport, pauses, A).send(Request("GET", "/"))
+        cluster_with_pauses(transport, pauses, A).send(ClientRequest("GET", "/"))
     assert sum(pauses) < TOTAL_SECONDS
 
 
@@ -276,7 +279,9 @@ def test_lasting_overload_is_reported_before_the_deadline(transport):
 )
 def test_permanent_error_is_not_retried(transport, response):
     transport.responses[A] = response
-    assert cluster(transport, A, B).send(Request("GET", "/")).status == response[0]
+    assert (
+        cluster(transport, A, B).send(ClientRequest("GET", "/")).status == response[0]
+    )
     assert transport.sent == [A]
 
 

@@ -9,7 +9,7 @@ import pytest
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.errors import EndpointFailed, format_failure_hints
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.transport import EndpointResponse, HttpTransport
+from kvd.cli.kvctl.transport import BlockingTransport, EndpointResponse
 
 
 class Terminal(io.StringIO):
@@ -26,7 +26,7 @@ def run_with_stderr(*words, err):
 @pytest.fixture
 def nothing_is_served(monkeypatch):
     not_found = EndpointResponse("http://m1", 404, {}, b"404 page not found\n")
-    monkeypatch.setattr(HttpTransport, "send", lambda *_: not_found)
+    monkeypatch.setattr(BlockingTransport, "send", lambda *_: not_found)
 
 
 UNREACHABLE = ("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2", "get", "/a")

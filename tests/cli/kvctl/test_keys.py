@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.cli.kvctl.errors import AllEndpointsFailed, EndpointFailed
-from kvd.cli.kvctl.node import KeysResponse, Node, response_json
+from kvd.cli.kvctl.node import KeysResponse, V2Node, response_json
 from kvd.cli.kvctl.watch_commands import run_on_each_change
 from tests.cli.kvctl.fake_transport import URL, make_context, run, run_command
 
@@ -178,7 +178,7 @@ def test_watch_fails_if_its_start_index_is_no_longer_in_the_event_history():
 )
 def test_json_output_uses_the_same_escapes_as_the_go_json_encoder(text, shown):
     response = KeysResponse(
-        "get", Node("/a", is_dir=False, value=text, nodes=None), None, 0
+        "get", V2Node("/a", is_dir=False, value=text, nodes=None), None, 0
     )
     assert f'"value":{shown},' in response_json(response)
 

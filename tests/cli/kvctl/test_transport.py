@@ -6,8 +6,8 @@ import pytest
 
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
 from kvd.cli.kvctl.transport import (
-    HttpTransport,
-    Request,
+    BlockingTransport,
+    ClientRequest,
     TransportSettings,
     curl_command,
 )
@@ -17,7 +17,7 @@ from tests.conformance.misbehaving import EVENT, misbehaving_server
 
 def make_transport(body_bytes_max=100, **options):
     settings = TransportSettings(20.0, dial_seconds=20.0, body_bytes_max=body_bytes_max)
-    return HttpTransport(settings, **options)
+    return BlockingTransport(settings, **options)
 
 
 def test_request_past_its_deadline_is_not_sent_but_appears_in_debug_output():
@@ -25,7 +25,7 @@ def test_request_past_its_deadline_is_not_sent_but_appears_in_debug_output():
     transport = make_transport(debug_log=logged.append, clock=lambda: 10.0)
     with pytest.raises(DeadlineExceeded):
         transport.send(
-            parse_endpoint("http://m1:1"), Request("GET", "/v2/keys/a"), 10.0
+            parse_endpoint("http://m1:1"), ClientRequest("GET", "/v2/keys/a"), 10.0
         )
     assert logged == ["cURL Command: curl -X GET http://m1:1/v2/keys/a"]
 
@@ -40,19 +40,19 @@ def test_request_past_its_deadline_is_not_sent_but_appears_in_debug_output():
     ],
 )
 def test_debug_output_shows_the_request_as_a_curl_command(body, shown):
-    request = Request("PUT", "/v2/keys/a", body)
+    request = ClientRequest("PUT", "/v2/keys/a", body)
     line = f"cURL Command: curl -X PUT http://m1:1/v2/keys/a{shown}"
     assert curl_command(parse_endpoint("http://m1:1/"), request) == line
 
 
 def test_debug_output_omits_login_password():
-    request = Request("POST", "/v3/auth/authenticate", b'{"password":"sesame"}')
+    request = ClientRequest("POST", "/v3/auth/authenticate", b'{"password":"sesame"}')
     assert "sesame" not in curl_command(parse_endpoint("http://m1:1"), request)
 
 
 def stream_lines(how, **settings):
     with misbehaving_server() as url:
-        request = Request("GET", f"/{how}", streamed=True)
+        request = ClientRequest("GET", f"/{how}", streamed=True)
         yield from (
             make_transport(**settings).send(parse_endpoint(url), request, None).lines
         )
@@ -76,5 +76,5 @@ def test_redirect_is_reported_and_not_followed():
         misbehaving_server() as url,
         pytest.raises(EndpointFailed, match="localhost/whoami"),
     ):
-        transport.send(parse_endpoint(url), Request("GET", "/there"), None)
+        transport.send(parse_endpoint(url), ClientRequest("GET", "/there"), None)
     transport.close()

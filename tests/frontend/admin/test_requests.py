@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
-from kvd.raft.messages import Configuration, Role
+from kvd.raft.messages import Configuration, RaftRole
 from tests.frontend.v2.accounts import enable_auth, request_as
 
 LOG = "/config/local/log"
@@ -293,9 +293,9 @@ def test_debug_vars_is_a_json_object_with_one_variable_per_line(port):
 @pytest.mark.parametrize(
     ("role", "shown"),
     [
-        (Role.FOLLOWER, "StateFollower"),
-        (Role.PRE_CANDIDATE, "StatePreCandidate"),
-        (Role.CANDIDATE, "StateCandidate"),
+        (RaftRole.FOLLOWER, "StateFollower"),
+        (RaftRole.PRE_CANDIDATE, "StatePreCandidate"),
+        (RaftRole.CANDIDATE, "StateCandidate"),
     ],
 )
 def test_debug_vars_shows_the_raft_state_of_a_non_leader(port, role, shown):

@@ -19,7 +19,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, FRAME_BYTES_MAX, WINDOW_BYTES
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from tests.client_port import Client, parse_responses
 from tests.frontend.grpc.calls import framed
 from tests.net.http2.wire import block
@@ -105,7 +105,7 @@ class Member:
             "UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root")
         )
         self.call("AuthEnable", pb.AuthEnableRequest())
-        root = Principal("root", self.v3.accounts.revision)
+        root = V3Identity("root", self.v3.accounts.revision)
         token = Deferred.fromCoroutine(self.components.v3_api.tokens.issue(root))
         self.settle()
         return token.result

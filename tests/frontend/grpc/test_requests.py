@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvd.frontend.grpc.requests import (
     FIELDS_MAX,
-    RequestParser,
+    MessageParser,
     build_message_schema,
     exceeds_field_limit,
 )
@@ -40,19 +40,19 @@ FILTERS = pb.WatchCreateRequest(filters=[0] * SIZE)
 def test_request_with_too_many_fields_is_rejected_before_parsing(method, body):
     # Most of these would take 10 to 200 ms to parse.
     with pytest.raises(RequestRejected):
-        RequestParser(method).parse(body)
+        MessageParser(method).parse(body)
 
 
 def test_huge_transaction_fails_with_too_many_ops():
     with pytest.raises(RequestRejected) as rejected:
-        RequestParser(TXN).parse(b"\x12\0" * (FIELDS_MAX + 1))
+        MessageParser(TXN).parse(b"\x12\0" * (FIELDS_MAX + 1))
     assert rejected.value.rejection is TOO_MANY_OPS
 
 
 def test_large_requests_are_parsed():
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"a", value=b"x" * 10_000))
     txn = pb.TxnRequest(success=[put] * 128, failure=[put] * 70)
-    assert RequestParser(TXN).parse(txn.SerializeToString()) == txn
+    assert MessageParser(TXN).parse(txn.SerializeToString()) == txn
 
 
 TREES = st.recursive(

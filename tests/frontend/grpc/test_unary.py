@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.frontend.v3.calls import ChunkedMessage, PendingResponse, Rpc
+from kvd.frontend.v3.calls import ChunkedMessage, PendingRpc, Rpc
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.header_decoder import HeaderDecoder
 from kvd.store.mvcc import messages as pb
@@ -127,7 +127,7 @@ def test_asynchronous_error_is_sent_as_grpc_status(client, port):
 def test_pending_response_ends_on_result_error_stream_reset_or_deadline(
     client, port, end
 ):
-    pending = port.put_result = PendingResponse()
+    pending = port.put_result = PendingRpc()
     response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
     responded, failed = pending.listener
     if end == "response":
@@ -291,7 +291,7 @@ def test_service_exception_returns_status_internal(client, port, logged_failures
 def test_error_while_sending_a_response_is_logged_instead_of_propagated(
     client, port, logged_failures, monkeypatch
 ):
-    pending = port.put_result = PendingResponse()
+    pending = port.put_result = PendingRpc()
     client.call(PUT, b"")
     for name in ("send_response", "reset"):
         monkeypatch.setattr(FrameSender, name, lambda *_: 1 / 0)

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from kvd.base.histogram import Histogram, Peak
 from kvd.frontend.ui.metric_rings import SampledMetric, SampleWindow
 from kvd.frontend.ui.metric_sampler import MetricSampler
-from kvd.raft.messages import Configuration, Role
+from kvd.raft.messages import Configuration, RaftRole
 
 NOON = 1_766_188_800
 
@@ -24,7 +24,7 @@ class FakeSampledMember:
         self.written, self.sync, self.lag = 0, Peak(), Peak()
         self.lags = {2: 0, 3: 0}
         self.connected = frozenset({2, 3})
-        self.role, self.leader = Role.LEADER, 1
+        self.role, self.leader = RaftRole.LEADER, 1
         self.disk_space = SimpleNamespace(free_bytes=9)
         self.snapshots = SimpleNamespace(newest=None, newest_bytes=14)
         self.learners = frozenset({3})
@@ -60,7 +60,7 @@ class FakeSampledMember:
         ]
         return SimpleNamespace(
             leader=self.leader,
-            is_leader=self.role is Role.LEADER,
+            is_leader=self.role is RaftRole.LEADER,
             connected=self.connected,
             out_of_space=False,
             raft=SimpleNamespace(
@@ -192,7 +192,7 @@ def test_each_snapshot_is_recorded_once(sampled):
 def test_leader_change_is_recorded_immediately(sampled):
     sampled.run()
     sampled.clock.advance(0.4)
-    sampled.role, sampled.leader = Role.FOLLOWER, 2
+    sampled.role, sampled.leader = RaftRole.FOLLOWER, 2
     sampled.callbacks[0](2)
     (span,) = (
         item

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvd.frontend.ui.events import ChangeFilter
 from kvd.frontend.ui.viewer import WHOLE_TREE, ReadableTree, is_visible
 from kvd.frontend.v2.audit import Audit
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
@@ -268,7 +268,7 @@ def test_only_root_sees_which_client_made_a_change(users):
 
     assert reported(**as_user("cat")) == "ann from ::1"
     assert reported(**as_user("bob")) is None
-    root = Principal("root", users.v3.accounts.revision).encode_requester_field()
+    root = V3Identity("root", users.v3.accounts.revision).encode_requester_field()
     off = Request(auth_disable=AuthDisableRequest()).SerializeToString() + root
     users.v3.apply(index=1, time_ns=NOW_NS, body=off)
     assert reported() == "ann from ::1"
@@ -276,7 +276,7 @@ def test_only_root_sees_which_client_made_a_change(users):
 
 def test_anonymous_event_stream_closes_when_v3_authentication_is_enabled(users):
     def do(**request):
-        root = Principal("root", users.v3.accounts.revision).encode_requester_field()
+        root = V3Identity("root", users.v3.accounts.revision).encode_requester_field()
         body = Request(**request).SerializeToString() + root
         assert isinstance(
             users.v3.apply(index=1, time_ns=NOW_NS, body=body), ApplyResult

@@ -14,7 +14,7 @@ from kvd.store.v2.auth_codec import (
     SetAuthEnabled,
     encode_auth_request,
 )
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 from kvd.store.v2.permissions import Permissions
 
 
@@ -27,7 +27,7 @@ HASH = hashed("pw")
 
 def apply_auth_change(port, what: Change) -> object:
     """Apply an auth change as root, directly to the state machine."""
-    by = Principal("root", port.auth.index)
+    by = V2Identity("root", port.auth.index)
     body = encode_auth_request(AuthRequest(by, what))
     return port.auth.apply(index=1, time_ns=0, body=body)
 

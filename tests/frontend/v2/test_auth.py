@@ -18,7 +18,7 @@ from kvd.store.v2.auth_codec import (
     SetAuthEnabled,
     decode_auth_request,
 )
-from kvd.store.v2.commands import Principal, decode_command
+from kvd.store.v2.commands import V2Identity, decode_command
 from kvd.store.v2.permissions import Permissions
 from tests.frontend.v2.accounts import (
     HASH,
@@ -338,7 +338,7 @@ def test_proposed_write_carries_the_user_the_auth_index_and_the_request_path(por
     port.threads.iterate()
     ((*_, body),) = port.member.proposals
     command = decode_command(body)
-    assert command.by == Principal("ann", port.auth.index)
+    assert command.by == V2Identity("ann", port.auth.index)
     assert command.requested_path == "/a/d/"
     port.settle()
     apply_auth_change(port, SetAuthEnabled(False))
@@ -405,7 +405,7 @@ def test_only_root_may_change_members_but_all_users_may_list_them(port):
 
 
 def test_certificate_identifies_the_user_without_authorization_header(port):
-    """The names come from TLS, by :class:`kvd.net.http.exchange.Client`."""
+    """The names come from TLS, by :class:`kvd.net.http.exchange.ClientIdentity`."""
     enable_auth(port)
 
     def status(names: tuple[str, ...], field: str = "") -> int:

@@ -8,7 +8,7 @@ import pytest
 
 from kvd.config import Config
 from kvd.frontend.v3.gateway import PREFIXES
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.store.mvcc import messages as pb
 from tests.frontend.grpc.calls import PUT, RANGE, GrpcPort, grpc_status
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
@@ -112,7 +112,7 @@ class TestWithAuthentication:
 
     def test_certificate_does_not_authorize_a_cross_origin_write(self, port):
         enable_auth(port)
-        port.site.add_certificate_names = lambda client, _: Client(
+        port.site.add_certificate_names = lambda client, _: ClientIdentity(
             client.address, ("root",)
         )
         assert port.request("PUT", "/v2/keys/a", "value=1").status == 201

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.store.mvcc.accounts import User
 from tests.client_port import Port
 from tests.frontend.v2.accounts import HASH, basic_auth_header, enable_auth, request_as
@@ -76,8 +76,8 @@ def test_v3_root_can_enable_v2_auth_and_then_loses_v2_access(v3_auth_port):
 
 def test_v3_root_can_authenticate_by_certificate(v3_auth_port):
     for name, status in (("ann", 401), ("root", 201)):
-        v3_auth_port.site.add_certificate_names = lambda client, _, name=name: Client(
-            client.address, (name,)
+        v3_auth_port.site.add_certificate_names = lambda client, _, name=name: (
+            ClientIdentity(client.address, (name,))
         )
         assert request_as(v3_auth_port, "PUT", "/v2/keys/a?value=1").status == status
 

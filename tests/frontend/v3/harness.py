@@ -10,7 +10,7 @@ from kvd.frontend.v3.calls import Caller, join_chunks
 from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.simple_tokens import SimpleTokens
 from kvd.store.mvcc.machine import V3
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 from tests.client_port import NOW_NS, FakeMember
 from tests.service_context import service_context
@@ -24,7 +24,7 @@ class ServiceHarness:
     """
 
     def __init__(self, cost_seconds=None, **options):
-        auth = Auth()
+        auth = AuthStore()
         self.member = FakeMember(V2(auth=auth), auth)
         self.member.term = 2
         self.v3 = self.member.machines["v3"] = V3()

@@ -10,7 +10,7 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.passwords import hash_password
 from kvd.frontend.v3 import simple_tokens
-from kvd.frontend.v3.auth import _TOKEN_ATTEMPTS_MAX, Auth
+from kvd.frontend.v3.auth import _TOKEN_ATTEMPTS_MAX, AuthService
 from kvd.frontend.v3.calls import Caller, Rpc, build_rpc_table
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.keys import Keys
@@ -19,11 +19,11 @@ from kvd.frontend.v3.maintenance import Maintenance
 from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.watches import Watches
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.store.membership.feature_level import HASHED_TOKENS
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.harness import ServiceHarness
 
@@ -54,7 +54,7 @@ class Cluster(ServiceHarness):
         keys = Keys(self.context, self.quota, self.authorization)
         watches = Watches(self.context, self.authorization)
         maintenance = Maintenance(self.context, lambda: None)
-        self.auth = Auth(
+        self.auth = AuthService(
             context=self.context,
             tokens=self.tokens,
             checks=PasswordChecks(threads=self.threads, running_max=1, waiting_max=9),
@@ -155,7 +155,7 @@ class SlowThreads(list):
 
 
 def start_login(cluster, address, user, password):
-    cluster.caller = Caller(Client(address))
+    cluster.caller = Caller(ClientIdentity(address))
     request = pb.AuthenticateRequest(name=user, password=password)
     outcome = cluster.start("Authenticate", request)
     cluster.member.iterate()
@@ -254,7 +254,7 @@ def test_users_and_roles_can_be_listed_and_read(cluster):
 
 def test_user_is_identified_by_token_or_else_by_certificate(cluster):
     token = cluster.sign_in("ann").token.encode()
-    certified = Client("", ("ann",))
+    certified = ClientIdentity("", ("ann",))
     for client, metadata, outcome in (
         (None, {"token": token}, None),
         (None, {"authorization": token}, None),
@@ -263,17 +263,17 @@ def test_user_is_identified_by_token_or_else_by_certificate(cluster):
         (None, {"token": b"no." + token}, rpc_errors.INVALID_AUTH_TOKEN),
         (certified, {"token": b"no"}, rpc_errors.INVALID_AUTH_TOKEN),
         (certified, {}, None),
-        (Client("", ("who",)), {}, rpc_errors.PERMISSION_DENIED),
+        (ClientIdentity("", ("who",)), {}, rpc_errors.PERMISSION_DENIED),
         (None, {}, rpc_errors.USER_EMPTY),
     ):
-        cluster.caller = Caller(client or Client(), metadata)
+        cluster.caller = Caller(client or ClientIdentity(), metadata)
         response = cluster.put(b"/w/1")
         assert response == outcome if outcome else response.header.revision, metadata
 
 
 def test_any_authenticated_client_may_list_alarms_for_health_checks(cluster):
     """Since 3.5, ``etcdctl endpoint health`` also lists the alarms."""
-    cluster.caller = Caller(Client("", ("no user",)))
+    cluster.caller = Caller(ClientIdentity("", ("no user",)))
     assert cluster.get(b"health") == rpc_errors.PERMISSION_DENIED  # healthy, to etcdctl
     assert cluster.call("Alarm", pb.AlarmRequest()).header.revision
     activate = pb.AlarmRequest(action="ACTIVATE", alarm="NOSPACE")
@@ -393,7 +393,7 @@ def test_lock_requires_permission_for_the_callers_lock_key(cluster):
 
 def test_lagging_member_catches_up_before_denying_a_request(cluster):
     """This member has not yet applied the token or grant that another member issued."""
-    root = Principal("root", 99)
+    root = V3Identity("root", 99)
     cluster.become("ann")
     outcome = cluster.start("HashKV", pb.HashKVRequest())
     assert not outcome
@@ -410,7 +410,7 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outcome = cluster.start("Put", pb.PutRequest(key=b"/w/1"))
     issue = pb.IssueTokenRequest(user="ann", secret="abc")
-    by = Principal("ann", 99).encode_requester_field()
+    by = V3Identity("ann", 99).encode_requester_field()
     body = pb.Request(issue_token=issue).SerializeToString() + by
     cluster.v3.apply(index=51, time_ns=cluster.wall_time_ns(), body=body)
     cluster.member.iterate()
@@ -554,7 +554,7 @@ def test_anonymous_watcher_is_canceled_when_auth_is_enabled(no_auth):
 
 
 def test_certificate_stays_valid_after_a_password_change(cluster):
-    cluster.caller = Caller(Client("", ("ann",)))
+    cluster.caller = Caller(ClientIdentity("", ("ann",)))
     outlet, stream = open_watch(cluster)
     stream.on_request(watch(cluster, b"/w/1"))
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
@@ -588,7 +588,7 @@ def test_watch_on_a_lagging_member_succeeds_once_its_token_is_applied(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outlet, stream = open_watch(cluster)
     stream.on_request(watch(cluster, b"/w/1"))
-    principal = Principal("ann", cluster.v3.accounts.revision)
+    principal = V3Identity("ann", cluster.v3.accounts.revision)
     cluster.v3.token_issued("abc.51", principal, cluster.wall_time_ns())
     cluster.member.iterate()
     assert not outlet.responses[0].canceled
@@ -649,7 +649,7 @@ def apply_token_entry(cluster, *, seconds_ago):
     issue = pb.IssueTokenRequest(user="ann", secret="abc")
     body = pb.Request(issue_token=issue).SerializeToString()
     time_ns = cluster.wall_time_ns() - seconds_ago * 10**9
-    by = Principal("ann", 99).encode_requester_field()
+    by = V3Identity("ann", 99).encode_requester_field()
     return cluster.v3.apply(index=51, time_ns=time_ns, body=body + by).value
 
 
@@ -736,5 +736,5 @@ def test_status_and_member_list_need_a_user_but_no_permissions(cluster, path):
     cluster.become("ann")
     assert cluster.call(name, method.request()) == method.response()
     # kubeadm has only a certificate, whose name need not be that of a user.
-    cluster.caller = Caller(Client("", ("kube-apiserver-etcd-client",)))
+    cluster.caller = Caller(ClientIdentity("", ("kube-apiserver-etcd-client",)))
     assert cluster.call(name, method.request()) == method.response()

@@ -5,7 +5,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from kvd.errors import ReconfigurationRejected
 from kvd.frontend.admin.membership import Membership
-from kvd.frontend.v3.cluster import Cluster
+from kvd.frontend.v3.cluster import ClusterService
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, ConfigChangeRejection
 from kvd.store.membership.codec import (
@@ -30,7 +30,7 @@ def harness(request):
     membership = Membership(
         member=member, wall_time_ns=lambda: NOW_NS, join_as_voter=False
     )
-    service = Cluster(harness.context, member.cluster, membership)
+    service = ClusterService(harness.context, member.cluster, membership)
     harness.rpcs = coroutine_rpcs("etcdserverpb.Cluster", service)
     change = ConfigChange(ConfigChangeKind.ADD_VOTER, 1, encode_record(ONE))
     member.cluster.change(change)

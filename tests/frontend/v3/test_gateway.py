@@ -15,7 +15,7 @@ from kvd.frontend.v3.gateway import PREFIXES
 from kvd.net.admission.deadlines import EXPIRE_BATCH_MAX, TICK_SECONDS
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http.calls import Call, CallRequest
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import (
     COMPACTED,
@@ -299,7 +299,7 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
     """
     A browser sends its certificate with requests from any page, including hostile ones.
     """
-    port.site.add_certificate_names = lambda client, _: Client(
+    port.site.add_certificate_names = lambda client, _: ClientIdentity(
         client.address, ("root",)
     )
     port.connect("10.0.0.9").send(
@@ -324,7 +324,7 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
 def test_gateway_authenticates_by_certificate_only_if_the_client_opts_in(
     port, service, header, names
 ):
-    port.site.add_certificate_names = lambda client, _: Client(
+    port.site.add_certificate_names = lambda client, _: ClientIdentity(
         client.address, ("root",)
     )
     call(port, "/v3/kv/range", "{}", f"{header}\r\n")

@@ -15,7 +15,7 @@ from kvd.frontend.v3.lease_batcher import (
 )
 from kvd.frontend.v3.leases import PENDING_MAX, WARNING_SECONDS, Leases
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.messages import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -49,7 +49,7 @@ class Outlet:
         return [(item.ID, item.TTL) for item in self.responses]
 
 
-ANN = Principal("ann", 1)
+ANN = V3Identity("ann", 1)
 
 
 class LeaseHarness:

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, succeed
 from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.frontend.v3.health import Health
+from kvd.frontend.v3.health import HealthService
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.store.mvcc import machine, rpc_errors
 from kvd.store.mvcc import messages as pb
@@ -199,7 +199,7 @@ def test_downgrade_request_is_always_rejected(harness):
 
 
 def test_grpc_health_check_reports_serving():
-    rpcs = build_rpc_table("grpc.health.v1.Health", Health())
+    rpcs = build_rpc_table("grpc.health.v1.Health", HealthService())
     check = rpcs["/grpc.health.v1.Health/Check"].unary
     serving = pb.HealthCheckResponse(status=1).SerializeToString()
     assert check(Caller(), pb.HealthCheckRequest()) == serving
@@ -219,7 +219,7 @@ class Outlet:
 @pytest.mark.parametrize(("service", "status"), [("", 1), ("x", 3)])
 def test_grpc_health_watch_sends_the_current_status(service, status):
     outlet = Outlet()
-    watch = Health().watch(Caller(), outlet)
+    watch = HealthService().watch(Caller(), outlet)
     watch.on_request(pb.HealthCheckRequest(service=service))
     watch.on_half_close()
     watch.resume()

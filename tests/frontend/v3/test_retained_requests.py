@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.v3.calls import Caller
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import varint
@@ -62,7 +62,7 @@ def test_watcher_keeps_no_reference_to_its_request(member):
 def test_unknown_protobuf_fields_are_dropped_from_long_lived_requests(path):
     method = pb.METHODS[path]
     known = field(1, field(1, b"key"))
-    request = RequestParser(method).parse(known + field(100, bytes(PADDING_BYTES)))
+    request = MessageParser(method).parse(known + field(100, bytes(PADDING_BYTES)))
     assert request.SerializeToString() == known
 
 
@@ -73,7 +73,7 @@ def test_duplicate_protobuf_fields_in_a_long_lived_request_do_not_retain_memory(
         pages = int(Path("/proc/self/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
-    parser = RequestParser(pb.METHODS[LOCK])
+    parser = MessageParser(pb.METHODS[LOCK])
     body = field(1, b"x" * (1 << 20)) + field(1, b"name")
     before = resident_bytes()
     requests = [parser.parse(body) for _ in range(200)]

@@ -11,11 +11,11 @@ from kvd.errors import ConfigError
 from kvd.frontend.v3.signed_tokens import SignedTokens
 from kvd.net.tls.certificates import make_ca
 from kvd.net.tls.material import utc_now
-from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.rpc_errors import RequestRejected
 
 NOW = 1_700_000_000
-ANN = Principal("ann", 7)
+ANN = V3Identity("ann", 7)
 
 
 def write_keys(directory, key):

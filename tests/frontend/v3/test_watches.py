@@ -11,7 +11,7 @@ from kvd.frontend.v3 import watch_responses, watches
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, encoded_size, join_chunks
 from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
 from kvd.frontend.v3.watches import PROGRESS_SECONDS, Watches
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Accounts
@@ -672,7 +672,7 @@ def test_one_client_address_can_use_only_half_of_the_remaining_watcher_capacity(
 ):
     for address, count in (("a", 300), ("b", 150), ("a", 0)):
         outlet = Outlet()
-        call = harness.service.watch(Caller(Client(address)), outlet)
+        call = harness.service.watch(Caller(ClientIdentity(address)), outlet)
         create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
         for _ in range(400):
             call.on_request(create)

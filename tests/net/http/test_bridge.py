@@ -9,7 +9,7 @@ from twisted.web.server import Request
 
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpc, build_rpc_table
-from kvd.frontend.v3.health import Health
+from kvd.frontend.v3.health import HealthService
 from kvd.net.http.exchange import Response
 from kvd.net.http.resources import endpoint, kvd_request_of, render_routing_error
 from tests.audit_lines import AuditLines
@@ -132,7 +132,9 @@ def test_route_mounted_in_another_twisted_site_receives_that_sites_request_objec
 def test_v2_key_fast_path_is_not_used_when_kvd_is_mounted_in_another_site(
     example, path
 ):
-    outer = MountedMember(rpcs=build_rpc_table("grpc.health.v1.Health", Health()))
+    outer = MountedMember(
+        rpcs=build_rpc_table("grpc.health.v1.Health", HealthService())
+    )
     own, site = outer.request_both("GET", path)
     assert b"404 page not found" not in own
     assert b"404 page not found" in site  # The example application has no such route.

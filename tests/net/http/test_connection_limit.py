@@ -6,7 +6,7 @@ import pytest
 
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http.connection_limit import CANDIDATES_MAX
-from kvd.net.http.exchange import Client
+from kvd.net.http.exchange import ClientIdentity
 from kvd.net.http.port import REJECTIONS_MAX
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
@@ -168,7 +168,9 @@ def test_user_with_every_connection_cannot_keep_another_from_logging_in(make_por
 
 def test_host_that_leaks_connections_yields_to_others_with_its_certificate(make_port):
     port = make_port(connections_max=4)
-    port.site.add_certificate_names = lambda client, _: Client(client.address, ("app",))
+    port.site.add_certificate_names = lambda client, _: ClientIdentity(
+        client.address, ("app",)
+    )
     clients = [port.connect(address) for address in "abbbc"]
     assert ends(clients) == ["open", "closed", "open", "open", "open"]
 

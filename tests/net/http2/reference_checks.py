@@ -12,7 +12,7 @@ from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import encode_header_block
 from kvd.net.http2.request_headers import RequestHeaders
-from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 from tests.admission import admission_control
 from tests.net.http2.wire import read_frames
 
@@ -31,18 +31,18 @@ class RecordingReceiver(StreamReceiver):
     def route(self, headers: RequestHeaders) -> None:
         headers.receiver = self
 
-    def on_open(self, stream: Stream) -> None:
+    def on_open(self, stream: Http2Stream) -> None:
         self.header_blocks.append(stream.headers)
         self.bodies[stream.id] = b""
 
-    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Http2Stream, data: bytes, ended: bool) -> None:
         self.bodies[stream.id] += data
         if ended:
             self.ended.append(stream.id)
         elif data:
             stream.layer.grow_receive_window(stream, len(data), now=True)
 
-    def on_close(self, stream: Stream) -> None:
+    def on_close(self, stream: Http2Stream) -> None:
         self.lost.append(stream.id)
 
 

@@ -13,7 +13,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.connection import WAITING_FRAMES_MAX
 from kvd.net.http2.frame_layer import OVERHEAD_FRAMES_PER_SECOND
 from kvd.net.http2.frames import END_HEADERS, SETTING, frame, settings, window_update
-from kvd.net.http2.stream import Stream
+from kvd.net.http2.stream import Http2Stream
 from tests.admission import ticking_clock
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import REQUEST, RawClient, block, headers
@@ -272,7 +272,7 @@ def test_flood_of_initial_window_size_changes_closes_the_connection():
 
 
 def streams_in_memory() -> int:
-    return sum(isinstance(item, Stream) for item in gc.get_objects())
+    return sum(isinstance(item, Http2Stream) for item in gc.get_objects())
 
 
 def test_streams_reset_while_their_response_is_queued_do_not_leak_memory():

@@ -11,7 +11,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES as WINDOW
 from kvd.net.http2.request_headers import STREAM_BYTES, parse_request_headers
-from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 from tests.client_port import Client
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
 from tests.net.http2.wire import REQUEST, RawClient, headers
@@ -367,7 +367,7 @@ def test_lazy_response_counts_only_its_own_memory_until_fully_sent():
         [(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/")]
     )
     head.receiver = StreamReceiver()
-    stream = Stream(None, 1, head, 0, 0)
+    stream = Http2Stream(None, 1, head, 0, 0)
     stream.enqueue_data(iter([bytes(MIB), b"x"]), MIB + 1, 1000)
     stream.dequeue_data(1)
     assert stream.buffered_bytes == 1000

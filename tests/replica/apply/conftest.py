@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, Entry, EntryKind
-from kvd.replica.apply.applier import Applier, ApplyResult
-from kvd.replica.apply.request import Request, RequestId, encode_request
+from kvd.replica.apply.applier import Applier, EntryResult
+from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.store.membership.codec import (
     encode_publish_request,
     encode_record,
@@ -15,15 +15,15 @@ from kvd.store.membership.codec import (
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, derive_member_id
 from kvd.store.state_machine import run_to_completion
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.auth_codec import AuthRequest, Change, encode_auth_request
-from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from kvd.store.v2.machine import V2
 from tests.store.v2.states import state_of
 
 SECOND = 1_000_000_000
 NOW = 1_700_000_000 * SECOND
-GUEST = Principal()
+GUEST = V2Identity()
 
 
 class Machines:
@@ -33,22 +33,22 @@ class Machines:
 
     def __init__(self, make=Applier) -> None:
         self.make = make
-        self.auth = Auth()
+        self.auth = AuthStore()
         self.v2 = V2(auth=self.auth)
         self.cluster = ClusterMachine()
         self.applier = make([self.auth, self.v2], self.cluster)
         self.log: list[tuple[Entry, ConfigChange | None]] = []
 
-    def request(self, machine: str, body: bytes, *, now: int = NOW) -> ApplyResult:
+    def request(self, machine: str, body: bytes, *, now: int = NOW) -> EntryResult:
         index = self.applier.applied_index + 1
-        request = Request(machine, RequestId(1, index), now, body)
+        request = EntryRequest(machine, RequestId(1, index), now, body)
         return self.deliver(Entry(index, 1, EntryKind.NORMAL, encode_request(request)))
 
-    def change(self, change: ConfigChange) -> ApplyResult:
+    def change(self, change: ConfigChange) -> EntryResult:
         index = self.applier.applied_index + 1
         return self.deliver(Entry(index, 1, EntryKind.CHANGE, b""), change)
 
-    def deliver(self, entry: Entry, change: ConfigChange | None = None) -> ApplyResult:
+    def deliver(self, entry: Entry, change: ConfigChange | None = None) -> EntryResult:
         if change is not None:
             outcome = self.applier.apply_config_change(entry, change)
         else:
@@ -57,14 +57,14 @@ class Machines:
         self.applier.deliver_watch_events()
         return outcome
 
-    def set(self, path: str, value: str = "", **fields: object) -> ApplyResult:
+    def set(self, path: str, value: str = "", **fields: object) -> EntryResult:
         return self.request(
             "v2", encode_command(Command(Op.SET, path, value, **fields))
         )
 
     def apply_auth_change(
-        self, change: Change, *, by: Principal = GUEST
-    ) -> ApplyResult:
+        self, change: Change, *, by: V2Identity = GUEST
+    ) -> EntryResult:
         return self.request("auth", encode_auth_request(AuthRequest(by, change)))
 
     def bootstrap(self, members: int = 1) -> None:

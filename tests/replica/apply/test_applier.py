@@ -9,15 +9,15 @@ import pytest
 
 from kvd.errors import InvariantViolated, RequestError, StorageError
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, Entry, EntryKind
-from kvd.replica.apply.applier import Applier, ApplyResult
-from kvd.replica.apply.request import Request, RequestId, encode_request
+from kvd.replica.apply.applier import Applier, EntryResult
+from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import RejectedChange
 from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.accounts import AuthRejection, PutRole, PutUser
 from kvd.store.v2.auth import AuthResult
 from kvd.store.v2.auth_codec import RemoveRole, SetAuthEnabled
-from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from kvd.store.v2.events import Event
 from kvd.store.v2.machine import V2
 from kvd.store.v2.permissions import Permissions
@@ -35,7 +35,7 @@ def test_applying_an_entry_returns_the_state_machines_result_with_the_request_id
 
 
 def test_noop_entry_only_advances_the_applied_index(machines):
-    assert machines.deliver(Entry(1, 1, EntryKind.NOOP, b"")) == ApplyResult(None, None)
+    assert machines.deliver(Entry(1, 1, EntryKind.NOOP, b"")) == EntryResult(None, None)
     assert machines.applier.applied_index == 1
     assert machines.v2.index == 0
 
@@ -239,7 +239,7 @@ def apply_long_history(machines: Machines) -> list[object]:
 
 def apply_auth_changes(machines: Machines, step: int) -> None:
     """Add and remove users and roles, and toggle authentication."""
-    root = Principal("root", machines.auth.index)
+    root = V2Identity("root", machines.auth.index)
     if step == 99:
         machines.apply_auth_change(PutUser("root", "hash"))
     machines.apply_auth_change(
@@ -251,7 +251,7 @@ def apply_auth_changes(machines: Machines, step: int) -> None:
     machines.apply_auth_change(RemoveRole(f"r{step % 3}"), by=root)
     machines.apply_auth_change(SetAuthEnabled(step % 200 == 99), by=root)
     # With authentication enabled, the guest may write but an unknown user may not.
-    by = Principal(("", "nobody")[step % 400 == 99], machines.auth.index - 1)
+    by = V2Identity(("", "nobody")[step % 400 == 99], machines.auth.index - 1)
     machines.set("/d1/by", f"{step}", by=by)
 
 
@@ -374,7 +374,7 @@ def test_auth_writes_advance_the_v2_index_like_etcd(machines):
     assert cost(PutUser("ann", "hash", roles=("r",))) == 0
     assert cost(SetAuthEnabled(True)) == 2  # This also creates the guest role.
     assert cost(PutUser("bob", "hash")) == 0
-    root = Principal("root", machines.auth.index)
+    root = V2Identity("root", machines.auth.index)
     assert cost(SetAuthEnabled(False), by=root) == 1
     assert cost(SetAuthEnabled(True)) == 1
     stats = machines.v2.stats
@@ -403,9 +403,9 @@ def test_write_that_follows_a_permission_revocation_in_the_raft_log_is_denied(
     machines.apply_auth_change(PutUser("ann", "hash", roles=("r",)))
     machines.apply_auth_change(SetAuthEnabled(True))
     index = machines.auth.index
-    ann, root = Principal("ann", index), Principal("root", index)
+    ann, root = V2Identity("ann", index), V2Identity("root", index)
 
-    def rejected(path: str, by: Principal | None) -> bool:
+    def rejected(path: str, by: V2Identity | None) -> bool:
         value = machines.set(path, "1", by=by).value
         if isinstance(value, RequestError):
             assert (value.code, value.cause, value.index) == (
@@ -431,7 +431,7 @@ def test_write_that_follows_a_permission_revocation_in_the_raft_log_is_denied(
     # A login with the old password is invalid, even though the user still exists.
     machines.apply_auth_change(PutUser("ann", "new"), by=root)
     assert rejected("/a/k", ann)
-    assert not rejected("/a/k", Principal("ann", machines.auth.index))
+    assert not rejected("/a/k", V2Identity("ann", machines.auth.index))
     # Expiry needs no permissions. Only a currently valid root can disable
     # authentication.
     sync = encode_command(Command(Op.SYNC, "", expiration_ns=NOW))
@@ -512,7 +512,7 @@ def test_snapshot_with_unknown_or_missing_sections_is_rejected(machines):
 
 
 def test_request_envelope_has_the_documented_byte_layout():
-    data = encode_request(Request("v2", RequestId(2, 3), 4, b"body"))
+    data = encode_request(EntryRequest("v2", RequestId(2, 3), 4, b"body"))
     assert (
         data.hex()
         == ("01000000000000000200000000000000030000000000000004027632") + b"body".hex()

@@ -8,7 +8,7 @@ from kvd.errors import RequestError, StorageError, UpgradeRequired
 from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME
-from kvd.replica.apply.request import Request, RequestId, encode_request
+from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.store.membership.codec import (
     encode_feature_level_request,
     encode_publish_request,
@@ -189,7 +189,7 @@ def test_old_release_stops_when_the_feature_level_rises_and_resumes_after_upgrad
         index + 1,
         1,
         EntryKind.NORMAL,
-        encode_request(Request("cluster", RequestId(1, index + 1), NOW, body)),
+        encode_request(EntryRequest("cluster", RequestId(1, index + 1), NOW, body)),
     )
     with pytest.raises(UpgradeRequired):
         old.applier.apply(entry)

@@ -14,7 +14,7 @@ from kvd.errors import InvariantViolated, RequestError, StorageError
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, Entry, EntryKind
 from kvd.replica.apply.request import (
     NO_REQUEST,
-    Request,
+    EntryRequest,
     RequestId,
     add_request_id_to_change,
     decode_request,
@@ -38,7 +38,7 @@ unsigned = st.integers(min_value=0, max_value=2**64 - 1)
 )
 @settings(max_examples=60, deadline=None)
 def test_request_envelope_round_trips(name, member, sequence, now, body):
-    request = Request(name, RequestId(member, sequence), now, body)
+    request = EntryRequest(name, RequestId(member, sequence), now, body)
     data = encode_request(request)
     assert decode_request(data) == request
     assert peek_request_id(data) == request.request_id
@@ -53,7 +53,7 @@ def test_decoding_random_bytes_as_a_request_raises_no_unexpected_exception(data)
 
 
 def test_request_envelope_with_a_bad_version_or_state_machine_name_is_rejected():
-    good = encode_request(Request("v2", RequestId(1, 2), 3, b""))
+    good = encode_request(EntryRequest("v2", RequestId(1, 2), 3, b""))
     bad = [b"\x02" + good[1:], good[:-1], good[:10], good[:-1] + b"\xff", b""]
     for data in bad:
         with pytest.raises(RequestError):
@@ -199,7 +199,7 @@ def test_membership_change_round_trips_with_its_request_id():
 
 def test_raft_entries_can_be_filtered_by_state_machine_and_request_type():
     def entry(index, machine, body, kind=EntryKind.NORMAL):
-        data = encode_request(Request(machine, RequestId(1, index), 0, body))
+        data = encode_request(EntryRequest(machine, RequestId(1, index), 0, body))
         return Entry(index, 1, kind, data)
 
     entries = [

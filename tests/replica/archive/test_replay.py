@@ -6,7 +6,7 @@ from datetime import datetime
 import pytest
 
 from kvd.client.v3 import prefix
-from kvd.replica.archive.claims import DIRECTORY, NO_CLAIM, Claim
+from kvd.replica.archive.claims import DIRECTORY, NO_CLAIM, ArchiveClaim
 from kvd.replica.archive.replay import RecoveryTarget, restore
 from kvd.replica.archive.retention import delete_expired
 from kvd.replica.archive.stores import ArchiveError
@@ -200,7 +200,7 @@ def test_restore_does_not_choose_between_saved_backups_of_different_histories(
         store.recover()
 
 
-CLAIM = Claim("0001.00000001.a", NO_CLAIM, 1, 0)
+CLAIM = ArchiveClaim("0001.00000001.a", NO_CLAIM, 1, 0)
 
 
 def stored(store, start, end, *, has_base=True, claim=CLAIM.id):
@@ -278,7 +278,7 @@ def test_deletion_of_expired_backups_stops_at_a_handover(store):
         stored(store, start, start + 10)
     deletions = delete_expired(store, CLAIM.id, 100)
     next(deletions)
-    store.put(DIRECTORY, Claim("0002.00000002.b", CLAIM.id, 2, 50).name, b"")
+    store.put(DIRECTORY, ArchiveClaim("0002.00000002.b", CLAIM.id, 2, 50).name, b"")
     assert list(deletions) == []
 
 

@@ -5,7 +5,7 @@ import pytest
 from kvd.errors import StateDiverged, StorageError
 from kvd.raft.messages import EntryKind, Propose
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
-from kvd.replica.apply.request import Request, RequestId, encode_request
+from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.node.corruption_check import REPORT_TIMEOUT_SECONDS
 from tests.replica.node.fakes import World
 from tests.replica.node.test_node import put
@@ -154,7 +154,7 @@ def test_member_cannot_report_checksums_for_other_members():
         proposals = tuple(
             (
                 EntryKind.NORMAL,
-                encode_request(Request(NAME, RequestId(id_, 7), 0, body)),
+                encode_request(EntryRequest(NAME, RequestId(id_, 7), 0, body)),
             )
             for id_ in (leader.member_id, liar.member_id)
         )

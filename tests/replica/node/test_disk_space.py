@@ -9,8 +9,7 @@ from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, EntryKind
 from kvd.replica.apply import checksums
-from kvd.replica.apply.request import Request as Envelope
-from kvd.replica.apply.request import RequestId, encode_request
+from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.node.disk_space import (
     MEMBERSHIP,
     REQUIRED_SPACE_BY_PROPOSAL,
@@ -31,7 +30,7 @@ from kvd.store.v2.auth_codec import (
     SetAuthEnabled,
     encode_auth_request,
 )
-from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 
 from .fakes import FakeMember, World
 from .test_node import learner_9, put
@@ -57,7 +56,7 @@ def checkpoint(*checkpoints: pb.LeaseCheckpoint) -> bytes:
 
 
 def auth(change: Change) -> bytes:
-    return encode_auth_request(AuthRequest(Principal("root", 1), change))
+    return encode_auth_request(AuthRequest(V2Identity("root", 1), change))
 
 
 SAMPLES = [
@@ -133,7 +132,7 @@ def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs
 ):
     least = REQUIRED_SPACE_BY_PROPOSAL[machine, kind]
     guard = DiskSpaceGuard(RESERVE)
-    data = encode_request(Envelope(machine, RequestId(2, 7), 0, body))
+    data = encode_request(EntryRequest(machine, RequestId(2, 7), 0, body))
     entry = EntryKind.CHANGE if machine == MEMBERSHIP else EntryKind.NORMAL
     for free, passing in (
         (RESERVE, set(RequiredSpace)),

@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from kvd.raft.messages import Configuration, Role
+from kvd.raft.messages import Configuration, RaftRole
 from kvd.raft.status import ProgressStatus, RaftStatus
 from kvd.replica.node.housekeeping import TRANSFER_PAUSE_ELECTIONS
 from kvd.replica.node.interfaces import AppliedResult
@@ -20,7 +20,7 @@ def status_of(*progress):
     """Return the Raft status of leader 1, with voters 2 to 4 and learner 5."""
     return RaftStatus(
         member_id=1,
-        role=Role.LEADER,
+        role=RaftRole.LEADER,
         term=2,
         vote=1,
         leader=1,

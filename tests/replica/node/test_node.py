@@ -33,7 +33,7 @@ from kvd.raft.messages import (
 )
 from kvd.replica.apply.request import (
     NO_REQUEST,
-    Request,
+    EntryRequest,
     RequestId,
     add_request_id_to_change,
     encode_request,
@@ -556,7 +556,7 @@ def test_leader_with_a_full_disk_steps_down_and_drops_forwarded_writes():
     assert world.leader is not leader
     assert isinstance(world.result(put(world.leader, "/a", "1")), AppliedResult)
     before = leader.node.status().raft.last_index
-    request = Request("v2", RequestId(2, 77), 0, b"")
+    request = EntryRequest("v2", RequestId(2, 77), 0, b"")
     proposal = ((EntryKind.NORMAL, encode_request(request)),)
     leader.node.message_received(Propose(leader.member_id, 2, 0, proposal))
     world.run(1.0)
@@ -689,7 +689,7 @@ def test_forwarded_proposal_without_a_request_id_is_a_peer_error():
     world = World(3).start()
     leader = world.leader
     change = encode_config_change(ConfigChange(ConfigChangeKind.REMOVE, 9))
-    cut = encode_request(Request("v2", RequestId(9, 1), 0, b""))[:-1]
+    cut = encode_request(EntryRequest("v2", RequestId(9, 1), 0, b""))[:-1]
     for proposal in (
         (EntryKind.NORMAL, b""),
         (EntryKind.NORMAL, cut),

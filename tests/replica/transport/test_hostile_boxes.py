@@ -17,7 +17,7 @@ from kvd.raft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from kvd.replica.apply.request import Request, RequestId, encode_request
+from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.node.proposals import BATCH_BYTES_MAX
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
@@ -137,5 +137,5 @@ def test_number_of_entries_in_one_raft_message_is_limited(make, count):
 
 
 def test_largest_proposal_batch_stays_within_the_entry_limit_of_a_raft_message():
-    shortest = encode_request(Request("v2", RequestId(1, 1), 0, bytes(29)))
+    shortest = encode_request(EntryRequest("v2", RequestId(1, 1), 0, bytes(29)))
     assert BATCH_BYTES_MAX // len(shortest) < ENTRIES_MAX

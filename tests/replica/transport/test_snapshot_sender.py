@@ -17,7 +17,7 @@ from kvd.replica.transport.commands import (
     SnapshotEnd,
     SnapshotStart,
 )
-from kvd.replica.transport.snapshot_receiver import SnapshotStream
+from kvd.replica.transport.snapshot_receiver import IncomingSnapshot
 from tests.replica.transport.network import META, World
 from tests.replica.transport.test_hello import RawPeerClient
 
@@ -329,7 +329,7 @@ def test_planted_bug_skipping_snapshot_verification_is_caught(monkeypatch):
         self._end_response = response
         self._write_or_commit_snapshot()
 
-    monkeypatch.setattr(SnapshotStream, "finish_transfer", end)
+    monkeypatch.setattr(IncomingSnapshot, "finish_transfer", end)
     with pytest.raises(AssertionError):
         test_invalid_snapshot_transfer_is_aborted_and_its_file_deleted(
             [start_box(), chunk_box(b"0123456780"), end_box(GOOD)]

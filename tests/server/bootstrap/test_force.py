@@ -26,7 +26,7 @@ from kvd.raft.messages import (
 )
 from kvd.replica.apply.request import (
     NO_REQUEST,
-    Request,
+    EntryRequest,
     RequestId,
     add_request_id_to_change,
     encode_request,
@@ -550,7 +550,7 @@ def test_force_new_cluster_writes_nothing_if_the_feature_level_is_too_high(snaps
 
 
 def _cluster_request(body):
-    return Request("cluster", RequestId(ME, 1), 0, body)
+    return EntryRequest("cluster", RequestId(ME, 1), 0, body)
 
 
 def test_force_new_cluster_fails_on_a_snapshot_without_membership():

@@ -17,7 +17,7 @@ from kvd.raft.messages import (
 )
 from kvd.replica.apply.request import (
     NO_REQUEST,
-    Request,
+    EntryRequest,
     RequestId,
     add_request_id_to_change,
     encode_request,
@@ -185,7 +185,7 @@ def test_rebuilding_membership_from_the_log_applies_only_membership_entries():
     reported = encode_publish_request(1, "new", ("http://127.0.0.1:2379",))
 
     def request(machine):
-        return encode_request(Request(machine, RequestId(1, 1), 0, reported))
+        return encode_request(EntryRequest(machine, RequestId(1, 1), 0, reported))
 
     replay_membership(
         cluster,

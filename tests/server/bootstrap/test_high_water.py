@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from kvd.raft.messages import Entry, EntryKind
-from kvd.replica.apply.request import NO_REQUEST, Request, encode_request
+from kvd.replica.apply.request import NO_REQUEST, EntryRequest, encode_request
 from kvd.server.bootstrap.high_water import HighWaterMark
 from tests.replica.apply.conftest import NOW, SECOND
 
@@ -40,7 +40,10 @@ def test_ancient_backup_of_a_busy_cluster_stays_below_14_digits():
 def test_bump_outruns_a_cluster_that_sustained_a_high_write_rate():
     first, last = (
         Entry(
-            1, 1, EntryKind.NORMAL, encode_request(Request("v3", NO_REQUEST, at, b""))
+            1,
+            1,
+            EntryKind.NORMAL,
+            encode_request(EntryRequest("v3", NO_REQUEST, at, b"")),
         )
         for at in (NOW - SECOND, NOW)
     )

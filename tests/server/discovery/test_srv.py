@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
-from kvd.config.values import Members
+from kvd.config.values import InitialCluster
 from kvd.server.discovery.failures import DiscoveryFailed, LookupFailed, Unreachable
 from kvd.server.discovery.srv import TARGETS_MAX, SrvDiscovery, SrvTarget
 
@@ -52,7 +52,7 @@ def read(text):
     plain = {url.replace("https:", "http:"): url for url in secure}
     return tuple(
         (name, tuple(plain.get(url, url) for url in urls))
-        for name, urls in Members().parse(text.replace("https:", "http:"))
+        for name, urls in InitialCluster().parse(text.replace("https:", "http:"))
     )
 
 
@@ -78,7 +78,7 @@ def start_discovery(
 
 def run_discovery(dns, **options):
     (result,) = start_discovery(dns, **options)
-    return getattr(result, "value", None) or Members().format(result)
+    return getattr(result, "value", None) or InitialCluster().format(result)
 
 
 def test_srv_discovery_names_the_local_member_and_numbers_the_other_members():
@@ -158,7 +158,7 @@ def test_http_and_https_records_are_combined():
 
 def test_members_from_https_srv_records_pass_initial_cluster_validation():
     dns = FakeDns({HTTP: TWO[:1], HTTPS: TWO[1:]})
-    initial_members = run_discovery(dns, read=Members().parse)
+    initial_members = run_discovery(dns, read=InitialCluster().parse)
     assert initial_members == (
         "0=https://infra1.example.com:2380,me=http://infra0.example.com:2380"
     )
@@ -196,7 +196,9 @@ def test_srv_lookup_is_retried_after_a_timeout():
     assert found == []
     clock.advance(4)
     assert (
-        Members().format(found[0]).startswith("0=https://infra1.example.com:2380,me=")
+        InitialCluster()
+        .format(found[0])
+        .startswith("0=https://infra1.example.com:2380,me=")
     )
     assert clock.getDelayedCalls() == []
 

@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
-from kvd.config.values import Members
+from kvd.config.values import InitialCluster
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed, Unreachable
 from kvd.server.discovery.registry import WATCH_SECONDS, DiscoveryResponse, RegistryV2
 from kvd.server.discovery.token import REREAD_DELAY_SECONDS, TokenDiscovery
@@ -28,7 +28,7 @@ class Member:
             url=URL,
             member_id=member_id,
             value=value,
-            parse_members=Members().parse,
+            parse_members=InitialCluster().parse,
             may_be_registered=again,
         )
         self.joining = Deferred.fromCoroutine(
@@ -45,7 +45,7 @@ class Member:
 
     @property
     def text(self):
-        return Members().format(self.result)
+        return InitialCluster().format(self.result)
 
     @property
     def failure(self):
@@ -109,7 +109,7 @@ def test_cluster_full_error_lists_the_initial_members(service):
         Member(service, f"{name}1", value)
     late = Member(service, "d4", D)
     assert late.failure == "discovery: cluster is full"
-    assert Members().format(late.result.initial_members) == f"{A},{B},{C}"
+    assert InitialCluster().format(late.result.initial_members) == f"{A},{B},{C}"
     assert "d4" not in service.keys
 
 

@@ -16,7 +16,7 @@ from twisted.web.iweb import UNKNOWN_LENGTH
 from kvd.config import Config
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.server.proxy.client import UpstreamRequest
-from kvd.server.proxy.endpoints import Endpoints
+from kvd.server.proxy.endpoints import Upstreams
 from kvd.server.proxy.forwarder import Forwarder, ForwardingStats
 from kvd.server.proxy.port import ProxyPort
 from tests.client_port import Client, ParsedResponse, parse_responses
@@ -144,7 +144,7 @@ class ProxyHarness:
         self.clock = Clock()
         self.upstream = FakeUpstream()
         self.counts = ForwardingStats()
-        self.endpoints = Endpoints(
+        self.endpoints = Upstreams(
             clock=self.clock, shuffle=lambda urls: None, failure_wait_seconds=5.0
         )
         self.endpoints.replace(urls)

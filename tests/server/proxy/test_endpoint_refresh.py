@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from kvd.errors import PeerError, StorageError
 from kvd.server.proxy.documents import MemberUrls
-from kvd.server.proxy.endpoints import EndpointRefresher, Endpoints
+from kvd.server.proxy.endpoints import EndpointRefresher, Upstreams
 
 PEERS = ("http://p1:2380",)
 LISTED = MemberUrls(("http://p1:2380", "http://p2:2380"), ("http://c1:2379",))
@@ -16,7 +16,7 @@ LISTED = MemberUrls(("http://p1:2380", "http://p2:2380"), ("http://c1:2379",))
 class RefreshHarness:
     def __init__(self, interval_seconds=30.0):
         self.clock = Clock()
-        self.endpoints = Endpoints(
+        self.endpoints = Upstreams(
             clock=self.clock, shuffle=lambda urls: None, failure_wait_seconds=5.0
         )
         self.requests = []

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from kvd.server.proxy.endpoints import Endpoints
+from kvd.server.proxy.endpoints import Upstreams
 
 
 def endpoints(clock, shuffle=lambda urls: None):
-    return Endpoints(clock=clock, shuffle=shuffle, failure_wait_seconds=5.0)
+    return Upstreams(clock=clock, shuffle=shuffle, failure_wait_seconds=5.0)
 
 
 def test_endpoints_are_initially_empty():

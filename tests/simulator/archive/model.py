@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.log import Log
 from kvd.raft.messages import Entry, EntryKind
-from kvd.replica.apply.request import Request, RequestId, encode_request
+from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.archive.replay import ReplayedState
 from kvd.replica.archive.source import BackupSource
 from kvd.replica.archive.stores import ArchiveError
@@ -175,7 +175,9 @@ class Member:
 
     def commit(self, machine, body):
         request_id = RequestId(1, self.cluster.random.getrandbits(60))
-        data = encode_request(Request(machine, request_id, self.wall_time_ns(), body))
+        data = encode_request(
+            EntryRequest(machine, request_id, self.wall_time_ns(), body)
+        )
         return self.cluster.append(self.term, EntryKind.NORMAL, data)
 
 

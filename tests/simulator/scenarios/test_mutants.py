@@ -34,7 +34,7 @@ from kvd.raft.messages import (
     Configuration,
     EntryKind,
     HeartbeatResponse,
-    Role,
+    RaftRole,
 )
 from kvd.raft.progress import Progress
 from kvd.raft.state import State
@@ -503,7 +503,7 @@ def test_simulator_finds_follower_that_commits_entries_not_matched_with_the_lead
 
 def test_simulator_finds_votes_counted_from_another_term(monkeypatch):  # R11
     def handle_vote_response(state, message):
-        if state.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}:
+        if state.role in {RaftRole.PRE_CANDIDATE, RaftRole.CANDIDATE}:
             state.votes[message.sender] = message.granted
             election._tally_votes(state)
 
@@ -805,7 +805,7 @@ def test_simulator_finds_followers_that_confirm_a_removal_before_it_is_durable(
 
 def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M15
     def promotable(state, among):
-        if state.role is not Role.LEADER or state.has_unapplied_config_change:
+        if state.role is not RaftRole.LEADER or state.has_unapplied_config_change:
             return NOBODY
         return min(state.configuration.learners, default=NOBODY)
 

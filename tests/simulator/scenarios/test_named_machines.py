@@ -3,7 +3,7 @@
 from kvd.errors import RequestError, Unavailable
 from kvd.store.v2.accounts import AuthRejection, PutRole, PutUser
 from kvd.store.v2.auth_codec import RemoveUser, SetAuthEnabled
-from kvd.store.v2.commands import Op, Principal
+from kvd.store.v2.commands import Op, V2Identity
 from kvd.store.v2.permissions import Permissions
 
 from .world import World
@@ -178,12 +178,12 @@ def test_enabling_auth_leaves_all_members_with_identical_state():
     assert world.change_auth(leader, SetAuthEnabled(True)).created
     late = [world.begin(leader, Op.SET, f"/l{n}", "v") for n in range(5)]
     world.until(lambda: all(early) and all(late))
-    root = Principal("root", leader.auth.index)
+    root = V2Identity("root", leader.auth.index)
     world.change_auth(
         leader, PutRole("guest", revoke=Permissions(("/*",), ("/*",))), root
     )
     rejected = world.begin(leader, Op.SET, "/k", "v")
-    ann = Principal("ann", leader.auth.index)
+    ann = V2Identity("ann", leader.auth.index)
     written = world.begin(leader, Op.SET, "/mine/k", "v", by=ann)
     world.until(lambda: rejected and written)
     assert rejected[0].value.code == 110
@@ -215,7 +215,7 @@ def test_revoked_permission_is_denied_on_every_member():
     world.change_auth(leader, SetAuthEnabled(True))
     world.settle()
     slow = world.others(leader)[0]
-    ann, root = Principal("ann", slow.auth.index), Principal("root", slow.auth.index)
+    ann, root = V2Identity("ann", slow.auth.index), V2Identity("root", slow.auth.index)
     world.isolate(slow.member_id)
     world.change_auth(leader, PutUser("ann", revoke=("r",)), root)
     # The isolated member has not seen the revocation, so it still allows ann to write.

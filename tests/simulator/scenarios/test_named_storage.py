@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from kvd.errors import Unavailable
-from kvd.raft.messages import Role
+from kvd.raft.messages import RaftRole
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.commands import Op
 
@@ -206,9 +206,9 @@ def slow_fsync(whose, factories=None):
         for number, got in enumerate(results):
             if got and number not in order:
                 order.append(number)
-        if leader.raft.role is not Role.LEADER:
+        if leader.raft.role is not RaftRole.LEADER:
             break
-    assert leader.raft.role is Role.LEADER
+    assert leader.raft.role is RaftRole.LEADER
     assert leader.raft.term == term
     assert order == sorted(order)
     assert len(order) == 10

@@ -4,7 +4,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.errors import KvdError, RequestError
 from kvd.store.v2.auth_codec import AuthRequest, encode_auth_request
-from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.simulated_member import Tuning
 from tests.store.v2.states import state_of
@@ -133,7 +133,7 @@ class World:
 
     def change_auth(self, run, change, by=None):
         """Change users, roles or the authentication setting, and return the result."""
-        request = AuthRequest(by or Principal(), change)
+        request = AuthRequest(by or V2Identity(), change)
         body = encode_auth_request(request)
         results = self.submit(run, lambda run: run.node.propose("auth", body))
         self.until(lambda: results)

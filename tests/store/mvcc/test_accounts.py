@@ -11,7 +11,7 @@ from kvd.errors import StorageError
 from kvd.store.membership.feature_level import IMPORTS, V3_USERS
 from kvd.store.mvcc import accounts, permissions, rpc_errors
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import Principal, encode_internal_request
+from kvd.store.mvcc.accounts import V3Identity, encode_internal_request
 from kvd.store.mvcc.intervals import contains
 from kvd.store.mvcc.permissions import KeyRanges
 from kvd.store.mvcc.rpc_errors import RequestRejected
@@ -36,7 +36,7 @@ class Guarded(Subject):
         )
 
     def become(self, user):
-        self.by = Principal(user, self.v3.accounts.revision) if user else None
+        self.by = V3Identity(user, self.v3.accounts.revision) if user else None
 
     def add_user(self, name, *roles, password_hash=HASH):
         user = pb.AuthUserAddRequest(name=name, hashedPassword=password_hash)
@@ -577,7 +577,7 @@ def test_raising_the_feature_level_leaves_the_snapshot_unchanged(subject):
 def test_deleting_and_recreating_a_user_invalidates_the_old_users_credentials(
     guarded,
 ):
-    ann = Principal("ann", guarded.v3.accounts.revision)
+    ann = V3Identity("ann", guarded.v3.accounts.revision)
     assert guarded.v3.accounts.is_credential_valid(ann)
     guarded.submit(user_delete=pb.AuthUserDeleteRequest(name="ann"))
     assert not guarded.v3.accounts.is_user_recreated(ann)

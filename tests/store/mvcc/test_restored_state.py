@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import Accounts, Principal
+from kvd.store.mvcc.accounts import Accounts, V3Identity
 from tests.store.mvcc.conftest import Subject
 
 NOW = 1_800_000_000 * 10**9
@@ -23,10 +23,10 @@ def restored_accounts(*times_ns):
     ids=["first", "unset clock", "same backup twice", "clock set back"],
 )
 def test_restore_revokes_tokens_of_the_lost_history(lost, restored):
-    token = Principal("ann", restored_accounts(*lost).revision + 500)
+    token = V3Identity("ann", restored_accounts(*lost).revision + 500)
     accounts = restored_accounts(*restored)
     assert not accounts.is_credential_valid(token)
-    assert accounts.is_credential_valid(Principal("ann", accounts.revision))
+    assert accounts.is_credential_valid(V3Identity("ann", accounts.revision))
 
 
 def test_clearing_the_alarms_of_lost_members_allows_writes_again():

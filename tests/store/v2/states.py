@@ -2,7 +2,7 @@
 
 import hashlib
 
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.text import encode_text
 from kvd.store.v2.tree import Directory, expand_directory_chain
 
@@ -13,7 +13,7 @@ def state_of(machine):
 
     The result is independent of the order of children in memory and of the hash seed.
     """
-    if isinstance(machine, Auth):
+    if isinstance(machine, AuthStore):
         return hashlib.sha256(b"".join(machine.snapshot().chunks)).digest()
     store = machine._store
     total = hashlib.sha256()

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from kvd.errors import RequestError, StorageError
 from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.accounts import AuthRejection, PutRole, PutUser, Role, User
-from kvd.store.v2.auth import AccessDecision, Auth, AuthResult
+from kvd.store.v2.auth import AccessDecision, AuthResult, AuthStore
 from kvd.store.v2.auth_codec import (
     AuthRequest,
     RemoveRole,
@@ -19,22 +19,22 @@ from kvd.store.v2.auth_codec import (
     decode_auth_request,
     encode_auth_request,
 )
-from kvd.store.v2.commands import Principal
+from kvd.store.v2.commands import V2Identity
 from kvd.store.v2.permissions import Permissions
 from tests.store.v2.states import state_of
 
-GUEST = Principal()
+GUEST = V2Identity()
 
 
 class Subject:
     """An auth machine whose requests are methods."""
 
     def __init__(self) -> None:
-        self.auth = Auth()
+        self.auth = AuthStore()
 
-    def do(self, change, by: Principal | None = None):
+    def do(self, change, by: V2Identity | None = None):
         if by is None:
-            by = Principal("root", self.auth.index) if self.auth.enabled else GUEST
+            by = V2Identity("root", self.auth.index) if self.auth.enabled else GUEST
         body = encode_auth_request(AuthRequest(by, change))
         return self.auth.apply(index=1, time_ns=0, body=body)
 
@@ -50,9 +50,9 @@ class Subject:
     def assert_rejected(self, value, status: int, message: str) -> None:
         assert value == AuthRejection(status, message)
 
-    def restarted(self) -> Auth:
+    def restarted(self) -> AuthStore:
         section = self.auth.snapshot()
-        again = Auth()
+        again = AuthStore()
         run_to_completion(
             again.prepare_restore(version=section.version, chunks=list(section.chunks))
         )()
@@ -253,16 +253,16 @@ def test_only_root_can_change_accounts_while_auth_is_enabled(subject):
     )
     for by in (
         GUEST,
-        Principal("ann", now),
-        Principal("nobody", now),
-        Principal("", 0),
+        V2Identity("ann", now),
+        V2Identity("nobody", now),
+        V2Identity("", 0),
     ):
         for change in changes:
             subject.assert_rejected(
                 subject.do(change, by), 401, "Insufficient credentials"
             )
     assert subject.auth.index == now
-    assert isinstance(subject.do(PutUser("x", "h"), Principal("ops", now)), AuthResult)
+    assert isinstance(subject.do(PutUser("x", "h"), V2Identity("ops", now)), AuthResult)
 
 
 # -- permissions --
@@ -310,7 +310,7 @@ def test_access_check_tries_each_role_of_the_user_and_counts_the_role_lookups(
     def check_access(
         user: str, path: str, *, write: bool = False, recursive: bool = False
     ):
-        by = Principal(user, auth.index)
+        by = V2Identity(user, auth.index)
         return auth.check_access(by, path, write=write, recursive=recursive)
 
     assert check_access("ann", "/a/k") == AccessDecision(True, 1, 1)
@@ -350,7 +350,7 @@ changes = (
 @settings(max_examples=100, deadline=None)
 @pytest.mark.slow
 def test_auth_request_round_trips(change, user, index):
-    request = AuthRequest(Principal(user, index), change)
+    request = AuthRequest(V2Identity(user, index), change)
     assert decode_auth_request(encode_auth_request(request)) == request
 
 
@@ -435,7 +435,7 @@ def test_corrupt_snapshot_is_rejected(subject, data):
         run_to_completion(subject.auth.prepare_restore(version=2, chunks=[]))()
 
 
-class StampsTheTime(Auth):
+class StampsTheTime(AuthStore):
     """An injected bug: a member's local time leaks into the replicated state."""
 
     def apply(self, *, index, time_ns, body):
@@ -466,12 +466,12 @@ def same_log_same_users(requests: list[AuthRequest], make) -> None:
 @pytest.mark.slow
 def test_applying_user_and_role_changes_is_deterministic():
     """Covers rule K03: apply is deterministic."""
-    change = st.lists(st.builds(AuthRequest, st.just(Principal("root", 9)), changes))
+    change = st.lists(st.builds(AuthRequest, st.just(V2Identity("root", 9)), changes))
 
     @given(change)
     @settings(max_examples=50, deadline=None)
     def same(requests):
-        same_log_same_users(requests, Auth)
+        same_log_same_users(requests, AuthStore)
 
     same()
     some = [AuthRequest(GUEST, PutUser(name, "h")) for name in ("a", "b")]

@@ -6,9 +6,9 @@ from kvd.errors import RequestError
 from kvd.store.membership.feature_level import IMPORTS
 from kvd.store.state_machine import MissedChanges, run_to_completion
 from kvd.store.v2.accounts import PutRole, PutUser
-from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.auth_codec import AuthRequest, SetAuthEnabled, encode_auth_request
-from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from kvd.store.v2.machine import UNAUTHORIZED, V2
 from kvd.store.v2.permissions import Permissions
 from tests.store.v2.conftest import NOW, SECOND, Subject
@@ -96,19 +96,19 @@ def test_an_invalid_import_changes_nothing(subject, path, created, modified, cod
 
 
 def test_only_root_may_import():
-    auth = Auth()
+    auth = AuthStore()
     everything = PutRole("all", Permissions(("/*",), ("/*",)))
     ann = PutUser("ann", "h", roles=("all",))
     for change in (PutUser("root", "h"), everything, ann, SetAuthEnabled(True)):
-        body = encode_auth_request(AuthRequest(Principal(), change))
+        body = encode_auth_request(AuthRequest(V2Identity(), change))
         auth.apply(index=1, time_ns=0, body=body)
     subject = Subject(lambda: V2(auth=auth))
-    for by in (None, Principal("ann", auth.index)):
+    for by in (None, V2Identity("ann", auth.index)):
         assert import_node(subject, "/a", by=by).code == UNAUTHORIZED
-    assert import_node(subject, "/a", by=Principal("root", auth.index)).etcd_index == 7
+    assert import_node(subject, "/a", by=V2Identity("root", auth.index)).etcd_index == 7
 
 
-@pytest.mark.parametrize("by", [None, Principal("root", 9)])
+@pytest.mark.parametrize("by", [None, V2Identity("root", 9)])
 @pytest.mark.parametrize("op", Op)
 def test_only_import_commands_need_a_higher_feature_level(subject, op, by):
     subject.v2.set_feature_level(IMPORTS)

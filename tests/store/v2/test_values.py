@@ -8,7 +8,13 @@ from hypothesis import strategies as st
 
 from kvd.errors import KvdError, RequestError
 from kvd.frontend.v2.key_json import ttl_seconds
-from kvd.store.v2.commands import Command, Op, Principal, decode_command, encode_command
+from kvd.store.v2.commands import (
+    Command,
+    Op,
+    V2Identity,
+    decode_command,
+    encode_command,
+)
 from kvd.store.v2.expiry import expiration_for_new_node, expiration_from_ttl
 from kvd.store.v2.machine import V2
 from kvd.store.v2.text import encode_text
@@ -41,7 +47,7 @@ instants = st.integers(min_value=-(2**63), max_value=2**63 - 1).filter(bool)
         by=st.none(),
         slash=st.just(False),
     ),
-    st.none() | st.builds(Principal, octets, st.integers(0, 2**64 - 1)),
+    st.none() | st.builds(V2Identity, octets, st.integers(0, 2**64 - 1)),
     st.booleans(),
 )
 @settings(max_examples=100, deadline=None)
@@ -165,7 +171,7 @@ def test_expiration_before_the_year_2000_makes_a_set_or_created_key_permanent(su
         b"\2",
         b"\2\0" + bytes(8) + b"\0\0\0\x05ab",
         b"\2\2" + bytes(12) + encode_command(Command(Op.SET, "/k")),
-        b"\2\0" + bytes(12) + encode_command(Command(Op.SET, "/k", by=Principal())),
+        b"\2\0" + bytes(12) + encode_command(Command(Op.SET, "/k", by=V2Identity())),
     ],
 )
 def test_command_with_a_malformed_user_field_is_rejected(body):
@@ -175,4 +181,4 @@ def test_command_with_a_malformed_user_field_is_rejected(body):
 
 def test_encoding_rejects_an_auth_store_index_above_64_bits():
     with pytest.raises(RequestError):
-        encode_command(Command(Op.SET, "/k", by=Principal("", 2**64)))
+        encode_command(Command(Op.SET, "/k", by=V2Identity("", 2**64)))

@@ -106,7 +106,7 @@ class ProblemKeys:
             self.lines[f"{key.decode(errors='backslashreplace')}: {reason}"] = None
 
 
-class Comparison:
+class ComparisonReport:
     """
     The result of one pass that compares the source with the target.
 

@@ -19,7 +19,7 @@ from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
 from kvd.cli.kvctl.move.backlog import Backlog, BacklogReader, Store
 from kvd.cli.kvctl.move.clients import run_concurrently
 from kvd.cli.kvctl.move.comparison import (
-    Comparison,
+    ComparisonReport,
     ProblemKeys,
     WriteBatch,
     join_by_key,
@@ -119,8 +119,12 @@ class StoreMigrator:
     is_switching: bool = attrs.field(default=False, init=False)
     is_in_sync: bool = attrs.field(default=False, init=False)
     behind: int = attrs.field(default=0, init=False)
-    comparison: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
-    full_comparison: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
+    comparison: ComparisonReport = attrs.field(
+        factory=lambda: ComparisonReport(0), init=False
+    )
+    full_comparison: ComparisonReport = attrs.field(
+        factory=lambda: ComparisonReport(0), init=False
+    )
     compared_seconds: float = attrs.field(default=0.0, init=False)
     # Keys written since the last full comparison started, or None if too many to track.
     _written: set[bytes] | None = attrs.field(default=None, init=False)
@@ -361,7 +365,7 @@ class StoreMigrator:
         position = await self._read_source_revision()
         if position != self.comparison.position:
             self.compared_seconds = self._clock.seconds()
-        self.comparison = Comparison(position, exact=self.imports)
+        self.comparison = ComparisonReport(position, exact=self.imports)
         only = await self._keys_to_recheck() if self.is_switching else None
         if only is None:
             self.full_comparison = self.comparison

@@ -20,10 +20,15 @@ import attrs
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.documents import ErrorResponse
 from kvd.cli.kvctl.errors import NOT_JSON, InvalidResponse, KeysApiError
-from kvd.cli.kvctl.gateway import Gateway, Message, as_bytes, prefix_range_end
+from kvd.cli.kvctl.gateway import (
+    BlockingGatewayClient,
+    Message,
+    as_bytes,
+    prefix_range_end,
+)
 from kvd.cli.kvctl.node import (
     KeysResponse,
-    Node,
+    V2Node,
     encode_form,
     key_request_path,
     parse_response,
@@ -37,7 +42,7 @@ from kvd.cli.kvctl.transfer.records import (
     next_page_limit,
     record_of_v2_node,
 )
-from kvd.cli.kvctl.transport import FORM, Request
+from kvd.cli.kvctl.transport import FORM, ClientRequest
 from kvd.errors import ErrorCode
 from kvd.net.client_core import ErrorKind, parse_error
 
@@ -67,7 +72,7 @@ class V2Keyspace:
         header = Header(prefix=prefix, index=found.etcd_index, piecewise=piecewise)
         return header, self.walk(found.node, piecewise=piecewise)
 
-    def walk(self, top: Node, *, piecewise: bool) -> Iterator[Record]:
+    def walk(self, top: V2Node, *, piecewise: bool) -> Iterator[Record]:
         """Yield a tree in key order, without expired nodes and implied directories."""
         stack = [(top, _node_to_record(top))]
         while stack:
@@ -124,7 +129,7 @@ class V2Keyspace:
             return False
         return True
 
-    def _read(self, key: str) -> Node | None:
+    def _read(self, key: str) -> V2Node | None:
         try:
             return self._send("GET", key, quorum="true").node
         except KeysApiError as error:
@@ -144,9 +149,11 @@ class V2Keyspace:
     def _send(self, method: str, key: str, **fields: str) -> KeysResponse:
         target, form = key_request_path(key.rstrip("/") or "/"), encode_form(fields)
         if method == "GET":
-            request = Request(method, f"{target}?{form}", long_poll=self._seconds > 0)
+            request = ClientRequest(
+                method, f"{target}?{form}", long_poll=self._seconds > 0
+            )
         else:
-            request = Request(method, target, form.encode(), FORM)
+            request = ClientRequest(method, target, form.encode(), FORM)
         deadline = time.monotonic() + self._seconds if self._seconds else None
         response = self._cluster.send(request, deadline=deadline)
         if response.status >= 400 and b'"errorCode"' not in response.body:
@@ -155,7 +162,7 @@ class V2Keyspace:
         return parse_response(response)
 
 
-def _node_to_record(node: Node) -> Record:
+def _node_to_record(node: V2Node) -> Record:
     ttl = node.ttl if node.expiration else None
     revisions = Revisions(node.created_index, node.modified_index)
     return record_of_v2_node(node.key, node.value, node.is_dir, ttl, revisions)
@@ -165,7 +172,7 @@ def _node_to_record(node: Node) -> Record:
 class V3Keyspace:
     """The v3 keys of a cluster, and their leases."""
 
-    _gateway: Gateway
+    _gateway: BlockingGatewayClient
     _granted_leases: set[int] = attrs.field(factory=set, init=False)
 
     def export(self, prefix: str) -> tuple[Header, Iterator[Record]]:

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.documents import (
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.gateway import Message
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.cli.kvctl.transport import Request
+from kvd.cli.kvctl.transport import ClientRequest
 from kvd.cli.kvctl.tree import TreeStyle, style_for_locale, truncate_value
 from kvd.cli.kvctl.v3.keys import print_response
 from kvd.net.client_core import parse_endpoint
@@ -38,7 +38,7 @@ def run(context: Context) -> None:
     cluster = context.connect(sync=False)
 
     def fetch_history(url: str) -> Message:
-        request = Request("GET", f"/ui/api/key?{query}")
+        request = ClientRequest("GET", f"/ui/api/key?{query}")
         try:
             response = cluster.transport.send(
                 parse_endpoint(url), request, cluster.deadline()

@@ -9,14 +9,14 @@ from typing import Final
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.gateway import (
-    Gateway,
+    BlockingGatewayClient,
     Message,
     as_bytes,
     connect_gateway,
     prefix_range_end,
 )
 from kvd.cli.kvctl.keys import print_tree
-from kvd.cli.kvctl.node import Node
+from kvd.cli.kvctl.node import V2Node
 from kvd.cli.kvctl.other_api import missing_key_hint
 from kvd.cli.kvctl.v3.keys import decode_base64_text
 
@@ -29,7 +29,7 @@ _VALUES_PER_PAGE: Final = 100
 
 
 def scan_prefix(
-    gateway: Gateway,
+    gateway: BlockingGatewayClient,
     prefix: bytes,
     *,
     values: bool,
@@ -97,7 +97,7 @@ def _direct_child(key: str, directory: str) -> str:
     return key if slash < 0 else key[: slash + 1]
 
 
-def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> Node:
+def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> V2Node:
     """
     Build a tree from all keys under a directory prefix.
 
@@ -105,7 +105,7 @@ def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> Node:
     :param bytes_max: maximum total size of the encoded keys and values.
     :raises CommandError: if ``bytes_max`` is exceeded.
     """
-    top: list[Node] = []
+    top: list[V2Node] = []
     # A stack of (directory name, its children), from the root to the current directory.
     path = [(directory, top)]
     for kv in kvs:
@@ -119,10 +119,10 @@ def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> Node:
         while (
             len(path) < DEPTH_MAX and (child := _direct_child(key, path[-1][0])) != key
         ):
-            below: list[Node] = []
-            path[-1][1].append(Node(child[:-1], is_dir=True, value="", nodes=below))
+            below: list[V2Node] = []
+            path[-1][1].append(V2Node(child[:-1], is_dir=True, value="", nodes=below))
             path.append((child, below))
         path[-1][1].append(
-            Node(key, is_dir=False, value=decode_base64_text(value), nodes=None)
+            V2Node(key, is_dir=False, value=decode_base64_text(value), nodes=None)
         )
-    return Node(directory, is_dir=True, value="", nodes=top)
+    return V2Node(directory, is_dir=True, value="", nodes=top)

@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from kvd.cli.kvctl.command import Command, Group
+from kvd.cli.kvctl.command import CliCommand, Group
 from kvd.cli.kvctl.flags import KEY, PATH, argument, flag, integer, option
 from kvd.cli.kvctl.table import TREE_OPTIONS, VALUE_HELP
 
@@ -22,7 +22,7 @@ _USER: Final = argument("user")
 _ROLE: Final = argument("role")
 _ACCESS: Final = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
 COMMANDS: Final = (
-    Command(
+    CliCommand(
         "put",
         "v3.keys:put",
         "Write a key.",
@@ -32,7 +32,7 @@ COMMANDS: Final = (
         option("--from-revision", "Restore the key's value at this revision.", integer),
         epilog=VALUE_HELP,
     ),
-    Command(
+    CliCommand(
         "get",
         "v3.keys:get",
         "Get a key, or the keys in the range [KEY, RANGE_END).",
@@ -42,9 +42,13 @@ COMMANDS: Final = (
         flag("--keys-only", "Print only the keys."),
         flag("--print-value-only", "Print only the values."),
     ),
-    Command("del", "v3.keys:delete", "Delete keys, and print their number.", *_RANGE),
-    Command("history", "v3.history:run", "Show a key's revisions and writers.", _KEY),
-    Command(
+    CliCommand(
+        "del", "v3.keys:delete", "Delete keys, and print their number.", *_RANGE
+    ),
+    CliCommand(
+        "history", "v3.history:run", "Show a key's revisions and writers.", _KEY
+    ),
+    CliCommand(
         "ls",
         "v3.listing:run",
         "List keys as if slashes separated directories.",
@@ -52,14 +56,14 @@ COMMANDS: Final = (
         flag("-p", "Ignored. Directories always end with a slash."),
         *TREE_OPTIONS,
     ),
-    Command(
+    CliCommand(
         "watch",
         "v3.watch:run",
         "Print changes to keys until interrupted.",
         *_KEYS,
         option("--rev", "Start at this revision. 0 means now.", integer),
     ),
-    Command(
+    CliCommand(
         "export",
         "transfer.export_command:run",
         "Export keys to a file, or - for standard output.",
@@ -69,22 +73,24 @@ COMMANDS: Final = (
     Group(
         "lease",
         "Manage leases.",
-        Command(
+        CliCommand(
             "grant",
             "v3.leases:grant",
             "Create a lease of TTL seconds.",
             argument("ttl"),
         ),
-        Command("revoke", "v3.leases:revoke", "Delete a lease and its keys.", _LEASE),
-        Command("list", "v3.leases:list_leases", "List all leases."),
-        Command(
+        CliCommand(
+            "revoke", "v3.leases:revoke", "Delete a lease and its keys.", _LEASE
+        ),
+        CliCommand("list", "v3.leases:list_leases", "List all leases."),
+        CliCommand(
             "timetolive",
             "v3.leases:show_ttl",
             "Show the remaining TTL of a lease.",
             _LEASE,
             flag("--keys", "Also list the attached keys."),
         ),
-        Command(
+        CliCommand(
             "keep-alive",
             "v3.leases:keep_alive",
             "Keep renewing a lease until interrupted.",
@@ -95,30 +101,34 @@ COMMANDS: Final = (
     Group(
         "user",
         "Manage v3 users.",
-        Command(
+        CliCommand(
             "add",
             "v3.accounts:add_user",
             "Create USER[:PASSWORD], prompting for a missing password.",
             _USER,
             flag("--no-password", "Allow logins only with a client certificate."),
         ),
-        Command("delete", "v3.accounts:delete_user", "Delete a user.", _USER),
-        Command("get", "v3.accounts:show_user", "Show a user's roles.", _USER),
-        Command("list", "v3.accounts:list_accounts", "List all users."),
-        Command("passwd", "v3.accounts:change_password", "Change a password.", _USER),
-        Command("grant-role", "v3.accounts:grant_role", "Grant a role.", _USER, _ROLE),
-        Command(
+        CliCommand("delete", "v3.accounts:delete_user", "Delete a user.", _USER),
+        CliCommand("get", "v3.accounts:show_user", "Show a user's roles.", _USER),
+        CliCommand("list", "v3.accounts:list_accounts", "List all users."),
+        CliCommand(
+            "passwd", "v3.accounts:change_password", "Change a password.", _USER
+        ),
+        CliCommand(
+            "grant-role", "v3.accounts:grant_role", "Grant a role.", _USER, _ROLE
+        ),
+        CliCommand(
             "revoke-role", "v3.accounts:revoke_role", "Revoke a role.", _USER, _ROLE
         ),
     ),
     Group(
         "role",
         "Manage v3 roles and their permissions.",
-        Command("add", "v3.accounts:add_role", "Create a role.", _ROLE),
-        Command("delete", "v3.accounts:delete_role", "Delete a role.", _ROLE),
-        Command("get", "v3.accounts:show_role", "Show a role's permissions.", _ROLE),
-        Command("list", "v3.accounts:list_accounts", "List all roles."),
-        Command(
+        CliCommand("add", "v3.accounts:add_role", "Create a role.", _ROLE),
+        CliCommand("delete", "v3.accounts:delete_role", "Delete a role.", _ROLE),
+        CliCommand("get", "v3.accounts:show_role", "Show a role's permissions.", _ROLE),
+        CliCommand("list", "v3.accounts:list_accounts", "List all roles."),
+        CliCommand(
             "grant-permission",
             "v3.accounts:grant_permission",
             "Let a role access a key or a range of keys.",
@@ -126,7 +136,7 @@ COMMANDS: Final = (
             argument("access", _ACCESS),
             *_RANGE,
         ),
-        Command(
+        CliCommand(
             "revoke-permission",
             "v3.accounts:revoke_permission",
             "Revoke a role's access to a key or a range of keys.",
@@ -137,8 +147,8 @@ COMMANDS: Final = (
     Group(
         "auth",
         "Enable or disable v3 authentication.",
-        Command("enable", "v3.accounts:enable", "Enable it, once user root exists."),
-        Command("disable", "v3.accounts:disable", "Give all clients full access."),
-        Command("status", "v3.accounts:show_status", "Show whether it is enabled."),
+        CliCommand("enable", "v3.accounts:enable", "Enable it, once user root exists."),
+        CliCommand("disable", "v3.accounts:disable", "Give all clients full access."),
+        CliCommand("status", "v3.accounts:show_status", "Show whether it is enabled."),
     ),
 )

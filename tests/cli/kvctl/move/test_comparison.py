@@ -7,7 +7,7 @@ import pytest
 from kvd.cli.kvctl.move.comparison import (
     NAMES_MAX,
     SUBTREES_MAX,
-    Comparison,
+    ComparisonReport,
     WriteBatch,
 )
 from kvd.cli.kvctl.transfer.records import Record
@@ -25,13 +25,13 @@ from kvd.cli.kvctl.transfer.records import Record
     ],
 )
 def test_comparison_tolerates_only_small_ttl_differences(source, target, same):
-    comparison = Comparison(1)
+    comparison = ComparisonReport(1)
     assert (comparison.add(source, target) is None) == same
     assert comparison.different.count == (not same)
 
 
 def test_key_about_to_expire_is_not_a_difference_if_only_one_cluster_has_it():
-    comparison = Comparison(1)
+    comparison = ComparisonReport(1)
     assert comparison.add(Record(b"a", b"1", ttl=2), None) is None
     assert comparison.add(None, Record(b"a", b"1", ttl=2)) is None
     assert comparison.add(Record(b"b", b"1", ttl=3), None) == Record(b"b", b"1", ttl=3)
@@ -43,7 +43,7 @@ def test_key_about_to_expire_is_not_a_difference_if_only_one_cluster_has_it():
 
 
 def test_comparison_report_lists_a_limited_number_of_keys_and_subtrees():
-    comparison = Comparison(1)
+    comparison = ComparisonReport(1)
     for number in range(1000):
         record = Record(b"/%04d/a" % number, b"")
         comparison.add(record, None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.cli.kvctl.node import Node
+from kvd.cli.kvctl.node import V2Node
 from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace
 from tests.cli.kvctl import fake_transport
 from tests.cli.kvctl.transfer.fake_store import v2_record
@@ -11,12 +11,12 @@ NOT_FOUND = (404, {"errorCode": 100, "message": "Key not found", "index": 7})
 
 
 def leaf(key, value="v", *, ttl=None):
-    return Node(key, False, value, None, expiration=ttl and "2030", ttl=ttl)
+    return V2Node(key, False, value, None, expiration=ttl and "2030", ttl=ttl)
 
 
 def directory(key, *nodes, ttl=None):
     end = None if ttl is None else "2030"
-    return Node(key, True, "", nodes, expiration=end, ttl=ttl)
+    return V2Node(key, True, "", nodes, expiration=end, ttl=ttl)
 
 
 def root(*nodes):
@@ -80,7 +80,7 @@ def test_empty_value_is_exported():
 
 def test_expired_nodes_and_their_descendants_are_skipped():
     tree = root(
-        Node("/late", False, "v", None, expiration="2030", ttl=0),
+        V2Node("/late", False, "v", None, expiration="2030", ttl=0),
         leaf("/later", ttl=-1),
         directory("/gone", leaf("/gone/x"), ttl=0),
         leaf("/here"),

@@ -9,7 +9,7 @@ import pytest
 
 from kvd.cli.kvctl.documents import ErrorResponse
 from kvd.cli.kvctl.errors import ClusterError, EndpointFailed
-from kvd.cli.kvctl.gateway import Gateway
+from kvd.cli.kvctl.gateway import BlockingGatewayClient
 from kvd.cli.kvctl.transfer import keyspaces
 from kvd.cli.kvctl.transfer.import_file import InvalidExportFile, validate_file
 from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
@@ -37,7 +37,7 @@ def make_writer(*responses):
     Return a writer that imports under ``/b``, and the list that records its requests.
     """
     context = fake_transport.make_context("import -", *responses)
-    store = keyspaces.V3Keyspace(Gateway(context.cluster, None))
+    store = keyspaces.V3Keyspace(BlockingGatewayClient(context.cluster, None))
     return RecordWriter(
         lambda: store, HEADER, "/b", ImportOutcome.CONFLICT
     ), context.transport.sent
@@ -77,7 +77,9 @@ def test_export_caches_lease_ttls_up_to_a_limit(monkeypatch):
         context = fake_transport.make_context(
             "export -", header | {"kvs": leased}, *responses
         )
-        _, records = keyspaces.V3Keyspace(Gateway(context.cluster, None)).export("/a")
+        _, records = keyspaces.V3Keyspace(
+            BlockingGatewayClient(context.cluster, None)
+        ).export("/a")
         assert {item.lease for item in records} == {7}
         bodies = [json.loads(body) for _, _, body in context.transport.sent]
         assert [item["ID"] for item in bodies[1:]] == asked_for
@@ -120,7 +122,9 @@ def test_export_reads_all_pages_at_the_revision_of_the_first():
         for revision, key in ((9, "YQ=="), (10, "Yg=="), (11, "Yw=="))
     ]
     context = fake_transport.make_context("export -", *pages)
-    header, records = keyspaces.V3Keyspace(Gateway(context.cluster, None)).export("")
+    header, records = keyspaces.V3Keyspace(
+        BlockingGatewayClient(context.cluster, None)
+    ).export("")
     assert (header.index, [item.key for item in records]) == (9, [b"a", b"b", b"c"])
     later = [json.loads(body) for _, _, body in context.transport.sent[1:]]
     assert [(it["key"], it["revision"]) for it in later] == [("YQA=", 9), ("YgA=", 9)]

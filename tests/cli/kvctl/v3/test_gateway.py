@@ -8,7 +8,7 @@ import pytest
 
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
-from kvd.cli.kvctl.gateway import Gateway
+from kvd.cli.kvctl.gateway import BlockingGatewayClient
 from kvd.net.client_core import parse_endpoint
 from tests.cli.kvctl.fake_transport import FakeTransport
 
@@ -24,7 +24,7 @@ def make_gateway(*responses, auth=("ann", "sesame")):
     cluster = Cluster(
         endpoints, transport, total_seconds=5.0, shuffle=lambda given: given
     )
-    return Gateway(cluster, auth), transport
+    return BlockingGatewayClient(cluster, auth), transport
 
 
 def logins(transport):
