@@ -20,7 +20,6 @@ import pytest
 from kvd.config import Config
 from kvd.config.options import DEPRECATED_NAMES, OPTIONS
 from kvd.frontend.admin.versions import SERVER_VERSION
-from kvd.frontend.metrics.table import DEPRECATED_NAMES as DEPRECATED_METRICS
 from kvd.frontend.metrics.table import ETCD, OWN, PROCESS
 from kvd.frontend.v2.key_responses import ERRORS
 from kvd.server.options.config_file import SECTIONS
@@ -144,14 +143,10 @@ def limits_table() -> str:
 
 
 def deprecated_table() -> str:
-    renamed = [
-        *(("option", old, new) for old, new in DEPRECATED_NAMES.items()),
-        *(("metric", old, new) for new, old in DEPRECATED_METRICS.items()),
-    ]
     return list_table(
-        "12 44 44",
-        ("Kind", "Deprecated name", "Current name"),
-        *((kind, literal(old), literal(new)) for kind, old, new in renamed),
+        "50 50",
+        ("Deprecated name", "Current name"),
+        *((literal(old), literal(new)) for old, new in DEPRECATED_NAMES.items()),
     )
 
 

@@ -175,7 +175,7 @@ def _check_lag_and_disk_space(
             "free up disk space; the member resumes automatically",
         )
         return
-    if seen.metric("kvd_snapshot_lacks_room"):
+    if seen.metric("kvd_snapshot_out_of_space"):
         yield problem(
             "space",
             f"{name} lacks the disk space for a snapshot, which it may need to catch "
@@ -183,7 +183,7 @@ def _check_lag_and_disk_space(
             "free up disk space; the member retries within minutes",
         )
     free = seen.metric("kvd_disk_free_bytes")
-    floor = seen.metric("kvd_disk_floor_bytes")
+    floor = seen.metric("kvd_disk_reserve_bytes")
     if free is not None and floor is not None and free < 4 * floor:
         yield warning(
             "space",

@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import NamedTuple
 
-import attrs
 from prometheus_client.exposition import generate_latest
 from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
@@ -16,7 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.histogram import Histogram
 from kvd.errors import invariant
-from kvd.frontend.metrics.table import DEPRECATED_NAMES, PROCESS, MetricDescription
+from kvd.frontend.metrics.table import PROCESS, MetricDescription
 
 _TOTAL = "_total"
 
@@ -77,8 +76,6 @@ def group_into_families(
     """
     Group samples into Prometheus metric families, in the order of ``described``.
 
-    A renamed metric is followed by a copy under its deprecated name.
-
     :raises InvariantViolated: a sample that the table does not describe.
     """
     by_name: dict[str, list[Sample]] = {}
@@ -88,10 +85,6 @@ def group_into_families(
         found = by_name.pop(metric.name, None)
         if found:
             yield _build_metric_family(metric, found)
-            if old_name := DEPRECATED_NAMES.get(metric.name):
-                meaning = f"Deprecated: use {metric.name} instead"
-                alias = attrs.evolve(metric, name=old_name, meaning=meaning)
-                yield _build_metric_family(alias, found)
     invariant(not by_name, f"metrics without a description: {by_name}")
 
 

@@ -162,14 +162,3 @@ gauge     process_max_fds                                     Maximum number of 
 gauge     os_fd_used                                          Same as process_open_fds, under etcd's name
 gauge     os_fd_limit                                         Same as process_max_fds, under etcd's name
 """)
-
-DEPRECATED_NAMES: Final = {
-    "kvd_disk_reserve_bytes": "kvd_disk_floor_bytes",
-    "kvd_event_loop_iteration_seconds": "kvd_event_loop_turn_seconds",
-    "kvd_snapshot_out_of_space": "kvd_snapshot_lacks_room",
-}
-"""
-Maps each renamed metric to its deprecated name. Both are exported until kvd 2.0.
-
-kvctl and the web UI read the deprecated names, because 1.0 members have no others.
-"""

@@ -36,11 +36,11 @@ METRICS: Final = frozenset(
         "kvd_backup_lag_seconds",
         "kvd_backup_last_success_timestamp_seconds",
         "kvd_certificate_days_left",
-        "kvd_disk_floor_bytes",
+        "kvd_disk_reserve_bytes",
         "kvd_disk_free_bytes",
         "kvd_follower_lag_entries",
         "kvd_out_of_space",
-        "kvd_snapshot_lacks_room",
+        "kvd_snapshot_out_of_space",
         "kvd_state_differs",
         "kvd_watches",
     }

@@ -254,14 +254,14 @@ def test_lagging_follower_is_reported():
 def test_full_disk_fails_the_check_and_low_disk_space_only_warns():
     full = healthy_observation("m2", metrics={"kvd_out_of_space": 1})
     assert problem_topics(LEADER, full, healthy_observation("m3")) == {"space"}
-    behind = healthy_observation("m2", metrics={"kvd_snapshot_lacks_room": 1})
+    behind = healthy_observation("m2", metrics={"kvd_snapshot_out_of_space": 1})
     assert (
         "lacks the disk space for a snapshot"
         in messages_by_topic(LEADER, behind, healthy_observation("m3"))["space"]
     )
     assert problem_topics(LEADER, behind, healthy_observation("m3")) == {"space"}
     fuller = healthy_observation(
-        "m2", metrics={"kvd_disk_free_bytes": 2e8, "kvd_disk_floor_bytes": 6e7}
+        "m2", metrics={"kvd_disk_free_bytes": 2e8, "kvd_disk_reserve_bytes": 6e7}
     )
     assert (
         "190.7 MiB of free"
@@ -316,3 +316,15 @@ def test_divergence_without_a_majority_names_all_differing_members():
         "(m1, m2), and no majority agrees on which"
         in messages_by_topic(one, two)["state"]
     )
+
+
+@pytest.mark.parametrize(
+    "metrics",
+    [
+        {"kvd_snapshot_lacks_room": 1},
+        {"kvd_disk_free_bytes": 2e8, "kvd_disk_floor_bytes": 6e7},
+    ],
+)
+def test_low_disk_space_is_found_under_the_metric_names_of_kvd_1_0(metrics):
+    old = healthy_observation("m2", metrics=metrics)
+    assert "space" in messages_by_topic(LEADER, old, healthy_observation("m3"))

@@ -15,7 +15,6 @@ from kvd.frontend.metrics.exposition import (
     group_into_families,
 )
 from kvd.frontend.metrics.table import (
-    DEPRECATED_NAMES,
     ETCD,
     OWN,
     PROCESS,
@@ -132,18 +131,3 @@ def test_metric_values_can_be_looked_up_by_name_and_labels():
         FakeCollector(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1))
     )
     assert exposition.values({"a_total"}) == {("a_total", (("x", "p"), ("y", "q"))): 2}
-
-
-@pytest.mark.parametrize(("current", "old"), DEPRECATED_NAMES.items())
-def test_renamed_metric_is_also_exported_under_its_deprecated_name(current, old):
-    (kind,) = (metric.kind for metric in OWN if metric.name == current)
-    histogram = Histogram((1.0,))
-    histogram.observe(0.5)
-    sample = Sample(current, histogram if kind == "histogram" else 7)
-    family, alias = group_into_families(OWN, [sample])
-    assert (alias.name, alias.type) == (old, kind)
-    assert alias.documentation == f"Deprecated: use {current} instead."
-    assert alias.samples == [
-        sample._replace(name=sample.name.replace(current, old))
-        for sample in family.samples
-    ]

@@ -285,7 +285,7 @@ def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging()
 
 def test_disk_space_warning_on_one_member_appears_in_the_health_summary():
     pages = UiCluster()
-    full = ("kvd_snapshot_lacks_room", ())
+    full = ("kvd_snapshot_out_of_space", ())
     pages.more_metrics[2] = {full: 1.0}
     result = pages.get_cluster_page(1)
     assert verdict(result) == (
