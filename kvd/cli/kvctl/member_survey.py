@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 import attrs
+from prometheus_client.parser import text_string_to_metric_families
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl import documents
@@ -19,8 +20,8 @@ from kvd.cli.kvctl.membership import MembershipClient
 from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import (
+    Metrics,
     Observation,
-    parse_metrics,
     unreachable_observation,
 )
 
@@ -250,6 +251,22 @@ class MemberStatusCollector:
                 f"{url}{target} returned HTTP status {response.status}"
             )
         return response
+
+
+def parse_metrics(text: str) -> Metrics:
+    """
+    Parse Prometheus text into a dict keyed by (metric name, sorted labels).
+
+    Invalid text results in an empty dict.
+    """
+    try:
+        return {
+            (sample.name, tuple(sorted(sample.labels.items()))): sample.value
+            for family in text_string_to_metric_families(text)
+            for sample in family.samples
+        }
+    except ValueError:
+        return {}
 
 
 def _parse_int(value: object) -> int | None:

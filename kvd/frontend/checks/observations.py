@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import attrs
-from prometheus_client.parser import text_string_to_metric_families
 
 from kvd.frontend.checks.member import Member
 
@@ -93,22 +92,6 @@ class Observation:
             for (other, given), value in self.metrics.items()
             if other == name and label in dict(given)
         }
-
-
-def parse_metrics(text: str) -> Metrics:
-    """
-    Parse Prometheus text into a dict keyed by (metric name, sorted labels).
-
-    Invalid text results in an empty dict.
-    """
-    try:
-        return {
-            (sample.name, tuple(sorted(sample.labels.items()))): sample.value
-            for family in text_string_to_metric_families(text)
-            for sample in family.samples
-        }
-    except ValueError:
-        return _NONE
 
 
 def unreachable_observation(

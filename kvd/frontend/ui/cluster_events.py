@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from kvd.frontend.ui.formatting import (
+from kvd.frontend.checks.formatting import (
     format_seconds,
     format_size,
     join_names,

@@ -14,11 +14,11 @@ from twisted.logger import Logger
 
 from kvd.base.process.logs import version_string
 from kvd.frontend.admin.member_context import MemberContext
+from kvd.frontend.checks.formatting import capitalize_sentence
+from kvd.frontend.checks.health import Health, HealthSummary, summarize_health
 from kvd.frontend.ui.cluster_events import explain_lost_leadership
 from kvd.frontend.ui.cluster_survey import ClusterSurvey, MemberStatusResponse
 from kvd.frontend.ui.endpoints import EndpointResult, Query
-from kvd.frontend.ui.formatting import capitalize_sentence
-from kvd.frontend.ui.health_summary import Health, HealthSummary, summarize_health
 from kvd.frontend.ui.key_count import KeyCounter
 from kvd.frontend.ui.local_report import LocalReportBuilder
 from kvd.frontend.ui.metric_rings import SampleWindow

@@ -8,13 +8,13 @@ from urllib.parse import urlsplit
 
 import attrs
 
-from kvd.frontend.ui.cluster_events import ClusterEvent, build_cluster_events
-from kvd.frontend.ui.cluster_survey import MemberStatusResponse
-from kvd.frontend.ui.health_summary import (
+from kvd.frontend.checks.health import (
     CATCHING_UP_ENTRIES,
     ClusterState,
     MemberState,
 )
+from kvd.frontend.ui.cluster_events import ClusterEvent, build_cluster_events
+from kvd.frontend.ui.cluster_survey import MemberStatusResponse
 from kvd.frontend.ui.member_history import IncidentRecord
 from kvd.frontend.ui.member_report import MemberReport
 from kvd.frontend.ui.timelines import TimelineState, build_timelines, merge_leaderships

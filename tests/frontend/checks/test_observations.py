@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvd.cli.kvctl.errors import InvalidResponse
-from kvd.cli.kvctl.member_survey import DiscoveredCluster
-from kvd.frontend.checks.observations import parse_metrics, unreachable_observation
+from kvd.cli.kvctl.member_survey import DiscoveredCluster, parse_metrics
+from kvd.frontend.checks.observations import unreachable_observation
 from tests.cli.kvctl.observations import json_response, make_member, make_survey
 
 URL = "http://m1"

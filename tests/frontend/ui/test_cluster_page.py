@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred
 
+from kvd.frontend.checks.health import summarize_health
 from kvd.frontend.ui.cluster_survey import MemberStatusResponse
-from kvd.frontend.ui.health_summary import summarize_health
 from kvd.frontend.ui.overview import (
     ClusterOverview,
     member_address,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.frontend.ui.health_summary import ClusterState, MemberState, summarize_health
+from kvd.frontend.checks.health import ClusterState, MemberState, summarize_health
 
 
 def cluster(size=3, *, silent=0, **last):

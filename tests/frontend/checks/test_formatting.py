@@ -1,6 +1,6 @@
 """Numbers and lists in sentences."""
 
-from kvd.frontend.ui.formatting import (
+from kvd.frontend.checks.formatting import (
     capitalize_sentence,
     format_seconds,
     format_size,
