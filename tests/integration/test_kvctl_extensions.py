@@ -184,7 +184,7 @@ def test_top_and_check_work_with_members_down(three):
     try:
         assert cells(three)["m3"]["STATE"] == "unreachable"
         findings = check_findings(three)
-        assert levels(findings, "quorum") == {"warning"}
+        assert levels(findings, "quorum") == levels(findings, "health") == {"warning"}
         assert any("m3 is unreachable" in seen for _, _, seen in findings)
         three[1].kill()
         until(

@@ -21,7 +21,6 @@ LATE_MODULES: Final = (
     "kvd.net.http.websocket",
     "kvd.server.http_api",
     "kvd.frontend.metrics.collector",
-    "kvd.frontend.ui.findings",
     "kvd.frontend.ui.cluster_page",
     "kvd.frontend.ui.site",
 )

@@ -1,4 +1,4 @@
-"""Formats numbers, sizes and lists for the messages in the web UI."""
+"""Formats numbers, sizes and lists for health summaries and cluster events."""
 
 from __future__ import annotations
 

@@ -1,19 +1,30 @@
-"""Summarizes the cluster's health in one sentence, with advice for the operator."""
+"""
+The health model that the web UI and ``kvctl check`` share.
+
+Both collect one ``Observation`` per member. :func:`check_cluster` turns those into
+findings, and :func:`summarize_health` describes the most serious one in a sentence.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import Enum
 from typing import Final
 
 import attrs
 
+from kvd.frontend.checks.backup import check_backup
+from kvd.frontend.checks.certificate_expiry import check_reported_certificates
+from kvd.frontend.checks.disk import check_members_disks
+from kvd.frontend.checks.findings import Finding, Level
 from kvd.frontend.checks.formatting import (
+    capitalize_sentence,
     format_seconds,
     format_size,
     join_names,
     pluralize,
 )
+from kvd.frontend.checks.observations import Observation, catch_up_progress
+from kvd.frontend.checks.quorum import check_quorum, quorum_size
 
 ELECTION_SECONDS: Final = 5.0
 """A cluster without a leader for longer than this is reported as broken."""
@@ -21,95 +32,105 @@ START_SECONDS: Final = 5.0
 """
 Grace period after startup, during which a member may still be connecting to peers.
 """
-CATCHING_UP_ENTRIES: Final = 1_000
-"""A member that lags by more than this many Raft entries is reported as catching up."""
-
-
-class Health(Enum):
-    """The health of a cluster."""
-
-    HEALTHY = "well"
-    DEGRADED = "watch"
-    BROKEN = "broken"
 
 
 @attrs.frozen
 class HealthSummary:
     """
-    The cluster's health, as shown at the top of the web UI.
+    The cluster's health in one sentence.
 
+    :ivar level: a warning if the cluster is degraded, and a problem if writes fail.
     :ivar advice: what the operator should do or expect. May be empty.
     :ivar spare: the number of further failures that the cluster tolerates. If negative,
         the number of members missing from a quorum.
     """
 
-    health: Health
+    level: Level
     title: str
     advice: str = ""
     spare: int = 0
 
 
-@attrs.frozen(kw_only=True)
-class MemberState:
+def check_cluster(observations: Sequence[Observation]) -> list[Finding]:
     """
-    The state of one member, as seen from this member.
+    Run every check that needs only what the members report about themselves.
 
-    :ivar started: false if the member was added but has never run.
-    :ivar free_bytes: the free disk space if it is too low for writes, otherwise None.
-    :ivar behind: the number of committed entries that the member has not applied.
+    :param observations: one per member, including unreachable members.
     """
+    return [
+        *check_quorum(observations),
+        *check_members_disks(observations),
+        *check_backup(observations),
+        *check_reported_certificates(observations),
+    ]
 
-    name: str
-    votes: bool = True
-    reachable: bool = True
-    started: bool = True
-    free_bytes: int | None = None
-    behind: int = 0
 
-
-@attrs.frozen(kw_only=True)
-class ClusterState:
+def summarize_health(
+    observations: Sequence[Observation],
+    *,
+    up_seconds: float = START_SECONDS,
+    leaderless_seconds: float = 0.0,
+) -> HealthSummary:
     """
-    The state of the cluster, as seen from one member.
+    Summarize the cluster's health by describing its most serious problem.
 
-    :ivar up_seconds: the observing member's uptime.
-    :ivar leaderless_seconds: the time since the leader was lost, or 0 if there is one.
-    :ivar floor_bytes: the free disk space that a member needs to accept writes.
-    :ivar commit: the Raft commit index.
+    An observer that is itself a member passes the two durations, which distinguish a
+    startup or an election from an outage.
+
+    :param up_seconds: the observer's uptime.
+    :param leaderless_seconds: the time since it lost the leader, or 0 if it has one.
     """
-
-    members: Sequence[MemberState]
-    up_seconds: float = START_SECONDS
-    leaderless_seconds: float = 0.0
-    floor_bytes: int = 0
-    commit: int = 0
-
-
-def summarize_health(state: ClusterState) -> HealthSummary:
-    """Summarize the cluster's health by describing its most serious problem."""
-    voters = [member for member in state.members if member.votes]
-    unreachable = [member for member in state.members if not member.reachable]
-    missing = sum(member.votes for member in unreachable)
-    spare = (len(voters) - 1) // 2 - missing
-    if spare < 0 and state.up_seconds < START_SECONDS:
+    voters = [seen for seen in observations if not seen.is_learner]
+    missing = sum(not seen.is_reachable for seen in voters)
+    spare = len(voters) - missing - quorum_size(voters)
+    if spare < 0 and up_seconds < START_SECONDS:
         title = "This member has just started and is connecting to its peers."
-        return HealthSummary(Health.DEGRADED, title, "", spare)
+        return HealthSummary(Level.WARNING, title, "", spare)
     if spare < 0:
         return _quorum_lost_summary(len(voters), missing, -spare)
-    if state.leaderless_seconds:
-        return _no_leader_summary(state.leaderless_seconds)
-    full = [member for member in state.members if member.free_bytes is not None]
-    if full:
-        return _disk_full_summary(full, state, spare)
-    if unreachable:
+    if leaderless_seconds:
+        return _no_leader_summary(leaderless_seconds)
+    if full := [seen for seen in observations if seen.is_disk_full]:
+        return _disk_full_summary(full, len(observations), spare)
+    if summary := _failed_check_summary(observations, spare):
+        return summary
+    if unreachable := [seen for seen in observations if not seen.is_reachable]:
         return _unreachable_members_summary(unreachable, spare)
-    late = [member for member in state.members if member.behind > CATCHING_UP_ENTRIES]
-    if late:
-        last = max(late, key=lambda member: member.behind)
-        done = f"{state.commit - last.behind:,} of {state.commit:,} entries"
-        title = f"{last.name} is catching up: {done}."
-        return HealthSummary(Health.DEGRADED, title, "No action is needed.", spare)
+    for seen in sorted(observations, key=lambda seen: seen.applied or 0):
+        if progress := catch_up_progress(seen, observations):
+            done = f"{progress.done:,} of {progress.of:,} entries"
+            title = f"{seen.member.name_or_address} is catching up: {done}."
+            return HealthSummary(Level.WARNING, title, "No action is needed.", spare)
     return _healthy_summary(len(voters), spare)
+
+
+def _failed_check_summary(
+    observations: Sequence[Observation], spare: int
+) -> HealthSummary | None:
+    """
+    Describe the first problem that the checks find, if there is one.
+
+    A slow disk is left out, because that check covers all fsyncs since the member
+    started and the cluster still works. So is the count of healthy voters, because
+    another finding names the cause.
+    """
+    problems = [
+        found
+        for found in check_cluster(observations)
+        if found.level is Level.PROBLEM and found.about not in {"disk", "quorum"}
+    ]
+    if not problems:
+        return None
+    # A missing leader explains why the members are unhealthy, so it comes first.
+    first = min(problems, key=lambda found: found.about != "leader")
+    is_outage = not any(seen.is_healthy for seen in observations)
+    names = [seen.member.display_name for seen in observations]
+    return HealthSummary(
+        Level.PROBLEM if is_outage else Level.WARNING,
+        f"{capitalize_sentence(first.message, names)}.",
+        f"{capitalize_sentence(first.advice)}.",
+        spare,
+    )
 
 
 def _quorum_lost_summary(voters: int, missing: int, needed: int) -> HealthSummary:
@@ -117,19 +138,19 @@ def _quorum_lost_summary(voters: int, missing: int, needed: int) -> HealthSummar
     title = f"Quorum lost: {missing} of {voters} members {verb} unreachable."
     which = "it" if missing == 1 else f"{needed} of them"
     advice = f"Writes fail until you start {which}, then resume automatically."
-    return HealthSummary(Health.BROKEN, title, advice, -needed)
+    return HealthSummary(Level.PROBLEM, title, advice, -needed)
 
 
 def _no_leader_summary(for_seconds: float) -> HealthSummary:
     if for_seconds <= ELECTION_SECONDS:
         title = "A leader election is in progress."
         return HealthSummary(
-            Health.DEGRADED,
+            Level.WARNING,
             title,
             "Writes are delayed until it completes, usually within two seconds.",
         )
     return HealthSummary(
-        Health.BROKEN,
+        Level.PROBLEM,
         f"Writes are failing: no leader for {format_seconds(for_seconds)}.",
         "A quorum is reachable but cannot elect a leader. Check the network between "
         "the members.",
@@ -137,32 +158,32 @@ def _no_leader_summary(for_seconds: float) -> HealthSummary:
 
 
 def _disk_full_summary(
-    full: Sequence[MemberState], state: ClusterState, spare: int
+    full: Sequence[Observation], members: int, spare: int
 ) -> HealthSummary:
     left = (
-        f"{format_size(full[0].free_bytes or 0)} free, "
-        f"{format_size(state.floor_bytes)} needed"
+        f"{format_size(full[0].metric('kvd_disk_free_bytes') or 0)} free, "
+        f"{format_size(full[0].metric('kvd_disk_reserve_bytes') or 0)} needed"
     )
     advice = "Free up disk space. Writes resume automatically."
-    if len(full) == len(state.members):
+    if len(full) == members:
         return HealthSummary(
-            Health.BROKEN,
+            Level.PROBLEM,
             f"Out of disk space, rejecting writes: {left}.",
             advice,
             spare,
         )
-    names = join_names([member.name for member in full])
+    names = join_names([seen.member.name_or_address for seen in full])
     verb = "is" if len(full) == 1 else "are"
     return HealthSummary(
-        Health.DEGRADED, f"{names} {verb} rejecting writes: {left}.", advice, spare
+        Level.WARNING, f"{names} {verb} rejecting writes: {left}.", advice, spare
     )
 
 
 def _unreachable_members_summary(
-    unreachable: Sequence[MemberState], spare: int
+    unreachable: Sequence[Observation], spare: int
 ) -> HealthSummary:
-    names = join_names([member.name for member in unreachable])
-    if not any(member.started for member in unreachable):
+    names = join_names([seen.member.name_or_address for seen in unreachable])
+    if not any(seen.member.has_started for seen in unreachable):
         verb = "has" if len(unreachable) == 1 else "have"
         title = f"{names} {verb} never been started."
     else:
@@ -171,9 +192,7 @@ def _unreachable_members_summary(
         advice = f"The cluster can tolerate {pluralize(spare, 'more failure')}."
     else:
         advice = "Another failure would lose the quorum."
-    return HealthSummary(
-        Health.DEGRADED, title, f"Writes still succeed. {advice}", spare
-    )
+    return HealthSummary(Level.WARNING, title, f"Writes still succeed. {advice}", spare)
 
 
 def _healthy_summary(voters: int, spare: int) -> HealthSummary:
@@ -184,4 +203,4 @@ def _healthy_summary(voters: int, spare: int) -> HealthSummary:
         advice = f"The cluster can tolerate {pluralize(spare, 'failure')}."
     else:
         advice = "The cluster cannot tolerate a failure."
-    return HealthSummary(Health.HEALTHY, title, advice, spare)
+    return HealthSummary(Level.OK, title, advice, spare)

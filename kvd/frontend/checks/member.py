@@ -6,6 +6,7 @@ quickly.
 from __future__ import annotations
 
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 
 class Member(NamedTuple):
@@ -30,3 +31,9 @@ class Member(NamedTuple):
     @property
     def display_name(self) -> str:
         return self.name or self.member_id
+
+    @property
+    def name_or_address(self) -> str:
+        """The member's name, or its peer address if it has not started yet."""
+        addresses = (urlsplit(url).netloc for url in self.peer_urls)
+        return self.name or next(addresses, self.member_id)

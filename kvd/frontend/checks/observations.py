@@ -1,9 +1,9 @@
-"""The observed state and metrics of members, for ``kvctl top`` and ``kvctl check``."""
+"""The observed state and metrics of members, from which their health is assessed."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -14,6 +14,10 @@ Metrics = Mapping[tuple[str, Labels], float]
 _NONE: Final[Metrics] = {}
 NOTHING: Final = "-"
 """The placeholder that is displayed for a value that a member did not report."""
+
+# The number of Raft entries that a leader retains after a snapshot. A follower that
+# lags by more may need a snapshot to catch up.
+LAG_ENTRIES_MAX: Final = 5_000
 
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 # Members that still run kvd 1.0 during a rolling upgrade report these names.
@@ -57,6 +61,22 @@ class Observation:
     @property
     def is_reachable(self) -> bool:
         return bool(self.endpoint)
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the member is reachable and does not report that it is unhealthy."""
+        return self.is_reachable and self.healthy is not False
+
+    @property
+    def is_learner(self) -> bool | None:
+        """Whether the member is a learner, or None if that is unknown."""
+        own = self.metric("etcd_server_is_learner")
+        return self.member.learner if own is None else bool(own)
+
+    @property
+    def is_disk_full(self) -> bool:
+        """Whether the member rejects writes for lack of disk space."""
+        return bool(self.metric("kvd_out_of_space"))
 
     def metric(self, name: str, **labels: str) -> float | None:
         """
@@ -119,6 +139,11 @@ def replication_lag(
     member_id = observed.member.member_id
     if observed.state == "leader":
         return 0
+    if observed.commit is not None and observed.applied is not None:
+        # The leader knows only what a member has stored, not what it has applied.
+        unapplied = observed.commit - observed.applied
+        if unapplied > LAG_ENTRIES_MAX:
+            return _highest_commit(observations) - observed.applied
     for other in observations:
         if other.state != "leader":
             continue
@@ -127,10 +152,32 @@ def replication_lag(
             return int(own)
         if member_id in other.lags:
             return other.lags[member_id]
-    commits = [other.commit for other in observations if other.commit is not None]
-    if observed.applied is None or not commits:
+    commit = _highest_commit(observations)
+    if observed.applied is None or not commit:
         return None
-    return max(0, max(commits) - observed.applied)
+    return max(0, commit - observed.applied)
+
+
+class CatchUp(NamedTuple):
+    """The progress of a member that lags far behind, in Raft entries."""
+
+    done: int
+    of: int
+
+
+def catch_up_progress(
+    observed: Observation, observations: Sequence[Observation]
+) -> CatchUp | None:
+    """Return a member's progress if it lags by more than ``LAG_ENTRIES_MAX``."""
+    lag = replication_lag(observed, observations)
+    if lag is None or lag <= LAG_ENTRIES_MAX:
+        return None
+    total = max(lag, _highest_commit(observations))
+    return CatchUp(total - lag, total)
+
+
+def _highest_commit(observations: Sequence[Observation]) -> int:
+    return max((seen.commit or 0 for seen in observations), default=0)
 
 
 def format_bytes(value: float | None) -> str:

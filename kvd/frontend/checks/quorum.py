@@ -7,11 +7,12 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvd.frontend.checks.findings import Finding, ok, problem, warning
-from kvd.frontend.checks.observations import Observation, format_bytes, replication_lag
+from kvd.frontend.checks.observations import (
+    Observation,
+    catch_up_progress,
+    format_bytes,
+)
 
-# The number of Raft entries that a leader retains after a snapshot. A follower that
-# lags by more may need a snapshot to catch up.
-LAG_ENTRIES_MAX: Final = 5_000
 NOT_REACHED: Final = (
     "check that the member is running and that its client URLs are reachable from here"
 )
@@ -24,12 +25,10 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
 
     :param observations: one per member, including unreachable members.
     """
-    voters = [seen for seen in observations if not _is_learner(seen)]
+    voters = [seen for seen in observations if not seen.is_learner]
     # A reachable member that does not report whether it is a learner runs an etcd
     # release without learners, so it must be a voter.
-    roles_known = all(
-        seen.is_reachable or _is_learner(seen) is False for seen in voters
-    )
+    roles_known = all(seen.is_reachable or seen.is_learner is False for seen in voters)
     yield from _check_majority(voters, roles_known=roles_known)
     yield from _check_members(observations)
     yield from _check_quota_alarm(observations)
@@ -63,10 +62,9 @@ _ADVICE: Final = {
 }
 
 
-def _is_learner(seen: Observation) -> bool | None:
-    """Return whether a member is a learner, or None if that is unknown."""
-    own = seen.metric("etcd_server_is_learner")
-    return seen.member.learner if own is None else bool(own)
+def quorum_size(voters: Sequence[Observation]) -> int:
+    """Return how many of these voting members a write needs."""
+    return len(voters) // 2 + 1
 
 
 def _check_majority(
@@ -77,10 +75,8 @@ def _check_majority(
 
     :param roles_known: false if some unreachable members might be learners.
     """
-    quorum = len(voters) // 2 + 1
-    healthy = [
-        seen for seen in voters if seen.is_reachable and seen.healthy is not False
-    ]
+    quorum = quorum_size(voters)
+    healthy = [seen for seen in voters if seen.is_healthy]
     members = "voting members" if roles_known else "members"
     if_all = "" if roles_known else ", assuming none is a learner"
     message = f"{len(healthy)} of {len(voters)} {members} are healthy"
@@ -113,7 +109,7 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
     for seen in observations:
         name = seen.member.display_name
         if not seen.member.has_started:
-            votes = _is_learner(seen) is False
+            votes = seen.is_learner is False
             counts = ", but it already counts toward the quorum" if votes else ""
             yield warning(
                 "members",
@@ -145,7 +141,7 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
 def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Report a NOSPACE alarm that is caused by the quota rather than by a full disk."""
     full = [seen for seen in observations if seen.store_is_full]
-    if any(not seen.metric("kvd_out_of_space") for seen in full):
+    if any(not seen.is_disk_full for seen in full):
         yield problem(
             "space",
             "the v3 API rejects puts: the store has reached quota-backend-bytes",
@@ -161,14 +157,13 @@ def _check_lag_and_disk_space(
     seen: Observation, observations: Sequence[Observation]
 ) -> Iterator[Finding]:
     name = seen.member.display_name
-    lag = replication_lag(seen, observations)
-    if lag is not None and lag > LAG_ENTRIES_MAX:
+    if progress := catch_up_progress(seen, observations):
         yield warning(
             "members",
-            f"{name} is {lag} log entries behind",
+            f"{name} is {progress.of - progress.done} log entries behind",
             "it needs a snapshot to catch up; check its disk and network",
         )
-    if seen.metric("kvd_out_of_space"):
+    if seen.is_disk_full:
         yield problem(
             "space",
             f"{name} rejects writes because its disk is full",

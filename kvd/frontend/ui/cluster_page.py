@@ -4,9 +4,9 @@ The web UI's ``cluster`` endpoint: health, member state history, metrics and eve
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -14,8 +14,10 @@ from twisted.logger import Logger
 
 from kvd.base.process.logs import version_string
 from kvd.frontend.admin.member_context import MemberContext
+from kvd.frontend.checks.findings import Finding, Level, problem, warning
 from kvd.frontend.checks.formatting import capitalize_sentence
-from kvd.frontend.checks.health import Health, HealthSummary, summarize_health
+from kvd.frontend.checks.health import HealthSummary, check_cluster
+from kvd.frontend.checks.quorum import NOT_REACHED
 from kvd.frontend.ui.cluster_events import explain_lost_leadership
 from kvd.frontend.ui.cluster_survey import ClusterSurvey, MemberStatusResponse
 from kvd.frontend.ui.endpoints import EndpointResult, Query
@@ -26,15 +28,15 @@ from kvd.frontend.ui.overview import ClusterOverview
 from kvd.frontend.ui.series import build_chart_series, choose_sample_window
 from kvd.frontend.ui.timelines import clip_timeline
 
-if TYPE_CHECKING:
-    from kvd.frontend.checks.findings import Finding
-
 HOUR_MS: Final = 3_600_000
 SURVEY_SECONDS: Final = 5.0
 """Maximum interval between polls of the members while the web UI is open."""
 BASELINE_AGE_SECONDS: Final = 60.0
 """Maximum period over which the round-trip times between members are averaged."""
 CLUSTER_EVENTS_MAX: Final = 50
+_STATES: Final = {Level.OK: "well", Level.WARNING: "watch", Level.PROBLEM: "broken"}
+_QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
+"""Health check topics whose failures merely follow from a loss of quorum."""
 
 
 @attrs.define(eq=False)
@@ -49,9 +51,6 @@ class ClusterPage:
     _survey: ClusterSurvey
     _before: tuple[float, Mapping[int, MemberStatusResponse]] = attrs.field(
         init=False, default=(float("-inf"), {})
-    )
-    _checked: tuple[float, Sequence[Finding]] = attrs.field(
-        init=False, default=(float("-inf"), ())
     )
 
     # -- The cluster endpoint ----------------------------------------------------------
@@ -68,7 +67,7 @@ class ClusterPage:
         overview = self._build_overview(responses)
         if self._member.clock.seconds() - self._before[0] >= BASELINE_AGE_SECONDS:
             self._before = self._member.clock.seconds(), responses
-        verdict = self._summarize_health(overview)
+        verdict = overview.health_summary()
         own = overview.reports[self._member.node.member_id]
         samples = {id_: item.samples for id_, item in responses.items() if item.samples}
         events = [
@@ -82,7 +81,7 @@ class ClusterPage:
             "from": begin,
             "to": end,
             "verdict": {
-                "state": verdict.health.value,
+                "state": _STATES[verdict.level],
                 "title": verdict.title,
                 "advice": verdict.advice,
                 "spare": verdict.spare,
@@ -100,7 +99,7 @@ class ClusterPage:
                     ),
                     "text": capitalize_sentence(item.advice),
                 }
-                for item in self._latest_check_results()
+                for item in _findings_to_show(overview, verdict)
             ],
             "happened": [attrs.asdict(item) for item in events[:CLUSTER_EVENTS_MAX]],
             "cluster": {
@@ -128,7 +127,7 @@ class ClusterPage:
         starts when the last one is too old.
         """
         overview = self._cached_overview()
-        verdict = self._summarize_health(overview)
+        verdict = overview.health_summary()
         leader = overview.leader_json()
         return {
             "time": overview.now,
@@ -140,7 +139,7 @@ class ClusterPage:
             ),
             "leader": leader and leader["name"],
             "verdict": {
-                "state": verdict.health.value,
+                "state": _STATES[verdict.level],
                 "title": verdict.title,
                 "since": overview.leaderless_since,
             },
@@ -171,7 +170,8 @@ class ClusterPage:
                     "error while polling the members' status for the web UI",
                 )
             )
-        own = MemberStatusResponse(self._own.build_brief_report())
+        last = self._survey.known.get(self._member.node.member_id)
+        own = MemberStatusResponse(self._own.build_brief_report(last))
         return self._build_overview(
             {**self._survey.latest, self._member.node.member_id: own}
         )
@@ -191,44 +191,43 @@ class ClusterPage:
             former=self._member.cluster.former,
         )
 
-    def _summarize_health(self, seen: ClusterOverview) -> HealthSummary:
-        """
-        Summarize the cluster's health, including the results of the health checks.
 
-        Failed checks are reported only if the cluster otherwise looks healthy. The
-        slow-disk check is left out, because it covers all fsyncs since the member
-        started and the cluster still works.
-        """
-        verdict = summarize_health(
-            seen.cluster_state(self._member.config.disk_reserve_bytes)
-        )
-        problems = [
-            finding
-            for finding in self._latest_check_results()
-            if finding.level.value == "problem" and finding.about != "disk"
+def _findings_to_show(
+    cluster: ClusterOverview, summary: HealthSummary
+) -> list[Finding]:
+    """Return the problems and then the warnings that add to the health summary."""
+    findings = [
+        found
+        for found in check_cluster(cluster.observations)
+        # The advice for an unreachable member is about its client URLs, but the web UI
+        # reaches members through their peer URLs.
+        if found.level is not Level.OK and found.advice != NOT_REACHED
+    ]
+    if summary.spare < 0:
+        findings = [
+            *_quorum_loss_advice(cluster),
+            *(found for found in findings if found.about not in _QUORUM_LOSS_SYMPTOMS),
         ]
-        if verdict.health is not Health.HEALTHY or not problems:
-            return verdict
-        first = problems[0]
-        title = capitalize_sentence(first.message, list(seen.names.values()))
-        advice = capitalize_sentence(first.advice)
-        return HealthSummary(Health.DEGRADED, f"{title}.", f"{advice}.", verdict.spare)
+    return sorted(findings, key=lambda found: found.level is not Level.PROBLEM)
 
-    def _latest_check_results(self) -> Sequence[Finding]:
-        """
-        Run the cluster health checks on the members' latest status reports.
 
-        The results are cached until the members are polled again. Problems come first.
-        """
-        polled, found = self._checked
-        if polled != self._survey.polled_at:
-            # Imported lazily, so that the checks load only if someone opens the UI.
-            from kvd.frontend.ui.findings import run_cluster_checks  # noqa: PLC0415
-
-            seen = self._build_overview(self._survey.latest)
-            found = run_cluster_checks(seen, cluster_id=self._member.node.cluster_id)
-            self._checked = self._survey.polled_at, found
-        return found
+def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
+    """Yield recovery advice for a lost quorum, naming the last leader if it is down."""
+    leader = cluster.last_leader_if_unreachable()
+    if leader is not None:
+        yield problem(
+            "quorum",
+            f"check {leader} first",
+            "it was the last leader, so it has every acknowledged write. Check that "
+            "its machine is running, and look for an error at the end of its log",
+        )
+    yield warning(
+        "quorum",
+        "if the missing members' data is permanently lost",
+        "do not start them with empty data directories. Follow the "
+        "--force-new-cluster procedure "
+        "(docs/operations/disaster-recovery.rst, Majority failure)",
+    )
 
 
 def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:

@@ -60,7 +60,7 @@ class MemberStatusResponse:
 
     :ivar report: None if the member did not send a report.
     :ivar samples: metric samples for the requested window, shifted to the local clock.
-    :ivar declined: true if the member runs an older release that lacks these requests.
+    :ivar declined: true if the member rejected a request or sent a malformed response.
     """
 
     report: MemberReport | None = None

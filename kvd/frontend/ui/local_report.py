@@ -35,14 +35,18 @@ class LocalReportBuilder:
         """Build this member's full status report, including all metrics."""
         return self._build_report(self._metrics(), resident_bytes())
 
-    def build_brief_report(self) -> MemberReport:
+    def build_brief_report(self, last: MemberReport | None) -> MemberReport:
         """
         Build a reduced status report that is cheap enough to build every second.
 
         A full report takes milliseconds.
+
+        :param last: the last full report, which supplies the metrics that are skipped.
         """
         status = self._member.node.status()
         metrics: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {
+            **(last.metrics if last else {}),
+            ("kvd_disk_reserve_bytes", ()): self._member.config.disk_reserve_bytes,
             ("kvd_out_of_space", ()): status.out_of_space,
             ("kvd_disk_free_bytes", ()): self._member.node.disk_space.free_bytes or 0,
         }

@@ -8,10 +8,13 @@ from urllib.parse import urlsplit
 
 import attrs
 
-from kvd.frontend.checks.health import (
-    CATCHING_UP_ENTRIES,
-    ClusterState,
-    MemberState,
+from kvd.frontend.checks.health import HealthSummary, summarize_health
+from kvd.frontend.checks.member import Member
+from kvd.frontend.checks.observations import (
+    Observation,
+    catch_up_progress,
+    replication_lag,
+    unreachable_observation,
 )
 from kvd.frontend.ui.cluster_events import ClusterEvent, build_cluster_events
 from kvd.frontend.ui.cluster_survey import MemberStatusResponse
@@ -36,10 +39,17 @@ def member_address(record: MemberRecord) -> str:
 
 def member_display_name(record: MemberRecord) -> str:
     """Return a member's name, or its peer address if it has not started yet."""
-    if record.name:
-        return record.name
-    addresses = [urlsplit(url).netloc for url in record.peer_urls]
-    return addresses[0] if addresses else f"{record.member_id:x}"
+    return _member_from_record(record).name_or_address
+
+
+def _member_from_record(record: MemberRecord) -> Member:
+    return Member(
+        f"{record.member_id:x}",
+        record.name,
+        record.peer_urls,
+        record.client_urls,
+        record.learner,
+    )
 
 
 @attrs.define(eq=False, kw_only=True, slots=False)
@@ -53,7 +63,8 @@ class ClusterOverview:
     :param known: the last report of each member, however old.
     :param former: the records of recently removed members.
     :ivar reports: the reports of the reachable members.
-    :ivar declined: reachable members whose release is too old to send reports.
+    :ivar declined: reachable members that did not send a valid report.
+    :ivar observations: the input of the health model, in the order of ``records``.
     :ivar leaderless_since: when the leader was lost, in milliseconds since the epoch,
         or None if there is a leader.
     """
@@ -93,8 +104,7 @@ class ClusterOverview:
             None if self._status.leader else self._time_leader_was_lost()
         )
         self._leader = self.reports.get(self._status.leader)
-        commits = [item.commit for item in self.reports.values()]
-        self._commit = max([self._status.raft.commit, *commits])
+        self.observations = [self._observe(record) for record in self.records]
 
     def is_reachable(self, member_id: int) -> bool:
         """
@@ -110,31 +120,40 @@ class ClusterOverview:
 
     # -- Health summary ----------------------------------------------------------------
 
-    def cluster_state(self, floor_bytes: int) -> ClusterState:
-        """
-        Collect the members' states, from which the cluster's health is summarized.
-        """
+    def health_summary(self) -> HealthSummary:
+        """Summarize the cluster's health, as seen from this member."""
         since = self.leaderless_since
-        return ClusterState(
-            members=[self._member_state(item) for item in self.records],
+        return summarize_health(
+            self.observations,
             up_seconds=(self.now - self.reports[self._own_id].began) / 1000,
             leaderless_seconds=max(0.001, (self.now - since) / 1000) if since else 0.0,
-            floor_bytes=floor_bytes,
-            commit=self._commit,
         )
 
-    def _member_state(self, record: MemberRecord) -> MemberState:
-        member_id = record.member_id
-        report = self.reports.get(member_id)
-        free = report.metric("kvd_disk_free_bytes") if report else None
-        is_full = bool(report and report.metric("kvd_out_of_space"))
-        return MemberState(
-            name=self.names[member_id],
-            votes=not record.learner,
-            reachable=self.is_reachable(member_id),
-            started=bool(record.name),
-            free_bytes=int(free or 0) if is_full else None,
-            behind=self._replication_lag(member_id) or 0,
+    def _observe(self, record: MemberRecord) -> Observation:
+        """Convert a member's status report to the input of the health model."""
+        member = _member_from_record(record)
+        if not self.is_reachable(record.member_id):
+            return unreachable_observation(member, (), at_seconds=0.0)
+        report = self.reports.get(record.member_id)
+        if report is None:
+            why = "it sent no status report"
+            return Observation(
+                member=member, at_seconds=0.0, endpoint=member.display_name, problem=why
+            )
+        return Observation(
+            member=member,
+            at_seconds=report.now / 1000,
+            endpoint=member.display_name,
+            healthy=report.healthy,
+            store_is_full=report.store_is_full,
+            state=report.role,
+            leader=f"{report.leader:x}" if report.leader else "",
+            term=report.term,
+            commit=report.commit,
+            applied=report.applied,
+            version=report.version,
+            own_version=report.release,
+            metrics=report.metrics,
         )
 
     def _time_leader_was_lost(self) -> int:
@@ -143,26 +162,6 @@ class ClusterOverview:
             if self.leaderships
             else self.reports[self._own_id].began
         )
-
-    def _replication_lag(self, member_id: int) -> int | None:
-        """
-        Return the number of committed entries that a member has not applied.
-
-        The members' status reports are taken milliseconds apart, which under load looks
-        like lag. The leader's lag metric is exact and is preferred, but a new leader
-        does not have it yet.
-        """
-        report = self.reports.get(member_id)
-        if report is None:
-            return None
-        behind = max(0, self._commit - report.applied)
-        if member_id == self._status.leader:
-            return 0
-        if self._leader is not None and behind <= CATCHING_UP_ENTRIES:
-            to = f"{member_id:x}"
-            lag = self._leader.metric("kvd_follower_lag_entries", To=to)
-            return behind if lag is None else min(behind, int(lag))
-        return behind
 
     # -- Data for the Cluster screen ---------------------------------------------------
 
@@ -181,12 +180,6 @@ class ClusterOverview:
             timelines=self.timelines,
             notes=notes,
         )
-
-    @property
-    def has_lost_majority(self) -> bool:
-        """Whether too few voting members are reachable to form a quorum."""
-        voters = [item.member_id for item in self.records if not item.learner]
-        return 2 * sum(map(self.is_reachable, voters)) <= len(voters)
 
     def last_leader_if_unreachable(self) -> str | None:
         """
@@ -212,9 +205,11 @@ class ClusterOverview:
 
     def member_table_rows(self) -> list[dict[str, object]]:
         """Return one JSON row per member for the web UI's table of members."""
-        return [self._member_table_row(item) for item in self.records]
+        return list(map(self._member_table_row, self.records, self.observations))
 
-    def _member_table_row(self, record: MemberRecord) -> dict[str, object]:
+    def _member_table_row(
+        self, record: MemberRecord, seen: Observation
+    ) -> dict[str, object]:
         member_id = record.member_id
         timeline = self.timelines[member_id]
         row: dict[str, object] = {
@@ -229,13 +224,12 @@ class ClusterOverview:
         if report is None:
             last = self._known.get(member_id)
             return {**row, "applied": last.applied if last else None}
-        behind = self._replication_lag(member_id)
-        if behind is not None and behind > CATCHING_UP_ENTRIES:
-            row["catching_up"] = {"done": self._commit - behind, "of": self._commit}
+        if progress := catch_up_progress(seen, self.observations):
+            row["catching_up"] = progress._asdict()
         return {
             **row,
             "applied": report.applied,
-            "behind": behind,
+            "behind": replication_lag(seen, self.observations),
             "sync_ms": report.sync_ms,
             "round_trip_ms": self._round_trip_ms(member_id),
             "watches": report.watch_count(),

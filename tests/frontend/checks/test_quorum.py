@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvd.frontend.checks.findings import Level
-from kvd.frontend.checks.quorum import LAG_ENTRIES_MAX, check_quorum
+from kvd.frontend.checks.observations import LAG_ENTRIES_MAX
+from kvd.frontend.checks.quorum import check_quorum
 from tests.cli.kvctl.observations import (
     healthy_observation,
     make_member,

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.checks.health import summarize_health
 from kvd.frontend.ui.cluster_survey import MemberStatusResponse
 from kvd.frontend.ui.overview import (
     ClusterOverview,
@@ -124,14 +123,14 @@ def test_single_member_cluster_is_healthy_with_a_size_warning():
     assert timeline_states(result, "m1")[-1] == "leads"
 
 
-def test_member_running_an_older_kvd_release_is_shown_with_incomplete_status():
+def test_member_that_declines_status_requests_is_shown_with_incomplete_status():
     pages = UiCluster(older={3})
     result = pages.get_cluster_page(1)
     assert result["verdict"]["state"] == "well"
     assert set(timeline_states(result, "m3")) <= {"unknown", "leads"}
     assert states(result)["m3"] in {"follows", "leads"}
     assert titles(result) == [
-        "m3 returned an incomplete status: its kvd version is too old for this web UI"
+        "m3 returned an incomplete status: it sent no status report"
     ]
 
 
@@ -151,10 +150,11 @@ def test_hanging_member_delays_the_cluster_page_by_two_seconds_at_most():
 def test_full_disk_appears_in_health_summary_and_events():
     pages = UiCluster(1, disk_reserve_bytes=64_000_000, disk_check_seconds=1)
     pages.world[1].disk.free = 61_000_000
+    pages.more_metrics[1] = {("kvd_disk_reserve_bytes", ()): 64e6}
     pages.world.run(5)
     result = pages.get_cluster_page(1)
     assert result["verdict"]["title"].startswith(
-        "Out of disk space, rejecting writes: 61 MB free"
+        "Out of disk space, rejecting writes: 61 MB free, 64 MB needed"
     )
     assert "m1 is rejecting writes: only 61 MB of disk space is free." in texts(result)
 
@@ -266,7 +266,7 @@ def overview(*rows, leader=1, **known):
 def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging():
     lag = {("kvd_follower_lag_entries", (("To", "2"),)): 3.0}
     seen = overview(
-        report(applied=900_000, metrics=lag),
+        report(role="leader", commit=900_000, applied=900_000, metrics=lag),
         report(applied=899_960, restoring=True),
         report(applied=412_000),
     )
@@ -279,7 +279,7 @@ def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging()
     assert (first["address"], first["behind"]) == ("10.0.0.1", 0)
     assert second["behind"] == 3  # the leader's lag metric is preferred
     assert third["catching_up"] == {"done": 412_000, "of": 900_000}
-    title = summarize_health(seen.cluster_state(0)).title
+    title = seen.health_summary().title
     assert title == "m3 is catching up: 412,000 of 900,000 entries."
 
 
@@ -307,3 +307,17 @@ def test_unstarted_member_is_named_by_its_peer_address_or_id():
     )
     bare = MemberRecord(0x1F, "", (), ())
     assert (member_display_name(bare), member_address(bare)) == ("1f", "")
+
+
+def test_expiring_certificate_of_a_member_produces_a_health_finding():
+    pages = UiCluster()
+    pages.more_metrics[3] = {("kvd_certificate_days_left", (("file", "peer.pem"),)): 12}
+    assert titles(pages.get_cluster_page(1)) == ["m3: peer.pem expires in 12 days"]
+
+
+def test_live_summary_includes_problems_from_this_members_last_full_report():
+    pages = UiCluster()
+    pages.more_metrics[1] = {("kvd_snapshot_out_of_space", ()): 1.0}
+    pages.get_cluster_page(1)
+    title = pages.pages[1].status_summary()["verdict"]["title"]
+    assert title.startswith("m1 lacks the disk space")

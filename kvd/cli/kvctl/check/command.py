@@ -22,8 +22,7 @@ from kvd.cli.kvctl.member_survey import (
     MemberListUnavailable,
     MemberStatusCollector,
 )
-from kvd.frontend.checks import certificate_expiry, clocks, disk, host_names, quorum
-from kvd.frontend.checks.backup import check_backup
+from kvd.frontend.checks import clocks, disk, health, host_names
 from kvd.frontend.checks.findings import Finding, Level, problem
 
 if TYPE_CHECKING:
@@ -77,9 +76,9 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
         yield from _check_server_certificates(cluster.endpoints, files, jobs)
         return
     seen = collector.fetch_statuses(found)
-    yield from quorum.check_quorum(seen)
-    yield from disk.check_members_disks(seen)
-    yield from check_backup(seen)
+    summary = health.summarize_health(seen)
+    yield Finding(summary.level, "health", summary.title)
+    yield from health.check_cluster(seen)
     yield from clocks.check_clocks(_sample_member_clocks(found, cluster, jobs))
     hosts = host_names.advertised_hosts(found.members)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
@@ -88,7 +87,6 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
     yield from _check_server_certificates(
         [*cluster.endpoints, *advertised], files, jobs
     )
-    yield from certificate_expiry.check_reported_certificates(seen)
 
 
 _UNREACHABLE_HINT: Final = (
