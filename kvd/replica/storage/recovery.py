@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator
 
 import attrs
 
-from kvd.errors import CorruptionError
+from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import Configuration, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.data_dir import (
     TEMPORARY,
@@ -85,7 +85,7 @@ def recover(
     Recover the Raft state from the data directory, yielding progress messages.
 
     :raises StorageError: the data has corruption that a power failure cannot explain,
-        belongs to another member or a newer kvd, cannot be read, or is locked.
+        belongs to another member or an unsupported kvd, is unreadable, or is locked.
     """
     identity = data.open()
     snapshots = SnapshotDirectory(disk, data.snap_dir, keep=settings.snapshots_keep)
@@ -118,6 +118,12 @@ def recover(
         writable=disk,
     )
     yield from replay.run()
+    if replay.is_old:
+        raise StorageError(
+            "the WAL was last written by a build older than kvd 1.0.0; start the "
+            "member once with kvd 1.0.0, then upgrade",
+            path=settings.data_dir,
+        )
     mark = reconcile_snapshot_with_wal(newest, replay, data.snap_dir, notes)
     # Rename corrupt snapshots out of the way only after recovery has succeeded without
     # them. If recovery fails they keep their names, because the read error may be

@@ -107,8 +107,7 @@ class Wal:
         Reopen a replayed WAL for appending.
 
         After truncating a torn write, a new segment is started, so that remnants of the
-        torn record cannot reappear. Unused preallocated space is truncated too. A
-        segment in an old format is never appended to.
+        torn record cannot reappear. Unused preallocated space is truncated too.
         """
         self.state = replay.state
         self._segments = replay.segments
@@ -122,7 +121,7 @@ class Wal:
         # record may be written only after the previous one is durable.
         self._file.sync()
         self._record_synced_position()
-        if replay.torn_at >= 0 or replay.is_old:
+        if replay.torn_at >= 0:
             self.cut()
 
     def save(self, save: RaftStateRecord) -> None:

@@ -65,7 +65,7 @@ class HelloFields:
     The fields of a Hello handshake with a supported protocol version.
 
     :ivar expected: the ID of the member that the sender wants to reach.
-    :ivar directory_id: the sender's data directory ID, or 0 from an older release.
+    :ivar directory_id: the sender's data directory ID, or 0 if it sent none.
     :ivar expected_directory_id: the expected member's data directory ID, or 0 if the
         sender does not know it.
     """
@@ -260,7 +260,6 @@ class InboundConnection(MessageConnection):
         self.directory_id = hello.directory_id
         self.process_id = values["process"] or 0
         self.purpose = purpose
-        self.version = min(values["newest"], PROTOCOL_VERSION)
         if purpose is ConnectionPurpose.MESSAGES:
             self.send_queue = SendQueue(
                 self,
@@ -277,7 +276,7 @@ class InboundConnection(MessageConnection):
         # Register the connection only after the Hello response is written, because Raft
         # messages may be sent on it at once.
         self.call_after_dispatch(partial(self._listener.hello_accepted, self))
-        return self._hello_response(self.version)
+        return self._hello_response(min(values["newest"], PROTOCOL_VERSION))
 
     def _reject_hello(self, problem: HelloRejection) -> AmpValues:
         self.rejection_code = problem.rejection_code
@@ -297,10 +296,6 @@ class InboundConnection(MessageConnection):
         if problem is None and self.purpose is ConnectionPurpose.BOOTSTRAP:
             state = self._listener.bootstrap_state()
             ids = encode_initial_members(state.initial_members.directory_ids)
-            # Send the list of initial members in the "founders" field if this member
-            # has finished bootstrapping, and in the "known" field otherwise. Older
-            # releases take the presence of "founders" to mean that bootstrap is
-            # complete.
             bootstrap_fields["founders" if state.has_started else "known"] = ids
             bootstrap_fields["level"] = state.initial_members.feature_level
         return {

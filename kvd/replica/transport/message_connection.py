@@ -28,8 +28,6 @@ from kvd.replica.transport.commands import (
 from kvd.replica.transport.message_stream import MessageReassembler, encode_batch_box
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import (
-    OLDEST_VERSION,
-    RPC_VERSION,
     PeerIdentity,
     PeerSettings,
 )
@@ -61,7 +59,6 @@ class MessageConnection(AmpPeerConnection):
     :ivar full: whether the transport's write buffer is full.
     :ivar send_queue: the queued Raft messages, or None if the connection has another
         purpose.
-    :ivar version: the negotiated protocol version.
     """
 
     def __init__(
@@ -77,7 +74,6 @@ class MessageConnection(AmpPeerConnection):
         self.full = False
         self.send_queue: SendQueue | None = None
         self.purpose = ConnectionPurpose.MESSAGES
-        self.version = OLDEST_VERSION
         # The number of RPCs sent to the peer that await a response.
         self._outbound_rpcs = 0
         # The number of RPCs from the peer that are being served.
@@ -172,8 +168,6 @@ class MessageConnection(AmpPeerConnection):
         :raises PeerError: the connection closed, the peer declined the RPC, or too many
             RPCs are in flight.
         """
-        if self.version < RPC_VERSION:
-            return fail(PeerError("the peer's kvd release is too old to support RPCs"))
         if self._outbound_rpcs >= RPCS_IN_FLIGHT_MAX:
             return fail(PeerError("too many RPCs to the peer are in flight"))
         self._outbound_rpcs += 1

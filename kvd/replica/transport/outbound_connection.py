@@ -38,7 +38,6 @@ from kvd.replica.transport.settings import (
     PeerSettings,
 )
 from kvd.store.membership.directory_ids import BootstrapState, InitialMembers
-from kvd.store.membership.feature_level import FIRST
 
 UNSENT_BYTES = 64 << 10
 """The limit on unsent data that the kernel may queue in front of a heartbeat."""
@@ -123,7 +122,6 @@ class OutboundConnection(MessageConnection):
             self.drop(str(problem))
             return
         self.directory_id = values["folder"] or 0
-        self.version = values["version"]
         self.start_idle_timer(
             self._settings.ping_seconds, self._settings.silent_pings_max
         )
@@ -154,12 +152,13 @@ class OutboundConnection(MessageConnection):
             ids = decode_initial_members(values["founders"] or values["known"] or b"")
         except PeerError as problem:
             return problem
-        # A peer that runs an older release sends no list of initial members while it is
-        # bootstrapping. In that case, record only that peer's member ID and data
-        # directory ID.
-        initial_members = InitialMembers(
-            ids or {self._expected: values["folder"] or 0}, values["level"] or FIRST
-        )
+        if self.purpose is not ConnectionPurpose.BOOTSTRAP:
+            return None
+        if not ids or not values["level"]:
+            return HelloRejected(
+                "the peer runs a build older than kvd 1.0.0; upgrade it"
+            )
+        initial_members = InitialMembers(ids, values["level"])
         self.bootstrap_state = BootstrapState(
             initial_members, has_started=bool(values["founders"])
         )

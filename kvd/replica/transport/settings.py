@@ -9,11 +9,8 @@ import attrs
 PROTOCOL_VERSION = 3
 """The newest version of the peer protocol that this release speaks."""
 
-OLDEST_VERSION = 2
+OLDEST_VERSION = 3
 """The oldest version of the peer protocol that this release understands."""
-
-RPC_VERSION = 3
-"""The first peer protocol version that has general-purpose RPCs (``Question``)."""
 
 
 @attrs.frozen

@@ -243,43 +243,22 @@ def versions(machine):
     return [machine.bytes_of(path)[8] for path in machine.segments()]
 
 
-def test_wal_in_format_version_1_is_recovered_and_continued_in_a_version_2_segment(
-    monkeypatch,
-):
-    for segment_bytes, before in ((1 << 20, [1]), (1, [1] * 6)):
-        machine = version_1_wal(monkeypatch, segment_bytes=segment_bytes)
-        assert versions(machine) == before
-        for last in (6, 7, 8):
-            machine.reopen()
-            assert machine.recovered.notes == ()
-            assert indexes(machine) == list(range(1, last + 1))
-            machine.save(state(commit=last), entries(last + 1, last + 1))
-        assert versions(machine)[: len(before) + 1] == [*before, 2]
-        assert versions(machine).count(1) == len(before)
-
-
-def test_torn_write_in_a_version_1_wal_is_truncated(monkeypatch):
-    machine = version_1_wal(monkeypatch)
-    (path,) = machine.segments()
-    machine.set_bytes(path, machine.bytes_of(path)[:-3])
+def test_version_1_segments_that_kvd_1_0_has_sealed_are_recovered(monkeypatch):
+    machine = version_1_wal(monkeypatch, segment_bytes=1)
+    machine.save(state(commit=6), entries(7, 7))
+    assert versions(machine) == [1] * 6 + [2]
     machine.reopen()
-    assert indexes(machine) == [1, 2, 3, 4, 5]
-    assert "incomplete (torn) write" in machine.recovered.notes[0]
-    assert versions(machine) == [1, 2]
+    assert indexes(machine) == list(range(1, 8))
 
 
-def test_upgrade_of_a_version_1_wal_survives_a_power_failure(monkeypatch):
-    for cut_at in range(12):
-        for seed in range(4):
-            machine = version_1_wal(monkeypatch, last=2)
-            machine.disk.restart()
-            machine.disk.cut_at = cut_at
-            with contextlib.suppress(PowerCut):
-                machine.open()
-            machine.disk.power_cut(seeded(seed))
-            machine.open()
-            assert indexes(machine) == [1, 2]
-            assert versions(machine)[-1] == 2
+def test_wal_that_kvd_1_0_has_never_opened_is_rejected_and_left_unchanged(monkeypatch):
+    machine = version_1_wal(monkeypatch)
+    before = list(map(machine.bytes_of, machine.segments()))
+    error = startup_error(machine)
+    assert "start the member once with kvd 1.0.0" in str(error)
+    # Autopilot would set the data aside after corruption, or an error in one file.
+    assert (type(error), error.path) == (StorageError, DATA_DIR)
+    assert list(map(machine.bytes_of, machine.segments())) == before
 
 
 def test_wal_in_format_version_1_left_by_an_interrupted_first_start_is_replaced(

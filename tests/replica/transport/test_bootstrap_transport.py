@@ -108,18 +108,14 @@ def simulate_older_release(monkeypatch):
     monkeypatch.setattr(InboundConnection, "_hello_response", older_response)
 
 
-def test_bootstrap_query_works_with_an_older_peer_that_sends_no_initial_member_list(
-    monkeypatch,
-):
+def test_bootstrap_query_rejects_a_peer_older_than_kvd_1_0(monkeypatch):
     simulate_older_release(monkeypatch)
-    world = World(0)
-    bootstrapping_member(world, 2)
-    assert result_of(
-        world, bootstrapping_member(world, 1).query_state(2)
-    ) == state_without_peers(2, level=1)
-    world, _ = bootstrapped_cluster()
-    state = BootstrapState(InitialMembers(INITIAL_MEMBERS, 1), has_started=True)
-    assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
+    starting = World(0)
+    bootstrapping_member(starting, 2)
+    for world in (starting, bootstrapped_cluster()[0]):
+        error = result_of(world, bootstrapping_member(world, 1).query_state(2))
+        assert isinstance(error, PeerError)
+        assert "older than kvd 1.0.0" in str(error)
 
 
 def test_initial_member_with_a_new_data_directory_id_is_treated_as_having_lost_data(

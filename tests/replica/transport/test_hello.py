@@ -285,6 +285,9 @@ def test_handshake_negotiates_a_protocol_version_or_reports_both_supported_range
     future = RawPeerClient(world, one).hello(newest=9, oldest=8)
     assert future.hello_response()["refusal"] == RejectionCode.VERSION.value
     assert "8 to 9" in future.hello_response()["reason"]
+    older = RawPeerClient(world, one).hello(newest=2, oldest=2)
+    assert older.hello_response()["refusal"] == RejectionCode.VERSION.value
+    assert "2 to 2 offered" in older.hello_response()["reason"]
     # A future Hello may have different fields after its versions.
     box = amp.AmpBox(
         newest=(9).to_bytes(8, "big"), oldest=(9).to_bytes(8, "big"), more=b"?"

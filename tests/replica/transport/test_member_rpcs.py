@@ -1,4 +1,4 @@
-"""``Question`` RPCs between members: responses, errors, limits and old releases."""
+"""``Question`` RPCs between members: responses, errors and limits."""
 
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
@@ -139,15 +139,6 @@ def test_peer_that_reads_no_rpc_responses_is_disconnected():
     world.run(0.01)
     assert server.lost
     assert server.buffer_max_seen < (UNREAD_MAX + 5) * 65_536
-
-
-def test_rpc_is_not_sent_to_a_peer_of_an_older_release(monkeypatch):
-    monkeypatch.setattr("kvd.replica.transport.inbound_connection.PROTOCOL_VERSION", 2)
-    world, one, _ = connected()
-    assert one.transport.connected_peers() == {2}
-    error = outcome(world, one.transport.call_member(2, b"echo", b""))
-    assert "release" in str(error)
-    assert one.transport.connected_peers() == {2}
 
 
 @pytest.mark.parametrize("purpose", ["snapshot", "founding"])
