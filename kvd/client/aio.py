@@ -27,7 +27,7 @@ from typing import Any, Concatenate, Never, ParamSpec, Self, TypeVar, Unpack, ca
 
 from twisted.internet.defer import Deferred
 
-from kvd.client import proxies, recipes, v3
+from kvd.client import acquisitions, proxies, recipes, v3
 from kvd.client.background import BackgroundCall
 from kvd.client.errors import Closed, LockLost
 from kvd.client.proxies import MethodWithTimeout, WatchOptions
@@ -120,6 +120,20 @@ def _wrap_with_timeout(
     return cast(
         MethodWithTimeout[Any], proxies.copy_signature(call_with_timeout, method)
     )
+
+
+def _wrap_acquisition(
+    kind: type[R], function: Callable[Concatenate[Any, P], proxies.Acquisition]
+) -> Callable[Concatenate[Any, P], Opening[R]]:
+    """Make a method that acquires a resource, and wraps it in the class ``kind``."""
+
+    def acquire(
+        self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Opening[R]:
+        acquisition = function(self._twisted_object, *args, **kwargs)
+        return Opening(self._prepare_acquisition(kind, acquisition))
+
+    return acquisitions.as_method(acquire, function, f"Opening[{kind.__name__}]")
 
 
 class _Resource(proxies.Resource[T]):
@@ -337,14 +351,7 @@ class Election(proxies.Recipe[recipes.Election]):
     """A leader election. Create one with :meth:`Client.election`."""
 
     leader = _wrap_with_timeout(recipes.Election.leader)
-
-    def campaign(self, name: str, timeout: float | None = None) -> Opening[Held]:
-        """Wait to become the leader under a name. To resign, release the result."""
-        return Opening(
-            self._prepare_acquisition(
-                Held, lambda target: target.campaign(name), timeout
-            )
-        )
+    campaign = _wrap_acquisition(Held, acquisitions.campaign)
 
     def observe(self) -> Stream[recipes.Leader | None]:
         """Return a stream of leaders, starting with the current one."""
@@ -359,10 +366,7 @@ class Queue(proxies.Recipe[recipes.Queue]):
     items = _wrap_with_timeout(recipes.Queue.items)
     failed = _wrap_with_timeout(recipes.Queue.failed)
     discard = _wrap_request(recipes.Queue.discard)
-
-    def take(self, timeout: float | None = None) -> Opening[Claim]:
-        """Wait for an item in the queue, and claim it."""
-        return Opening(self._prepare_acquisition(Claim, recipes.Queue.take, timeout))
+    take = _wrap_acquisition(Claim, acquisitions.take)
 
 
 class Counter(proxies.Recipe[recipes.Counter]):
@@ -385,11 +389,7 @@ class Barrier(proxies.Recipe[recipes.Barrier]):
 class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
     """A reusable double barrier. Create one with :meth:`Client.double_barrier`."""
 
-    def enter(self, timeout: float | None = None) -> Opening[Entered]:
-        """Enter the barrier, and wait for the other participants."""
-        return Opening(
-            self._prepare_acquisition(Entered, recipes.DoubleBarrier.enter, timeout)
-        )
+    enter = _wrap_acquisition(Entered, acquisitions.enter)
 
 
 @checked
@@ -420,37 +420,8 @@ class Instances(proxies.BaseInstances, _Resource[Any]):
 class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
     """A service registry. Create one with :meth:`Client.registry`."""
 
-    def register(
-        self,
-        service: str,
-        instance_id: str,
-        address: str,
-        metadata: Mapping[str, str] | None = None,
-        *,
-        timeout: float | None = None,
-    ) -> Opening[Registration]:
-        """
-        Register an instance of a service.
-
-        See :meth:`kvd.client.recipes.ServiceRegistry.register`.
-        """
-        start = partial(
-            self._twisted_object.register, service, instance_id, address, metadata
-        )
-        return Opening(
-            self._prepare_acquisition(Registration, lambda _: start(), timeout)
-        )
-
-    def instances(
-        self, service: str, *, timeout: float | None = None
-    ) -> Opening[Instances]:
-        """Load the instances of a service, and keep the list up to date."""
-        make = partial(self._twisted_object.instances, service)
-        return Opening(
-            self._prepare_acquisition(
-                Instances, lambda _: proxies.start_watching_directory(make), timeout
-            )
-        )
+    register = _wrap_acquisition(Registration, acquisitions.register)
+    instances = _wrap_acquisition(Instances, acquisitions.instances)
 
 
 class Config(proxies.BaseConfig[T], _Resource[Any]):
@@ -477,28 +448,8 @@ class Topic(proxies.Recipe[recipes.Topic]):
 
     publish = _wrap_request(recipes.Topic.publish)
     forget = _wrap_request(recipes.Topic.forget)
-
-    def subscribe(
-        self, *, after: int | None = None, timeout: float | None = None
-    ) -> Opening[Subscription]:
-        """Start a subscription; see :meth:`kvd.client.recipes.Topic.subscribe`."""
-        made = self._twisted_object.subscribe(after=after)
-        return Opening(
-            self._prepare_acquisition(
-                Subscription, lambda _: proxies.start_subscription(made), timeout
-            )
-        )
-
-    def durable(
-        self, name: str, *, oldest: bool = False, timeout: float | None = None
-    ) -> Opening[DurableSubscription]:
-        """Resume a named subscription; see :meth:`kvd.client.recipes.Topic.durable`."""
-        made = self._twisted_object.durable(name, oldest=oldest)
-        return Opening(
-            self._prepare_acquisition(
-                DurableSubscription, lambda _: proxies.start_subscription(made), timeout
-            )
-        )
+    subscribe = _wrap_acquisition(Subscription, acquisitions.subscribe)
+    durable = _wrap_acquisition(DurableSubscription, acquisitions.durable)
 
 
 @checked
@@ -518,6 +469,8 @@ class Client(proxies.BaseClient):
     compact = _wrap_request(v3.Client.compact)
     members = _wrap_request(v3.Client.members)
     call = _wrap_request(v3.Client.call)
+    lease = _wrap_acquisition(Lease, acquisitions.lease)
+    lock = _wrap_acquisition(Held, acquisitions.lock)
 
     election = proxies.recipe_factory(Election, recipes.Election)
     queue = proxies.recipe_factory(Queue, recipes.Queue)
@@ -537,14 +490,6 @@ class Client(proxies.BaseClient):
             for kv in listing.kvs:
                 yield kv
 
-    def lease(self, ttl: int, *, timeout: float | None = None) -> Opening[Lease]:
-        """Create a lease of ``ttl`` seconds, and renew it in the background."""
-        return Opening(
-            self._prepare_acquisition(
-                Lease, lambda client: client.lease(ttl, timeout=timeout), None
-            )
-        )
-
     def watch(self, keys: Keys, **options: Unpack[WatchOptions]) -> Watch:
         """
         Create a watch, with the options of :meth:`kvd.client.v3.Client.watch`.
@@ -552,27 +497,6 @@ class Client(proxies.BaseClient):
         Without ``after``, it starts at ``async with`` or with the first iteration.
         """
         return Watch(self._session, self._twisted_object.watch(keys, **options))
-
-    def lock(
-        self,
-        path: str,
-        *,
-        timeout: float | None = None,
-        ttl: int = 30,
-        margin_seconds: float | None = None,
-    ) -> Opening[Held]:
-        """
-        Acquire a :class:`~kvd.client.recipes.Lock`, which is not reentrant.
-
-        :param timeout: with 0, do not wait for another holder, but allow the cluster
-            ``Limits.request_seconds`` to respond.
-        :param ttl: the whole seconds after which a crashed holder's lock is released.
-        :raises TimeoutError: the lock is busy.
-        :raises kvd.client.NoResponse: the cluster was unreachable until the timeout.
-        """
-        return Opening(
-            self._prepare_lock_acquisition(Held, path, timeout, ttl, margin_seconds)
-        )
 
     def config(
         self,

@@ -23,6 +23,7 @@ from typing import (
     ParamSpec,
     Protocol,
     Self,
+    TypeAlias,
     TypedDict,
     TypeVar,
 )
@@ -51,6 +52,9 @@ Owned = TypeVar("Owned", bound=Ownership)
 Held = TypeVar("Held", bound=recipes.Held)
 Live = TypeVar("Live", bound=recipes.ConfigWatcher[Any] | recipes.Instances)
 AnyRecipe = TypeVar("AnyRecipe", bound="Recipe[Any]")
+
+Acquisition: TypeAlias = tuple[Callable[[], Deferred[Any]], float | None]
+"""A function that acquires a resource in the reactor thread, and its timeout."""
 
 _INHERITED = "it was created before a fork, and belongs to the parent process"
 
@@ -157,7 +161,7 @@ class Proxy(Generic[X]):
         )
 
     def _prepare_acquisition(
-        self, kind: type[R], method: Callable[[X], Deferred[Any]], timeout: float | None
+        self, kind: type[R], acquisition: Acquisition
     ) -> BackgroundCall[R]:
         """
         Prepare a reactor-thread call that acquires a resource, such as a lock.
@@ -165,11 +169,12 @@ class Proxy(Generic[X]):
         The result is wrapped in a proxy of class ``kind``, and is released if the
         caller gives up.
         """
-        session, target = self._session, self._twisted_object
+        session = self._session
+        acquire, timeout = acquisition
 
         def start() -> Deferred[R]:
             limit = session.client.timeouts.limit_wait
-            pending = limit(partial(method, target), timeout, writes=False)
+            pending = limit(acquire, timeout, writes=False)
             return pending.addCallback(partial(kind, session))
 
         dispose = Resource._dispose_in_background  # noqa: SLF001
@@ -248,19 +253,6 @@ class BaseClient(Proxy[v3.Client]):
                 session, lambda: Deferred.fromCoroutine(read_next_page())
             )
 
-    def _prepare_lock_acquisition(
-        self,
-        kind: type[R],
-        path: str,
-        timeout: float | None,
-        ttl: int,
-        margin_seconds: float | None,
-    ) -> BackgroundCall[R]:
-        lock = recipes.Lock(
-            self._twisted_object, path, ttl=ttl, margin_seconds=margin_seconds
-        )
-        return self._prepare_acquisition(kind, lambda _: lock.acquire(), timeout)
-
     def _prepare_config_watch(
         self,
         kind: type[R],
@@ -268,12 +260,9 @@ class BaseClient(Proxy[v3.Client]):
         timeout: float | None,
         **options: Any,  # noqa: ANN401 -- those of ConfigWatcher
     ) -> BackgroundCall[R]:
-        def start(client: v3.Client) -> Deferred[Any]:
-            return start_watching_directory(
-                partial(recipes.ConfigWatcher, client, path, **options)
-            )
-
-        return self._prepare_acquisition(kind, start, timeout)
+        make = partial(recipes.ConfigWatcher, self._twisted_object, path, **options)
+        start = partial(start_watching_directory, make)
+        return self._prepare_acquisition(kind, (start, timeout))
 
 
 class Recipe(Proxy[X]):
@@ -538,13 +527,6 @@ class BaseStream(AutoClosingResource[Stream[T]]):
         return BackgroundCall(
             self._session, start, True, timeout, reader.unread.appendleft
         )
-
-
-def start_subscription(
-    subscription: recipes.Subscription,
-) -> Deferred[recipes.Subscription]:
-    """Start a subscription, so that it receives every message from now on."""
-    return subscription.start().addCallback(lambda _: subscription)
 
 
 @attrs.define(eq=False, repr=False)

@@ -9,24 +9,19 @@ from typing import Final, TypeAlias
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.web.iweb import IResponse
 
 from kvd.client.errors import Attempt, ClientError, NoResponse, Unacknowledged
 from kvd.client.failover import Failover
 from kvd.client.http_transport import ClientRequest, RawResponse, parse_etcd_index
-from kvd.client.limits import Limits
 from kvd.client.liveness import (
     QuorumProbe,
     SilenceTimer,
     has_heartbeats,
-    is_stale,
     needs_probes,
 )
 from kvd.client.ownership import with_cleanup
-from kvd.client.retries import Backoff
-from kvd.client.stream import Stream
 from kvd.client.v2.errors import (
     EventIndexCleared,
     KeyNotFound,
@@ -41,6 +36,7 @@ from kvd.client.v2.keys import (
 from kvd.client.v2.parsers import parse_event, parse_response
 from kvd.client.v2.values import Event, Node
 from kvd.client.values import Text
+from kvd.client.watch import BaseWatch
 from kvd.net.http_client import ResponseLostError, collect_body
 
 _CLUSTER_ID: Final = "x-etcd-cluster-id"
@@ -72,7 +68,7 @@ Change: TypeAlias = Event | Relisted
 
 
 @attrs.define(kw_only=True, eq=False, repr=False)
-class Watch(Stream[Change]):
+class Watch(BaseWatch[Change]):
     """
     A watch on a v2 key or directory. Created by :meth:`Client.watch`.
 
@@ -98,30 +94,13 @@ class Watch(Stream[Change]):
     .. versionadded:: 1.0
     """
 
-    _noun = "watch"
-
     _failover: Failover
-    _clock: IReactorTime
     _key: Text
     _recursive: bool
     index: int | None
     """The index up to which events were delivered, or None before the start."""
-    # Whether to read the keys again (True) or raise an error (False) when the watch
-    # falls behind the event history.
-    _relists: bool
-    _limits: Limits
-    _created_seconds: float
     _needs_probes: bool = attrs.field(default=True, init=False)
-    current_seconds: float | None = attrs.field(default=None, init=False)
-    """
-    The client's clock time at which the watch was last known to be up to date.
-
-    None if it never was. While a long poll is pending at a healthy member, this is at
-    most twice ``watch_idle_seconds`` ago.
-    """
     _waiting: Deferred[Change] | None = attrs.field(default=None, init=False)
-    _cluster_id: str | None = attrs.field(default=None, init=False)
-    _backoff: Backoff
     _quorum_probe: QuorumProbe = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -129,19 +108,6 @@ class Watch(Stream[Change]):
 
     def __repr__(self) -> str:
         return f"<Watch {self._key!r} index={self.index}>"
-
-    @property
-    def is_stale(self) -> bool:
-        """
-        True if the watch has not been known to be up to date for 25 seconds.
-
-        Either no healthy member is reachable, or the changes are not being consumed.
-        The threshold grows with ``Limits.watch_idle_seconds``.
-
-        .. versionadded:: 2.0
-        """
-        known_seconds = self.current_seconds or self._created_seconds
-        return is_stale(self._clock.seconds() - known_seconds, self._limits)
 
     def start(self) -> Deferred[int]:
         """
@@ -287,9 +253,7 @@ class Watch(Stream[Change]):
             return None
         self._backoff.reset()
         self.index, self._cluster_id = index, None
-        if before_seconds is None:
-            return Relisted(node, index)
-        return Relisted(node, index, self._clock.seconds() - before_seconds)
+        return Relisted(node, index, self._seconds_since(before_seconds))
 
     async def _read_watched_node(self, *, quorum: bool) -> tuple[Node | None, int]:
         """Read the watched node, and return it with the store's index."""
@@ -364,7 +328,7 @@ class Watch(Stream[Change]):
             seconds = silence.record_data()
             if not has_event:
                 self._backoff.reset()
-                self.current_seconds = max(self.current_seconds or seconds, seconds)
+                self._record_up_to_date(seconds)
 
         def on_silence(error: ResponseLostError) -> None:
             outcome.errback(error)
@@ -389,4 +353,4 @@ class Watch(Stream[Change]):
         seconds = self._quorum_probe.last_success_time(endpoint)
         if seconds is not None:
             self._backoff.reset()
-            self.current_seconds = max(self.current_seconds or seconds, seconds)
+            self._record_up_to_date(seconds)

@@ -11,18 +11,14 @@ from typing import Final, Never, TypeAlias, cast
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredQueue
-from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvd.client.errors import ClientError, NoResponse, Unacknowledged
-from kvd.client.limits import Limits
-from kvd.client.liveness import is_stale
-from kvd.client.retries import Backoff
-from kvd.client.stream import Stream
 from kvd.client.v3.errors import Compacted, make_request_error
 from kvd.client.v3.gateway import GatewayClient, Message
 from kvd.client.v3.messages import Keys, Keyspace, KeyValue, Listing
 from kvd.client.v3.streams import ResponseStream
+from kvd.client.watch import BaseWatch
 
 _PAGE: Final = 1000
 
@@ -91,7 +87,7 @@ class _MemberBehind(ClientError):
 
 
 @attrs.define(kw_only=True, eq=False, repr=False)
-class Watch(Stream[Change]):
+class Watch(BaseWatch[Change]):
     """
     A watch on a key or a range of keys. Created by :meth:`Client.watch`.
 
@@ -118,21 +114,12 @@ class Watch(Stream[Change]):
     .. versionadded:: 1.0
     """
 
-    _noun = "watch"
-
     _gateway: GatewayClient
-    _clock: IReactorTime
-    _backoff: Backoff
     _keyspace: Keyspace
     # A function that reads a key range in pages of a given size, all at one revision.
     _pages: Callable[[Keys, int], AsyncIterator[Listing]]
     _keys: Keys
     _options: Message
-    _limits: Limits
-    _created_seconds: float
-    # Whether to read the keys again (True) or raise an error (False) when the watch
-    # falls behind a compaction.
-    _relists: bool
     # The latest revision received from the server. Delivery may lag behind it.
     _received: int | None
     _delivered: int | None = attrs.field(init=False)
@@ -142,15 +129,7 @@ class Watch(Stream[Change]):
     # The events received so far of a revision that the server has split across several
     # responses (fragments).
     _partial_events: list[Event] = attrs.field(factory=list, init=False)
-    _cluster_id: str | None = attrs.field(default=None, init=False)
     _is_caught_up: bool = attrs.field(default=False, init=False)
-    current_seconds: float | None = attrs.field(default=None, init=False)
-    """
-    The client's clock time at which the watch was last known to be up to date.
-
-    None if it never was. In normal operation, this is at most twice
-    ``watch_idle_seconds`` ago.
-    """
     _following: Deferred[None] | None = attrs.field(default=None, init=False)
     _responses: ResponseStream | None = attrs.field(default=None, init=False)
 
@@ -165,19 +144,6 @@ class Watch(Stream[Change]):
     def revision(self) -> int | None:
         """The revision up to which changes were delivered, or None before the start."""
         return self._delivered if self._changes.pending else self._received
-
-    @property
-    def is_stale(self) -> bool:
-        """
-        True if the watch has not been known to be up to date for 25 seconds.
-
-        Either no healthy member is reachable, or the changes are not being consumed.
-        The threshold grows with ``Limits.watch_idle_seconds``.
-
-        .. versionadded:: 2.0
-        """
-        known_seconds = self.current_seconds or self._created_seconds
-        return is_stale(self._clock.seconds() - known_seconds, self._limits)
 
     def start(self) -> Deferred[int]:
         """
@@ -379,7 +345,7 @@ class Watch(Stream[Change]):
         self._backoff.reset()
         if not self._changes.pending:
             if self._is_caught_up:
-                self.current_seconds = max(self.current_seconds or seconds, seconds)
+                self._record_up_to_date(seconds)
             # Assume that the watch has caught up by the next health check. A response
             # that shows it to be behind the member resets this flag.
             self._is_caught_up = True
@@ -387,9 +353,7 @@ class Watch(Stream[Change]):
     async def _relist(self) -> None:
         before_seconds, start_seconds = self.current_seconds, self._clock.seconds()
         pages = [page async for page in self._pages(self._keys, _PAGE)]
-        unwatched_seconds = (
-            None if before_seconds is None else self._clock.seconds() - before_seconds
-        )
+        unwatched_seconds = self._seconds_since(before_seconds)
         self.current_seconds = start_seconds
         kvs = tuple(kv for page in pages for kv in page.kvs)
         # Forget the last revision and the cluster ID. After a restore from a backup,
