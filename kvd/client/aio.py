@@ -217,7 +217,13 @@ class Stream(proxies.BaseStream[T], _Resource[Any]):
 class Watch(Stream[v3.Change]):
     """A stream of changes to keys. Create one with :meth:`Client.watch`."""
 
-    start = _wrap_with_timeout(v3.Watch.start)
+    async def start(self, timeout: float | None = None) -> int:
+        """Start receiving changes, and return the revision after which they begin."""
+        return await _run_in_reactor_thread(
+            self._prepare_wait(
+                lambda watch: cast(v3.Watch, watch).start_receiving(), timeout
+            )
+        )
 
     async def __aenter__(self) -> Self:
         await self.start()

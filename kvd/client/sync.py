@@ -421,7 +421,9 @@ class Client(proxies.BaseClient):
         :param timeout: limits only the start, not the wait for changes.
         """
         watch = self._twisted_object.watch(keys, **options)
-        _run_in_reactor_thread(self._prepare_wait(lambda _: watch.start(), timeout))
+        _run_in_reactor_thread(
+            self._prepare_wait(lambda _: watch.start_receiving(), timeout)
+        )
         return Stream(self._session, watch)
 
     def config(

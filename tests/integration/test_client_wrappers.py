@@ -336,6 +336,21 @@ def test_timeout_zero_distinguishes_free_busy_and_unreachable(client, call):
         call(dead)
 
 
+def test_first_poll_of_a_started_watch_returns_a_change_that_has_arrived(client, run):
+    def change_key(watch):
+        revision = client.put("polled", "v")
+        until(lambda: watch._object._changes.pending)
+        return revision
+
+    async def main(other):
+        async with other.watch("polled") as watch:
+            assert change_key(watch) == (await watch.next(0)).revision
+
+    with client.watch("polled") as watch:
+        assert change_key(watch) == watch.next(0).revision
+    run(main)
+
+
 def test_polling_a_stream_with_timeout_zero_makes_progress(client):
     def poll():
         with suppress(TimeoutError):

@@ -169,6 +169,24 @@ class Watch(BaseWatch[Change]):
         """
         return self._until_closed(self._next_change())
 
+    def start_receiving(self) -> Deferred[int]:
+        """
+        Start the watch and open its connection, and fire with its start revision.
+
+        :meta private:
+        """
+
+        def follow(revision: int) -> int:
+            self._follow()
+            return revision
+
+        return self.start().addCallback(follow)
+
+    def _follow(self) -> None:
+        if self._following is None and not self._changes.pending:
+            self._following = self._until_closed(self._watch_with_retries())
+            self._following.addErrback(self._on_failure)
+
     def _is_closed(self) -> bool:
         return self._closed or self._gateway.is_closed
 
@@ -187,9 +205,7 @@ class Watch(BaseWatch[Change]):
 
     async def _next_change(self) -> Change:
         self._check_open()
-        if self._following is None and not self._changes.pending:
-            self._following = self._until_closed(self._watch_with_retries())
-            self._following.addErrback(self._on_failure)
+        self._follow()
         change = await self._changes.get()
         if isinstance(change, BaseException):
             raise change
