@@ -341,8 +341,6 @@ ENVIRONMENT = [
     CommandCase("get /a", environ="ENDPOINT={server}"),
     CommandCase("get /a", environ="PEERS={dead},{server}"),
     CommandCase("--endpoints {server} get /a", environ="ENDPOINTS={dead}"),
-    CommandCase("--endpoint {server} get /a", 2, environ="ENDPOINTS={dead}"),
-    CommandCase("--peers {server} get /a", 2, environ="ENDPOINT={dead}"),
     CommandCase("--peers {server} get /a", environ="PEERS={dead}"),
     CommandCase("get /a", environ="USERNAME=root:pw"),
     CommandCase("get /a", stdin=b"pw", environ="USERNAME=root"),

@@ -147,7 +147,9 @@ def are_endpoints_given(context: Context) -> bool:
 
 def _endpoints_setting(context: Context) -> str:
     names = ("endpoints", "endpoint", "peers")
-    return next(filter(None, (_flag_or_env_var(context, name) for name in names)), "")
+    flags = [context.string_flag(name) for name in names]
+    variables = [environment_variable(context.environ, name.upper()) for name in names]
+    return next(filter(None, flags + variables), "")
 
 
 def _srv_domain(context: Context) -> tuple[str, bool]:

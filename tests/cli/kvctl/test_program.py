@@ -75,6 +75,14 @@ def test_commands_that_do_not_touch_keys_are_the_same_for_v2_and_v3(kvctl):
         assert result == kvctl(*words)
 
 
+@pytest.mark.parametrize("flag", ["--endpoints", "--endpoint", "--peers"])
+@pytest.mark.parametrize("variable", ["ENDPOINTS", "ENDPOINT", "PEERS"])
+def test_every_endpoint_flag_overrides_every_endpoint_variable(kvctl, flag, variable):
+    environ = {f"ETCDCTL_{variable}": "unix:///variable"}
+    result = kvctl(flag, "unix:///flag", "ls", environ=environ)
+    assert "unix:///flag: no such file" in result.err
+
+
 def test_kvctl_environment_variables_override_etcdctl_environment_variables(kvctl):
     environ = {"ETCDCTL_ENDPOINTS": "unix:///theirs", "KVCTL_ENDPOINTS": "unix:///ours"}
     assert "unix:///ours: no such file" in kvctl("ls", environ=environ).err
