@@ -416,3 +416,23 @@ def test_import_creates_keys_in_the_order_in_which_they_were_originally_created(
     assert [
         name for _, name in sorted(zip(created, sorted(names), strict=True))
     ] == names
+
+
+def test_compaction_and_alarm_disarm_make_a_full_store_writable_again(tmp_path):
+    full = single_member(
+        Implementation.KVD, tmp_path, **{"quota-backend-bytes": 500_000}
+    )
+    put = ("put", "k", "v" * 100_000)
+    try:
+        start_all([full])
+        writes = next(count for count in range(20) if kvctl(full, *put)[0])
+        alarms = kvctl(full, "alarm", "list")
+        assert "alarm:NOSPACE" in alarms[1]
+        assert alarms == etcdctl(full, "alarm", "list")
+        assert kvctl(full, "compaction", str(writes + 1))[0] == 0
+        assert "space exceeded" in kvctl(full, *put)[2]
+        assert kvctl(full, "alarm", "disarm") == alarms
+        assert kvctl(full, *put)[0] == 0
+        assert kvctl(full, "alarm", "list") == (0, "", "")
+    finally:
+        kill_all([full])

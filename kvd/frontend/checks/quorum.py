@@ -145,7 +145,7 @@ def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]
         yield problem(
             "space",
             "the v3 API rejects puts: the store has reached quota-backend-bytes",
-            "delete keys if necessary, run etcdctl compact, then run etcdctl alarm "
+            "delete keys if necessary, run kvctl compaction, then run kvctl alarm "
             "disarm",
         )
 

@@ -70,6 +70,20 @@ COMMANDS: Final = (
         argument("file", PATH),
         option("--prefix", "Export only keys with this prefix.", KEY),
     ),
+    CliCommand(
+        "compaction",
+        "v3.maintenance:compact",
+        "Discard the history before REVISION.",
+        argument("revision"),
+    ),
+    Group(
+        "alarm",
+        "Manage alarms, such as NOSPACE.",
+        CliCommand("list", "v3.maintenance:list_alarms", "List the active alarms."),
+        CliCommand(
+            "disarm", "v3.maintenance:disarm", "Clear all alarms, and list them."
+        ),
+    ),
     Group(
         "lease",
         "Manage leases.",
