@@ -89,9 +89,14 @@ class Method(NamedTuple):
     client_streams: bool
     server_streams: bool
     traits: frozenset[str]
+    routes: tuple[str, ...]
 
 CLASSES: Mapping[str, type[Message]]
 METHODS: Mapping[str, Method]
+ENTRY_KINDS: Mapping[type[Message], str]
+ENTRY_TRAITS: Mapping[str, EntryTraits]
+
+def field_tag(message: type[Message], name: str) -> bytes: ...
 """
 
 

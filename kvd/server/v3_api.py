@@ -6,6 +6,7 @@ from functools import cached_property, partial
 
 import attrs
 
+from kvd.errors import invariant
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.v3.audit import Audit
@@ -16,7 +17,7 @@ from kvd.frontend.v3.availability import Availability
 from kvd.frontend.v3.calls import Rpcs, build_rpc_table
 from kvd.frontend.v3.cluster import ClusterService
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
+from kvd.frontend.v3.coroutine_calls import coroutine_rpcs, with_default_handlers
 from kvd.frontend.v3.elections import Elections
 from kvd.frontend.v3.garbage_collector import GarbageCollector
 from kvd.frontend.v3.health import HealthService
@@ -34,6 +35,7 @@ from kvd.frontend.v3.watches import Watches
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.messages import METHODS
 from kvd.store.v2.auth import AuthStore
 
 
@@ -169,6 +171,9 @@ class V3Api:
             ),
             **build_rpc_table("grpc.health.v1.Health", HealthService()),
         }
+        services = with_default_handlers(services, self.context, self.quota)
+        missing = METHODS.keys() - services.keys()
+        invariant(not missing, f"these methods have no handler: {sorted(missing)}")
         if self.context.config.enable_v2:
             guard = V2AuthGuard(self.context, self.users, self.authenticate_root)
             services = guard.wrap_rpcs(services)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
-from typing import Final, cast
+from typing import Final
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -42,12 +42,16 @@ from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import Message, Method
 from kvd.store.mvcc.records import is_deletion
-from kvd.store.mvcc.results import ApplyResult, DeleteResult, PutResult, TxnResult
+from kvd.store.mvcc.results import (
+    ApplyResult,
+    DeleteResult,
+    PutResult,
+    TxnResult,
+    WriteResult,
+)
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 
 _TXN: Final = "/etcdserverpb.KV/Txn"
-_REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
-_IMPORT: Final = "/kvdpb.Migration/ImportKeys"
 # Memory used by a change that is queued for the audit log, excluding its key.
 _CHANGE_BYTES: Final = 200
 # Calls to RPC methods that have one of these annotations in ``traits.proto`` are
@@ -282,13 +286,11 @@ class AuditedCall(Caller):
     def _created_revision(self, done: ApplyResult) -> int:
         """Return the revision that the call created; 0 if it changed no key."""
         value = done.value
-        if isinstance(value, TxnResult):
+        if isinstance(value, (TxnResult, WriteResult)):
             return done.revision if value.has_changes else 0
         if isinstance(value, DeleteResult):
             return done.revision if value.count else 0
-        if self._path == _REVOKE:
-            return cast(int, value)
-        return done.revision if self._path == _IMPORT else 0
+        return 0
 
     def on_response(self, response: Encoded) -> Encoded:
         """Audit a successful call that has not been logged yet, such as a login."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import cached_property, partial
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 import attrs
 from twisted.logger import Logger
@@ -29,11 +29,6 @@ _LOGGED_ROOTS_MAX: Final = 20
 # password is being checked.
 _TOKEN_ATTEMPTS_MAX: Final = 5
 _WITH_PASSWORDS: Final = (pb.AuthUserAddRequest, pb.AuthUserChangePasswordRequest)
-# Maps each request type to the field that holds it in a Raft log entry.
-_ENTRY_FIELDS: Final = {
-    descriptor.message_type.name: descriptor.name
-    for descriptor in pb.Request.DESCRIPTOR.fields
-}
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -111,20 +106,14 @@ class AuthService:
     async def _propose_change(self, caller: Caller, request: pb.Message) -> Encoded:
         if isinstance(request, _WITH_PASSWORDS):
             await self._hash_password(caller, request)
-        field: dict[str, Any] = {_ENTRY_FIELDS[request.DESCRIPTOR.name]: request}
-        entry = pb.Request(**field)
         was_enabled = self._context.store.accounts.enabled
-        done = await propose(self._context.member, caller, entry)
+        done = await propose(self._context.member, caller, request)
         self._log_if_auth_toggled(caller, was_enabled)
         # These responses have no fields other than the header.
         return self._context.headers.encode_header_field(done.revision)
 
-    auth_enable = auth_disable = _propose_change
-    user_add = user_delete = user_change_password = _propose_change
-    user_grant_role = user_revoke_role = _propose_change
-    role_add = role_delete = role_grant_permission = role_revoke_permission = (
-        _propose_change
-    )
+    # The other changes need only the default handler, ``serve_write``.
+    auth_enable = auth_disable = user_add = user_change_password = _propose_change
 
     def _log_if_auth_toggled(self, caller: Caller, was_enabled: bool) -> None:
         """Log a message if authentication was just enabled or disabled."""

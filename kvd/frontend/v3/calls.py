@@ -369,7 +369,7 @@ def build_rpc_table(
 ) -> Rpcs:
     """
     Build the RPC table of a service, mapping ``LeaseGrant`` to ``lease_grant`` and so
-    on.
+    on. Methods that ``service`` lacks are left to ``with_default_handlers``.
 
     :param name: the fully qualified protobuf name of the service.
     :param adapt: converts each unary method of ``service`` into a handler.
@@ -379,7 +379,9 @@ def build_rpc_table(
         if path.startswith(f"/{name}/"):
             pairs = pairwise(f" {path[len(name) + 2 :]}")
             letters = [f"_{b}" if a.islower() and b.isupper() else b for a, b in pairs]
-            function = getattr(service, "".join(letters).lower())
+            function = getattr(service, "".join(letters).lower(), None)
+            if function is None:
+                continue
             if method.client_streams or method.server_streams:
                 rpcs[path] = Rpc(path, open_=function)
             else:

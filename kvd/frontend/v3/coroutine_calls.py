@@ -8,11 +8,20 @@ from typing import Any, Final, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.v3.calls import Caller, Encoded, UnaryHandler, build_rpc_table
+from kvd.frontend.v3.calls import (
+    Caller,
+    Encoded,
+    Rpc,
+    Rpcs,
+    UnaryHandler,
+    build_rpc_table,
+)
+from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
+from kvd.frontend.v3.quota import Quota, entry_cost
 from kvd.replica.node.node import Node
-from kvd.store.mvcc.messages import Message, Request
-from kvd.store.mvcc.results import ApplyResult
+from kvd.store.mvcc.messages import ENTRY_KINDS, METHODS, Message, Request
+from kvd.store.mvcc.results import ApplyResult, WriteResult
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
 # The request is typed as Any because each handler takes its own message class.
@@ -36,17 +45,55 @@ coroutine_rpcs: Final = partial(build_rpc_table, adapt=coroutine_handler)
 """Builds the RPC table of a service whose unary methods are coroutines."""
 
 
-async def propose(member: Node, caller: Caller, request: Request) -> ApplyResult:
+async def propose(member: Node, caller: Caller, request: Message) -> ApplyResult:
     """
     Propose a request to Raft on behalf of a caller, and wait until it is applied.
 
+    :param request: a message that ``kvdpb.Request`` has a field for.
     :raises RequestRejected: the state machine rejected the request.
     """
     # Drop unknown protobuf fields. A member running a newer release might act on them,
     # and its state would diverge.
     request.DiscardUnknownFields()
-    body = request.SerializeToString() + caller.encode_user_field()
+    fields: dict[str, Any] = {ENTRY_KINDS[type(request)]: request}
+    body = Request(**fields).SerializeToString() + caller.encode_user_field()
     applied = await member.propose("v3", body, caller.audit_observer())
     if isinstance(applied.value, ApplyResult):
         return applied.value
     raise RequestRejected(cast(Rejection, applied.value))
+
+
+async def serve_write(
+    context: ServiceContext,
+    quota: Quota,
+    caller: Caller,
+    request: Message,
+    cost: int | None = None,
+) -> Encoded:
+    """
+    Propose a request unchanged, and respond with what the state machine returns.
+
+    :param cost: the bytes of quota to reserve, or None to go by the request's size.
+    :raises RequestRejected: the request exceeds the quota, or was rejected.
+    """
+    if cost is None:
+        cost = entry_cost(request)
+    quota.check(cost)
+    quota.reserve(cost)
+    try:
+        done = await propose(context.member, caller, request)
+    finally:
+        quota.release(cost)
+    fields = done.value.response if isinstance(done.value, WriteResult) else b""
+    return context.headers.encode_header_field(done.revision) + fields
+
+
+def with_default_handlers(rpcs: Rpcs, context: ServiceContext, quota: Quota) -> Rpcs:
+    """Add :func:`serve_write` for each writing method that ``rpcs`` lacks."""
+    handler = coroutine_handler(partial(serve_write, context, quota))
+    defaults = {
+        path: Rpc(path, unary=handler)
+        for path, method in METHODS.items()
+        if path not in rpcs and method.request in ENTRY_KINDS
+    }
+    return {**rpcs, **defaults}

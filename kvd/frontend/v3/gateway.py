@@ -80,48 +80,9 @@ _CROSS_ORIGIN: Final = common_responses.plain_error(
     "cors option.",
 )
 
-# The gateway's routes: a gRPC service name, followed by the URL paths of its methods.
-# ``path=Method`` names the RPC method if that differs from the last part of the path.
-_ROUTE_TABLE: Final = """
-etcdserverpb.KV kv/range kv/put kv/deleterange=DeleteRange kv/txn kv/compaction=Compact
-etcdserverpb.Watch watch
-etcdserverpb.Lease lease/grant=LeaseGrant lease/revoke=LeaseRevoke
-  lease/keepalive=LeaseKeepAlive lease/timetolive=LeaseTimeToLive
-  lease/leases=LeaseLeases kv/lease/revoke=LeaseRevoke
-  kv/lease/timetolive=LeaseTimeToLive kv/lease/leases=LeaseLeases
-etcdserverpb.Cluster cluster/member/add=MemberAdd cluster/member/remove=MemberRemove
-  cluster/member/update=MemberUpdate cluster/member/list=MemberList
-  cluster/member/promote=MemberPromote
-etcdserverpb.Maintenance maintenance/alarm maintenance/status maintenance/defragment
-  maintenance/hash maintenance/hashkv=HashKV maintenance/snapshot
-  maintenance/transfer-leadership=MoveLeader maintenance/downgrade
-etcdserverpb.Auth auth/enable=AuthEnable auth/disable=AuthDisable auth/status=AuthStatus
-  auth/authenticate auth/user/add=UserAdd auth/user/get=UserGet auth/user/list=UserList
-  auth/user/delete=UserDelete auth/user/changepw=UserChangePassword
-  auth/user/grant=UserGrantRole auth/user/revoke=UserRevokeRole auth/role/add=RoleAdd
-  auth/role/get=RoleGet auth/role/list=RoleList auth/role/delete=RoleDelete
-  auth/role/grant=RoleGrantPermission auth/role/revoke=RoleRevokePermission
-v3lockpb.Lock lock/lock lock/unlock
-v3electionpb.Election election/campaign election/proclaim election/leader
-  election/observe election/resign
-kvdpb.Migration kvd/import=ImportKeys
-"""
-
-
-def _parse_route_table() -> dict[str, Method]:
-    methods = {}
-    service = ""
-    for word in _ROUTE_TABLE.split():
-        if "/" not in word and word != "watch":
-            service = word
-            continue
-        path, _, name = word.partition("=")
-        name = name or path.rpartition("/")[2].capitalize()
-        methods[path] = METHODS[f"/{service}/{name}"]
-    return methods
-
-
-_METHODS: Final = _parse_route_table()
+_METHODS: Final = {
+    route: method for method in METHODS.values() for route in method.routes
+}
 
 
 @attrs.define(eq=False)

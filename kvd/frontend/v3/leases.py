@@ -120,15 +120,14 @@ class Leases:
         grant = pb.LeaseGrantRequest(TTL=ttl, ID=lease_id)
         if caller.audit_record is not None:
             caller.audit_record.set_request(grant)
-        done = await propose(self._member, caller, pb.Request(lease_grant=grant))
+        done = await propose(self._member, caller, grant)
         response = pb.LeaseGrantResponse(ID=lease_id, TTL=ttl)
         return self.headers.encode(done.revision, response)
 
     async def lease_revoke(
         self, caller: Caller, request: pb.LeaseRevokeRequest
     ) -> Encoded:
-        revoke = pb.LeaseRevokeRequest(ID=request.ID)
-        done = await propose(self._member, caller, pb.Request(lease_revoke=revoke))
+        done = await propose(self._member, caller, request)
         return self.headers.encode(done.revision, pb.LeaseRevokeResponse())
 
     # -- Reads -------------------------------------------------------------------------

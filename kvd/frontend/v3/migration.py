@@ -6,7 +6,7 @@ import attrs
 
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.coroutine_calls import propose
+from kvd.frontend.v3.coroutine_calls import serve_write
 from kvd.frontend.v3.quota import Quota, put_list_cost
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.importing import KEYS_MAX, check_import
@@ -33,11 +33,4 @@ class MigrationService:
         if rejection is not None:
             raise RequestRejected(rejection)
         cost = put_list_cost([(kv.key, kv.value, kv.lease) for kv in kvs])
-        self._quota.check(cost)
-        self._quota.reserve(cost)
-        try:
-            entry = pb.Request(import_keys=request)
-            done = await propose(self._context.member, caller, entry)
-        finally:
-            self._quota.release(cost)
-        return self._context.headers.encode(done.revision, pb.ImportKeysResponse())
+        return await serve_write(self._context, self._quota, caller, request, cost)

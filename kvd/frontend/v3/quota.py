@@ -15,7 +15,15 @@ from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import NO_SPACE, UNDELIVERED_BYTES_MAX, V3
-from kvd.store.mvcc.messages import AlarmRequest, PutRequest, Request, TxnRequest
+from kvd.store.mvcc.messages import (
+    ENTRY_KINDS,
+    ENTRY_TRAITS,
+    AlarmRequest,
+    Message,
+    PutRequest,
+    Request,
+    TxnRequest,
+)
 from kvd.store.mvcc.put_fast_path import FastPathPut
 from kvd.store.mvcc.rpc_errors import RequestRejected
 
@@ -124,6 +132,12 @@ class Quota:
         failed.
         """
         self._is_raising = False
+
+
+def entry_cost(request: Message) -> int:
+    """Estimate a request's quota cost in bytes from its size; 0 if it is exempt."""
+    traits = ENTRY_TRAITS[ENTRY_KINDS[type(request)]]
+    return _PUT_BYTES + request.ByteSize() if traits.uses_quota else 0
 
 
 def put_cost(request: PutRequest, store: V3) -> int:

@@ -16,7 +16,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.store.membership.feature_level import HASHED_TOKENS
 from kvd.store.mvcc.accounts import V3Identity
-from kvd.store.mvcc.messages import IssueTokenRequest, Request
+from kvd.store.mvcc.messages import IssueTokenRequest
 
 TOKENS_MAX: Final = 100_000
 """
@@ -78,7 +78,7 @@ class SimpleTokens:
             issue.secret = secret  # kvd 1.0 would accept the hash as the token.
         caller = Caller()
         caller.principal = principal
-        done = await propose(self._context.member, caller, Request(issue_token=issue))
+        done = await propose(self._context.member, caller, issue)
         return secret + cast(str, done.value).removeprefix(issue.secret)
 
     def verify(self, token: str) -> V3Identity | None:

@@ -19,7 +19,7 @@ from kvd.replica.apply.request import decode_request
 from kvd.replica.node.settings import required_free_bytes
 from kvd.store.membership.codec import load_json
 from kvd.store.mvcc.machine import iter_txn_puts
-from kvd.store.mvcc.messages import DecodeError, Request
+from kvd.store.mvcc.messages import ENTRY_TRAITS, DecodeError, Request
 from kvd.store.v2.auth_codec import decode_auth_request
 from kvd.store.v2.commands import Op, decode_command
 
@@ -91,31 +91,14 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("auth", "RemoveUser"): _HALF,
     ("auth", "RemoveRole"): _HALF,
     ("auth", "SetAuthEnabled"): _HALF,
-    ("v3", "put"): _FULL,
+    **{
+        ("v3", kind): _HALF if traits.allowed_on_low_disk else _FULL
+        for kind, traits in ENTRY_TRAITS.items()
+    },
     ("v3", "txn that puts"): _FULL,
-    ("v3", "import_keys"): _FULL,
-    ("v3", "txn"): _HALF,
-    ("v3", "delete_range"): _HALF,
-    ("v3", "compaction"): _HALF,
-    ("v3", "lease_grant"): _FULL,
-    ("v3", "lease_revoke"): _HALF,
-    ("v3", "lease_checkpoint"): _FULL,
     # Renewing a lease proposes a lease checkpoint that clears its stored remaining TTL.
     # Allow that on a nearly full disk, so that clients keep their leases.
     ("v3", "lease_checkpoint cleared"): _QUARTER,
-    ("v3", "alarm"): _HALF,
-    ("v3", "auth_enable"): _HALF,
-    ("v3", "auth_disable"): _HALF,
-    ("v3", "user_add"): _FULL,
-    ("v3", "user_delete"): _HALF,
-    ("v3", "user_change_password"): _HALF,
-    ("v3", "user_grant_role"): _FULL,
-    ("v3", "user_revoke_role"): _HALF,
-    ("v3", "role_add"): _FULL,
-    ("v3", "role_delete"): _HALF,
-    ("v3", "role_grant_permission"): _FULL,
-    ("v3", "role_revoke_permission"): _HALF,
-    ("v3", "issue_token"): _HALF,
 }
 """
 The free disk space that a proposal needs, by state machine and proposal type. Unlisted

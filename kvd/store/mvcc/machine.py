@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 from kvd.errors import StorageError, WatchersFailed
+from kvd.store.membership.feature_level import LEASE_OWNERS, V3_USERS
 from kvd.store.mvcc import checksums, rpc_errors, snapshot
 from kvd.store.mvcc.accounts import Accounts, V3Identity
 from kvd.store.mvcc.backend_items import Item, key_bucket_items
@@ -21,6 +22,7 @@ from kvd.store.mvcc.importing import check_import, import_keys
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import LEASE_BYTES, Lease, LeaseOwner, lease_checksum
 from kvd.store.mvcc.messages import (
+    ENTRY_TRAITS,
     AuthRoleDeleteRequest,
     CompactionRequest,
     DecodeError,
@@ -36,8 +38,9 @@ from kvd.store.mvcc.messages import (
     Request,
     RequestOp,
     TxnRequest,
+    field_tag,
 )
-from kvd.store.mvcc.put_fast_path import FastPathPut, parse_put_entry
+from kvd.store.mvcc.put_fast_path import TXN_ENTRY, FastPathPut, parse_put_entry
 from kvd.store.mvcc.ranges import (
     RangeResult,
     estimate_range_size,
@@ -52,6 +55,7 @@ from kvd.store.mvcc.results import (
     PutResult,
     ReadView,
     TxnResult,
+    WriteResult,
 )
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
@@ -122,33 +126,10 @@ This keeps them from delaying watchers that are only slightly behind.
 
 _COMPARED_BYTES_PER_STEP: Final = 8 << 20
 
-_LEASE_OWNERS_LEVEL: Final = 5
-_USERS_LEVEL: Final = 4  # The feature level that added users and roles.
-# The protobuf tag of an alarm request (field 8), the last request type that predates v3
-# auth. Auth requests have higher field numbers.
-_LAST_TAG_BEFORE_AUTH: Final = b"\x42"
-_IMPORT_LEVEL: Final = 5
-_IMPORT: Final = b"\xaa\x01"  # The protobuf tag of a key import request (field 21).
-_TXN: Final = 0x1A  # The protobuf tag of a transaction (field 3).
-
-# Requests that are rejected while a CORRUPT alarm is active.
-_BLOCKED_BY_CORRUPT_ALARM: Final = frozenset(
-    (
-        "put",
-        "delete_range",
-        "txn",
-        "compaction",
-        "lease_grant",
-        "lease_revoke",
-        "import_keys",
-    )
-)
-
-# Requests that are rejected while a NOSPACE alarm is active. A transaction is rejected
-# only if it contains a put.
-_BLOCKED_BY_NO_SPACE_ALARM: Final = frozenset(
-    ("put", "txn", "lease_grant", "import_keys")
-)
+_LEVELS_BY_TAG: Final = {
+    field_tag(Request, kind): traits.feature_level
+    for kind, traits in ENTRY_TRAITS.items()
+}
 
 
 class V3:
@@ -222,15 +203,9 @@ class V3:
     # -- Applying log entries ----------------------------------------------------------
 
     def required_feature_level(self, body: bytes) -> int:
-        """
-        Return the feature level that an encoded v3 request needs.
-
-        Auth requests and key imports need higher levels than the other requests.
-        """
-        if body.startswith(_IMPORT):
-            return _IMPORT_LEVEL
-        is_older = body[:1] <= _LAST_TAG_BEFORE_AUTH
-        return self.since_feature_level if is_older else _USERS_LEVEL
+        """Return the feature level that an encoded v3 request needs."""
+        # A tag has one or two bytes. As in kvd 1.0, an unknown one needs level 4.
+        return _LEVELS_BY_TAG.get(body[:1]) or _LEVELS_BY_TAG.get(body[:2], V3_USERS)
 
     def set_feature_level(self, feature_level: int) -> None:
         """
@@ -249,7 +224,9 @@ class V3:
             if plain is not None and fast_path_compare_succeeds(
                 plain.comparison, self._store
             ):
-                return self._apply_fast_path_puts(plain.puts, is_txn=body[0] == _TXN)
+                return self._apply_fast_path_puts(
+                    plain.puts, is_txn=body[0] == TXN_ENTRY
+                )
         try:
             request = Request.FromString(body)
         except DecodeError:
@@ -404,7 +381,7 @@ class V3:
             return rpc_errors.LEASE_NOT_FOUND
         revision = max([self._store.revision + 1] + [kv.mod_revision for kv in kvs])
         yield from self._discard_history(revision, kvs)
-        return ApplyResult(revision)
+        return ApplyResult(revision, WriteResult(has_changes=True))
 
     def bump_revision(self, revision: int) -> Generator[None, None, None]:
         """Advance to ``revision``, keeping the live keys and discarding all history."""
@@ -442,7 +419,7 @@ class V3:
         # identically, so record an owner only once the cluster's feature level supports
         # it.
         owner: LeaseOwner | None = None
-        if self.feature_level >= _LEASE_OWNERS_LEVEL:
+        if self.feature_level >= LEASE_OWNERS:
             owner = self.accounts.lease_owner_for_user(user)
         lease = self.leases[request.ID] = Lease(request.TTL, owner=owner)
         self._lease_sum += lease_checksum(request.ID, lease)
@@ -465,7 +442,7 @@ class V3:
         changed = now if now > before else 0
         if expired and self.lease_expired is not None:
             self.lease_expired(lease_id, self._store.time_ns, changed)
-        return ApplyResult(now, changed)
+        return ApplyResult(now, WriteResult(has_changes=now > before))
 
     def _record_lease_change(self, lease_id: int) -> None:
         if self.lease_changes is not None:
@@ -554,14 +531,15 @@ class V3:
 
     def _check_alarms(self, kind: str, request: Request) -> Rejection | None:
         """Return the error for a request that an active alarm blocks, or None."""
-        if kind not in _BLOCKED_BY_CORRUPT_ALARM:
+        traits = ENTRY_TRAITS[kind]
+        if not (traits.changes_store or traits.uses_quota):
             return None
         kinds = {alarm for _, alarm in self._alarms}
         if CORRUPT in kinds:
             return rpc_errors.CORRUPT
         if (
             NO_SPACE in kinds
-            and kind in _BLOCKED_BY_NO_SPACE_ALARM
+            and traits.uses_quota
             and (kind != "txn" or any(iter_txn_puts(request.txn)))
         ):
             return rpc_errors.NO_SPACE

@@ -16,6 +16,13 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError, Message  # noqa: F401 -- for importers
 from google.protobuf.message_factory import GetMessageClass
 
+from kvd.store.mvcc.records import (
+    WIRE_LENGTH_DELIMITED,
+    WIRE_TYPE_BITS,
+    WIRE_VARINT,
+    varint,
+)
+
 
 class Method(NamedTuple):
     """
@@ -26,6 +33,7 @@ class Method(NamedTuple):
     :ivar response: the protobuf class of its responses.
     :ivar traits: the flags that are set in the method's custom protobuf option (see
         ``proto/kvdpb/traits.proto``), with hyphens in place of underscores.
+    :ivar routes: its paths in the JSON gateway, without the prefix ``/v3/``.
     """
 
     path: str
@@ -34,6 +42,15 @@ class Method(NamedTuple):
     client_streams: bool
     server_streams: bool
     traits: frozenset[str]
+    routes: tuple[str, ...]
+
+
+def _read_option(pool: Any, options: Any, name: str) -> Any:  # noqa: ANN401 -- as in Method
+    """Return the value of a custom option from ``proto/kvdpb/traits.proto``."""
+    # Parse the options again, because only the private pool knows the custom ones.
+    option = pool.FindExtensionByName(f"kvdpb.{name}")
+    options_class = GetMessageClass(option.containing_type)
+    return options_class.FromString(options.SerializeToString()).Extensions[option]
 
 
 def _load_schema() -> tuple[dict[str, Any], dict[str, Method]]:
@@ -55,16 +72,11 @@ def _load_schema() -> tuple[dict[str, Any], dict[str, Method]]:
         for file in files
         for message in file.message_type
     }
-    # Parse method options with the private descriptor pool's class, because only that
-    # pool knows the custom kvdpb.traits option.
-    options_class = message_class("google.protobuf.MethodOptions")
-    traits_option = pool.FindExtensionByName("kvdpb.traits")
     methods = {}
     for file in files:
         for service in file.service:
             for method in service.method:
-                options = options_class.FromString(method.options.SerializeToString())
-                traits = options.Extensions[traits_option].ListFields()
+                traits = _read_option(pool, method.options, "traits").ListFields()
                 path = f"/{file.package}.{service.name}/{method.name}"
                 methods[path] = Method(
                     path,
@@ -73,9 +85,34 @@ def _load_schema() -> tuple[dict[str, Any], dict[str, Method]]:
                     method.client_streaming,
                     method.server_streaming,
                     frozenset(field.name.replace("_", "-") for field, _ in traits),
+                    tuple(_read_option(pool, method.options, "route")),
                 )
     return classes, methods
 
 
+def field_tag(message: type[Message], name: str) -> bytes:
+    """
+    Return the bytes that precede a field's length or value in an encoded message.
+
+    :param name: a field that is not a packed list.
+    :raises KeyError: the message has no such field.
+    """
+    field = message.DESCRIPTOR.fields_by_name[name]
+    has_length = field.type in {field.TYPE_MESSAGE, field.TYPE_BYTES, field.TYPE_STRING}
+    wire_type = WIRE_LENGTH_DELIMITED if has_length else WIRE_VARINT
+    return varint(field.number << WIRE_TYPE_BITS | wire_type)
+
+
 CLASSES, METHODS = _load_schema()
 globals().update(CLASSES)
+
+_ENTRY_FIELDS = CLASSES["Request"].DESCRIPTOR.oneofs_by_name["request"].fields
+
+ENTRY_KINDS = {CLASSES[field.message_type.name]: field.name for field in _ENTRY_FIELDS}
+"""The kind of Raft log entry for each request class: its field in ``kvdpb.Request``."""
+
+ENTRY_TRAITS = {
+    field.name: _read_option(field.file.pool, field.GetOptions(), "entry")
+    for field in _ENTRY_FIELDS
+}
+"""The ``kvdpb.EntryTraits`` of each kind of Raft log entry."""

@@ -36,9 +36,14 @@ class Method(NamedTuple):
     client_streams: bool
     server_streams: bool
     traits: frozenset[str]
+    routes: tuple[str, ...]
 
 CLASSES: Mapping[str, type[Message]]
 METHODS: Mapping[str, Method]
+ENTRY_KINDS: Mapping[type[Message], str]
+ENTRY_TRAITS: Mapping[str, EntryTraits]
+
+def field_tag(message: type[Message], name: str) -> bytes: ...
 
 class Traits(Message):
     reads: bool
@@ -60,6 +65,22 @@ class Traits(Message):
         of_others: bool = ...,
         members: bool = ...,
         learner: bool = ...,
+    ) -> None: ...
+
+class EntryTraits(Message):
+    feature_level: int
+    permission: str
+    changes_store: bool
+    uses_quota: bool
+    allowed_on_low_disk: bool
+    def __init__(
+        self,
+        *,
+        feature_level: int = ...,
+        permission: str = ...,
+        changes_store: bool = ...,
+        uses_quota: bool = ...,
+        allowed_on_low_disk: bool = ...,
     ) -> None: ...
 
 class KeyValue(Message):

@@ -221,14 +221,16 @@ def _allows_put(
     )
 
 
-def _allows_delete(
+def _allows_range_write(
     permissions: UserPermissions,
-    request: pb.DeleteRangeRequest,
+    request: Any,  # noqa: ANN401 -- any request with a key
     _leases: LeaseAccessChecker,
 ) -> bool:
-    key_range = interval(request.key, request.range_end)
+    """Check a request's ``key``, and ``range_end`` and ``prev_kv`` if it has them."""
+    key_range = interval(request.key, getattr(request, "range_end", b""))
     return permissions.write.contains_range(key_range) and (
-        not request.prev_kv or permissions.read.contains_range(key_range)
+        not getattr(request, "prev_kv", False)
+        or permissions.read.contains_range(key_range)
     )
 
 
@@ -273,9 +275,9 @@ def _allows_watch_create(
     )
 
 
-def _allows_lease_revoke_or_keepalive(
+def _allows_lease_use(
     permissions: UserPermissions,
-    request: pb.LeaseRevokeRequest | pb.LeaseKeepAliveRequest,
+    request: Any,  # noqa: ANN401 -- any request with a lease ID
     leases: LeaseAccessChecker,
 ) -> bool:
     return leases.may_use_lease(permissions, request.ID)
@@ -291,21 +293,30 @@ def _allows_lease_time_to_live(
     )
 
 
+_ENTRY_RULES: Final[dict[str, _Rule]] = {
+    "any_user": lambda _permissions, _request, _leases: True,
+    "same_user": lambda caller, request, _: request.user == caller.user,
+    "write_range": _allows_range_write,
+    "use_lease": _allows_lease_use,
+    "put": _allows_put,
+    "txn": _allows_txn,
+}
+"""The rules that a Raft log entry can name in ``proto/kvdpb/storage.proto``."""
+
 _RULES: Final[dict[type, _Rule]] = {
+    **{
+        request_class: _ENTRY_RULES[pb.ENTRY_TRAITS[kind].permission]
+        for request_class, kind in pb.ENTRY_KINDS.items()
+        if pb.ENTRY_TRAITS[kind].permission
+    },
     pb.RangeRequest: _allows_range,
-    pb.PutRequest: _allows_put,
-    pb.DeleteRangeRequest: _allows_delete,
-    pb.TxnRequest: _allows_txn,
     pb.WatchRequest: _allows_watch,
     pb.WatchCreateRequest: _allows_watch_create,
-    pb.LeaseGrantRequest: lambda _permissions, _request, _leases: True,
-    pb.LeaseRevokeRequest: _allows_lease_revoke_or_keepalive,
-    pb.LeaseKeepAliveRequest: _allows_lease_revoke_or_keepalive,
+    pb.LeaseKeepAliveRequest: _allows_lease_use,
     pb.LeaseTimeToLiveRequest: _allows_lease_time_to_live,
     # Listing leases needs read permission for the keys of all leases, which is too slow
     # to check here. The lease service checks it in batches instead.
     pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
-    pb.IssueTokenRequest: lambda caller, request, _: request.user == caller.user,
     pb.AuthUserGetRequest: lambda caller, request, _: request.name == caller.user,
     pb.AuthRoleGetRequest: lambda caller, request, _: request.role in caller.roles,
 }

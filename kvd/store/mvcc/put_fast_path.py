@@ -26,7 +26,7 @@ A longer transaction takes the general path, which can yield to the reactor.
 """
 
 _PUT_ENTRY: Final = 0x0A  # The protobuf tag of the field Request.put.
-_TXN_ENTRY: Final = 0x1A  # The protobuf tag of the field Request.txn.
+TXN_ENTRY: Final = 0x1A  # The protobuf tag of the field Request.txn.
 _COMPARE: Final = 0x0A  # Protobuf tags of TxnRequest fields
 _SUCCESS: Final = 0x12
 _FAILURE: Final = 0x1A
@@ -93,7 +93,7 @@ def parse_put_entry(body: bytes) -> FastPathPuts | None:
             put = _parse_put(body, 0, len(body))
             return FastPathPuts([put], None) if put[0] else None
         size, at = _read_canonical_varint(body, 1)
-        is_txn = body[0] == _TXN_ENTRY and at + size == len(body)
+        is_txn = body[0] == TXN_ENTRY and at + size == len(body)
         return parse_put_txn(body, at) if is_txn else None
     except IndexError:
         return None

@@ -17,6 +17,11 @@ from __future__ import annotations
 
 from typing import Final
 
+# A protobuf tag is a field number, followed by three bits for the wire type.
+WIRE_TYPE_BITS: Final = 3
+WIRE_VARINT: Final = 0
+WIRE_LENGTH_DELIMITED: Final = 2
+
 _U64: Final = 1 << 64
 _DELETION: Final = 0x08
 _VALUE: Final = 0x2A

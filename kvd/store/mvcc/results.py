@@ -24,6 +24,21 @@ class ApplyResult(ValueClass):
         self.value: Final = value
 
 
+class WriteResult(ValueClass):
+    """
+    The result of a request that has no result class of its own.
+
+    :ivar has_changes: True if the request created a revision.
+    :ivar response: the encoded response without its header, for the default handler.
+    """
+
+    __slots__ = ("has_changes", "response")
+
+    def __init__(self, has_changes: bool, response: bytes = b"") -> None:
+        self.has_changes: Final = has_changes
+        self.response: Final = response
+
+
 class DeleteResult(ValueClass):
     """
     The result of a range deletion.

@@ -12,7 +12,7 @@ from kvd.frontend.admin.passwords import hash_password
 from kvd.frontend.v3 import simple_tokens
 from kvd.frontend.v3.auth import _TOKEN_ATTEMPTS_MAX, AuthService
 from kvd.frontend.v3.calls import Caller, Rpc, build_rpc_table
-from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
+from kvd.frontend.v3.coroutine_calls import coroutine_rpcs, with_default_handlers
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.locks import Locks
 from kvd.frontend.v3.maintenance import Maintenance
@@ -76,6 +76,7 @@ class Cluster(ServiceHarness):
         )
         self.rpcs = protect(
             {
+                **with_default_handlers({}, self.context, self.quota),
                 **stored,
                 **coroutine_rpcs("etcdserverpb.Maintenance", maintenance),
                 **coroutine_rpcs("etcdserverpb.Auth", self.auth),

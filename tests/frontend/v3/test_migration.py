@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvd.frontend.v3.migration import MigrationService
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.importing import BAD_REVISIONS
 from tests.frontend.v3.test_audit import AuditedPort, base64, put
@@ -50,3 +51,15 @@ def test_write_permission_for_all_keys_is_not_enough_to_import(member):
     assert import_key(member)["message"] == rpc_errors.PERMISSION_DENIED.text
     member.become("root")
     assert "header" in import_key(member)
+
+
+def test_write_without_its_own_handler_is_served_within_the_quota(
+    monkeypatch, tmp_path
+):
+    monkeypatch.delattr(MigrationService, "import_keys")
+    member = AuditedPort(tmp_path)
+    member.api.quota.bytes_max = 2000
+    assert import_key(member)["header"]["revision"] == str(2**50 + 1)
+    response = import_key(member, value=base64("x" * 2000))
+    assert response["message"] == rpc_errors.NO_SPACE.text
+    assert "header" in member.fetch("auth/role/add", {"name": "x" * 100})

@@ -565,7 +565,7 @@ def test_only_auth_and_import_requests_need_a_higher_feature_level(subject):
         getattr(request, kind.name).SetInParent()
         level = subject.v3.required_feature_level(encode_internal_request(request))
         expected = V3_USERS if kind.number > 8 else 2
-        assert level == (IMPORTS if kind.name == "import_keys" else expected), kind.name
+        assert level == (IMPORTS if kind.number > 20 else expected), kind.name
 
 
 def test_raising_the_feature_level_leaves_the_snapshot_unchanged(subject):

@@ -8,7 +8,9 @@ import pytest
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 from google.protobuf.message import DecodeError
 
+from kvd.store.membership.feature_level import NEWEST
 from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.machine import V3
 from tools import schema
 
 RELEASED = Path(__file__).with_name("released_schema.txt")
@@ -120,3 +122,37 @@ def test_rpc_method_descriptors_give_their_message_types_and_streaming_mode():
     assert watch.server_streams
     observe = pb.METHODS["/v3electionpb.Election/Observe"]
     assert (observe.client_streams, observe.server_streams) == (False, True)
+
+
+@pytest.mark.parametrize("kind", pb.ENTRY_TRAITS)
+def test_every_kind_of_log_entry_has_a_feature_level_and_can_be_applied(kind):
+    request = pb.Request(requester=pb.Requester(is_member=True))
+    getattr(request, kind).SetInParent()
+    body, machine = request.SerializeToString(), V3()
+    level = pb.ENTRY_TRAITS[kind].feature_level
+    assert machine.since_feature_level <= level <= NEWEST
+    assert body.startswith(pb.field_tag(pb.Request, kind))
+    assert machine.required_feature_level(body) == level
+    assert machine.apply(index=1, time_ns=0, body=body) is not None
+
+
+def test_each_kind_of_log_entry_has_its_own_request_class():
+    assert list(pb.ENTRY_KINDS.values()) == list(pb.ENTRY_TRAITS)
+
+
+def test_no_two_methods_share_a_gateway_route():
+    routes = [route for method in pb.METHODS.values() for route in method.routes]
+    assert len(routes) == len(set(routes))
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "encoded"),
+    [
+        ("watch_id", 7, b"\x07"),
+        ("fragment", True, b"\x01"),
+        ("cancel_reason", "a", b"\x01a"),
+    ],
+)
+def test_field_tag_matches_the_protobuf_encoder(name, value, encoded):
+    expected = pb.WatchResponse(**{name: value}).SerializeToString()
+    assert pb.field_tag(pb.WatchResponse, name) + encoded == expected
