@@ -51,7 +51,8 @@ COMPILED = {
     "frontend/ui": "change_history change_rates changes",
     "frontend/v2": "audit authorization key_json key_params key_responses keys watches",
     "frontend/v3": "audit authorization availability call_counts calls headers "
-    "key_validation key_responses keys lease_batcher lease_clock lease_deadlines "
+    "key_proposals key_reads key_responses key_validation keys "
+    "lease_batcher lease_clock lease_deadlines "
     "leases quota unapplied_leases v2_auth_guard wait_queue watch_responses watches",
     "net/admission": "*",
     "net/http": "connection_limit channel chunked_body common_responses "

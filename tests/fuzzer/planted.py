@@ -7,7 +7,7 @@ from itertools import islice
 
 from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.grpc.unary import UnaryMethod
-from kvd.frontend.v3.keys import Keys
+from kvd.frontend.v3.key_reads import KeyReader
 from kvd.frontend.v3.watches import _OpenWatcher
 from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.scheduler import Scheduler
@@ -60,7 +60,7 @@ def _limit_only_at_headers() -> None:
             layer.reset(stream, frames.REFUSED_STREAM)
 
     _after(FrameLayer, "_read_header_block", reject_if_over_budget)
-    Keys._chunking_threshold_bytes = lambda _keys: 256 << 10
+    KeyReader._chunking_threshold_bytes = lambda _reader: 256 << 10
     MemoryLedger._shed = lambda _ledger: None
 
 

@@ -5,6 +5,14 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvd.store.mvcc.messages import DecodeError, Method
+from kvd.store.mvcc.records import (
+    WIRE_FIXED32,
+    WIRE_FIXED64,
+    WIRE_LENGTH_DELIMITED,
+    WIRE_TYPE_BITS,
+    WIRE_TYPE_MASK,
+    WIRE_VARINT,
+)
 from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Rejection, RequestRejected, Status
 
 FIELDS_MAX: Final = 20_000
@@ -79,25 +87,25 @@ def exceeds_field_limit(schema: MessageSchema, body: bytes, fields_max: int) -> 
             at += 1
             if tag >= 0x80:
                 tag, at = _decode_varint(body, at - 1)
-            kind = tag & 7
-            if kind == 2:
+            kind = tag & WIRE_TYPE_MASK
+            if kind == WIRE_LENGTH_DELIMITED:
                 size = body[at]
                 at += 1
                 if size >= 0x80:
                     size, at = _decode_varint(body, at - 1)
-                inner = schema.messages.get(tag >> 3)
+                inner = schema.messages.get(tag >> WIRE_TYPE_BITS)
                 if inner is not None:
                     outer.append((schema, end))
                     schema, end = inner, at + size
                     continue
-                if tag >> 3 in schema.packed:
+                if tag >> WIRE_TYPE_BITS in schema.packed:
                     left -= size
                 at += size
-            elif kind == 0:
+            elif kind == WIRE_VARINT:
                 _, at = _decode_varint(body, at)
-            elif kind == 1:
+            elif kind == WIRE_FIXED64:
                 at += 8
-            elif kind == 5:
+            elif kind == WIRE_FIXED32:
                 at += 4
     except (IndexError, ValueError):
         return False

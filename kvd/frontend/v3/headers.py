@@ -5,8 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.replica.node.node import Node
-from kvd.store.mvcc.messages import Message, ResponseHeader
+from kvd.store.mvcc.messages import Message, PutResponse, ResponseHeader, field_tag
 from kvd.store.mvcc.records import varint
+
+HEADER: Final = field_tag(PutResponse, "header")  # The same in every response.
+REVISION: Final = field_tag(ResponseHeader, "revision")
+_RAFT_TERM: Final = field_tag(ResponseHeader, "raft_term")
 
 
 class Headers:
@@ -32,11 +36,11 @@ class Headers:
         if revision != self._revision or term != self._term:
             # Encoded by hand, because every write has a new revision and building a
             # protobuf message for each is expensive.
-            header = self._ids + (b"\x18" + varint(revision) if revision else b"")
+            header = self._ids + (REVISION + varint(revision) if revision else b"")
             if term:
-                header += b"\x20" + varint(term)
+                header += _RAFT_TERM + varint(term)
             self._revision, self._term = revision, term
-            self._field = b"\x0a" + varint(len(header)) + header
+            self._field = HEADER + varint(len(header)) + header
         return self._field
 
     def encode(self, revision: int, response: Message) -> bytes:

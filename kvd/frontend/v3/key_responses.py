@@ -18,7 +18,8 @@ from kvd.frontend.v3.calls import (
     join_chunks,
     take_joined,
 )
-from kvd.store.mvcc.messages import RangeRequest
+from kvd.frontend.v3.headers import HEADER, REVISION
+from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.ranges import RangeResult
 from kvd.store.mvcc.records import varint, without_value
 from kvd.store.mvcc.results import DeleteResult, PutResult
@@ -28,6 +29,17 @@ SHORT_BYTES: Final = 16 << 10
 """Total record size above which a response is encoded only as it is sent."""
 
 _STEP_RECORDS: Final = 512
+
+# Protobuf tags. Those of boolean fields include the value.
+_RANGE_KVS: Final = pb.field_tag(pb.RangeResponse, "kvs")
+_RANGE_MORE: Final = pb.field_tag(pb.RangeResponse, "more") + varint(True)
+_RANGE_COUNT: Final = pb.field_tag(pb.RangeResponse, "count")
+_DELETE_COUNT: Final = pb.field_tag(pb.DeleteRangeResponse, "deleted")
+_DELETE_PREV_KVS: Final = pb.field_tag(pb.DeleteRangeResponse, "prev_kvs")
+PUT_PREV_KV: Final = pb.field_tag(pb.PutResponse, "prev_kv")
+PUT_OPERATION: Final = pb.field_tag(pb.ResponseOp, "response_put")
+TXN_SUCCEEDED: Final = pb.field_tag(pb.TxnResponse, "succeeded") + varint(True)
+TXN_RESPONSES: Final = pb.field_tag(pb.TxnResponse, "responses")
 
 
 def encode_message_field(tag: bytes, content: bytes) -> bytes:
@@ -51,12 +63,12 @@ def _encode_repeated_field(tag: bytes, records: Sequence[bytes]) -> bytes:
 
 def _encode_more_and_count_fields(found: RangeResult) -> bytes:
     """Encode the ``more`` and ``count`` fields, which follow the records."""
-    more = b"\x18\x01" if found.more else b""
-    return more + (b"\x20" + varint(found.count) if found.count else b"")
+    more = _RANGE_MORE if found.more else b""
+    return more + (_RANGE_COUNT + varint(found.count) if found.count else b"")
 
 
 def small_range_response(
-    header: bytes, request: RangeRequest, found: RangeResult
+    header: bytes, request: pb.RangeRequest, found: RangeResult
 ) -> bytes:
     """Encode a RangeResponse that is small enough not to block the reactor."""
     records = found.records
@@ -65,7 +77,7 @@ def small_range_response(
     return b"".join(
         (
             header,
-            _encode_repeated_field(b"\x12", records),
+            _encode_repeated_field(_RANGE_KVS, records),
             _encode_more_and_count_fields(found),
         )
     )
@@ -73,7 +85,7 @@ def small_range_response(
 
 def range_response(
     header: bytes,
-    request: RangeRequest,
+    request: pb.RangeRequest,
     found: RangeResult,
     copied_max: int = SHORT_BYTES,
 ) -> Generator[None, None, Encoded]:
@@ -82,7 +94,7 @@ def range_response(
     tail = _encode_more_and_count_fields(found)
     return (
         yield from repeated_field_response(
-            header, b"\x12", found.records, tail, content, copied_max
+            header, _RANGE_KVS, found.records, tail, content, copied_max
         )
     )
 
@@ -92,10 +104,10 @@ def delete_response(
 ) -> Generator[None, None, Encoded]:
     """Encode a DeleteRangeResponse."""
     if deleted.count:
-        header += b"\x10" + varint(deleted.count)
+        header += _DELETE_COUNT + varint(deleted.count)
     return (
         yield from repeated_field_response(
-            header, b"\x1a", deleted.records, copied_max=copied_max
+            header, _DELETE_PREV_KVS, deleted.records, copied_max=copied_max
         )
     )
 
@@ -107,7 +119,7 @@ def put_response(header: bytes, put: PutResult) -> Encoded:
 
 def record_response(header: bytes, record: bytes) -> Encoded:
     """Encode a response whose second field is a record, without copying a large one."""
-    prefix = header + b"\x12" + varint(len(record))
+    prefix = header + PUT_PREV_KV + varint(len(record))
     if len(record) < SHARED_BYTES:
         return prefix + record
     return ChunkedMessage(
@@ -115,12 +127,15 @@ def record_response(header: bytes, record: bytes) -> Encoded:
     )
 
 
+def encode_operation_header(revision: int) -> bytes:
+    """Encode the header of a transaction operation, which has only a revision."""
+    return encode_message_field(HEADER, REVISION + varint(revision))
+
+
 def put_only_txn_response(header: bytes, revision: int, count: int) -> bytes:
     """Encode the TxnResponse for ``count`` puts that did not request ``prev_kv``."""
-    put = encode_message_field(
-        b"\x12", encode_message_field(b"\x0a", b"\x18" + varint(revision))
-    )
-    return header + b"\x10\x01" + encode_message_field(b"\x1a", put) * count
+    put = encode_message_field(PUT_OPERATION, encode_operation_header(revision))
+    return header + TXN_SUCCEEDED + encode_message_field(TXN_RESPONSES, put) * count
 
 
 def repeated_field_response(

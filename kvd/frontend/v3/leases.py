@@ -35,6 +35,9 @@ from kvd.store.mvcc.ranges import ITEM_BYTES
 from kvd.store.mvcc.records import varint
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
+_LEASES: Final = pb.field_tag(pb.LeaseLeasesResponse, "leases")
+_LEASE_ID: Final = pb.field_tag(pb.LeaseStatus, "ID")
+_LEASE_KEYS: Final = pb.field_tag(pb.LeaseTimeToLiveResponse, "keys")
 _log: Final = Logger(__name__)
 
 TTL_MAX: Final = 9_000_000_000
@@ -181,7 +184,7 @@ class Leases:
         leases = self.clock.leases_by_deadline()
         return (
             yield from repeated_field_response(
-                prefix, b"\x12", leases, content=_encode_lease_status
+                prefix, _LEASES, leases, content=_encode_lease_status
             )
         )
 
@@ -342,10 +345,10 @@ def _ttl_response_with_keys(
 ) -> Generator[None, None, Encoded]:
     """Encode a LeaseTimeToLiveResponse from its other fields and the lease's keys."""
     return repeated_field_response(
-        prefix, b"\x2a", list(chain.from_iterable(keys.runs()))
+        prefix, _LEASE_KEYS, list(chain.from_iterable(keys.runs()))
     )
 
 
 def _encode_lease_status(sort_key: int) -> bytes:
     """Encode a LeaseStatus, whose only field is the lease ID."""
-    return b"\x08" + varint(lease_id_of(sort_key))
+    return _LEASE_ID + varint(lease_id_of(sort_key))

@@ -18,10 +18,11 @@ from kvd.frontend.v3.key_responses import (
 from kvd.frontend.v3.key_validation import check_range
 from kvd.frontend.v3.long_responses import AutoReleasedMemory, attach_memory
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.messages import RangeRequest
+from kvd.store.mvcc.messages import RangeRequest, RangeStreamResponse, field_tag
 from kvd.store.mvcc.ranges import RangeResult, has_revision_filter, needs_sorting
 from kvd.store.mvcc.rpc_errors import RequestRejected
 
+_RANGE_RESPONSE: Final = field_tag(RangeStreamResponse, "range_response")
 FIRST_RECORDS: Final = 10
 """
 Number of records in the first chunk. Later chunks double or halve the count to approach
@@ -105,7 +106,7 @@ class RangeStream(IncrementalResponseStream):
         """
         response = yield from range_response(header, request, chunk)
         self._outlet.send(
-            encode_nested_response(b"\x0a", attach_memory((response, memory)))
+            encode_nested_response(_RANGE_RESPONSE, attach_memory((response, memory)))
         )
         return encoded_size(response)
 

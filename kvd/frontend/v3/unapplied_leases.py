@@ -10,7 +10,10 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 
 # The protobuf tags that start a Raft entry for a lease grant, revocation or checkpoint.
-_LEASE_REQUEST_TAGS: Final = b"\x2a\x32\x3a"
+_LEASE_REQUEST_TAGS: Final = b"".join(
+    pb.field_tag(pb.Request, kind)
+    for kind in ("lease_grant", "lease_revoke", "lease_checkpoint")
+)
 
 
 class _LeaseChange:

@@ -18,6 +18,7 @@ from kvd.frontend.v3.calls import (
     chunking_bytes,
     coalesce_chunks,
 )
+from kvd.store.mvcc.messages import Event, WatchResponse, field_tag
 from kvd.store.mvcc.records import is_deletion, mod_revision_of, varint, varint_size
 
 RESPONSE_BYTES: Final = 2 << 20
@@ -27,7 +28,10 @@ Maximum size of a multi-revision response. Many clients reject messages over 4 M
 
 _SHARED_EVENTS: Final = 4
 _STEP_EVENTS: Final = 512
-_FRAGMENT: Final = b"\x38\x01"
+_FRAGMENT: Final = field_tag(WatchResponse, "fragment") + varint(True)
+_EVENTS: Final = field_tag(WatchResponse, "events")
+_KV: Final = field_tag(Event, "kv")
+_PREV_KV: Final = field_tag(Event, "prev_kv")
 
 
 @lru_cache(_SHARED_EVENTS)
@@ -39,10 +43,10 @@ def encode_event(change: bytes, before: bytes | None) -> bytes:
     """
     event = change
     if not is_deletion(change):
-        event = b"\x12%b%b" % (varint(len(change)), change)
+        event = b"".join((_KV, varint(len(change)), change))
     if before is not None:
-        event += b"\x1a%b%b" % (varint(len(before)), before)
-    return b"\x5a%b%b" % (varint(len(event)), event)
+        event += b"".join((_PREV_KV, varint(len(before)), before))
+    return b"".join((_EVENTS, varint(len(event)), event))
 
 
 class _ResponseSplitter:
@@ -173,7 +177,7 @@ class _EventChunks:
 
 def _event_parts(change: bytes, before: bytes | None) -> list[bytes]:
     """Return the output of :func:`encode_event` in parts, without copying records."""
-    parts = [change] if is_deletion(change) else [b"\x12", varint(len(change)), change]
+    parts = [change] if is_deletion(change) else [_KV, varint(len(change)), change]
     if before is not None:
-        parts += (b"\x1a", varint(len(before)), before)
-    return [b"\x5a", varint(sum(map(len, parts))), *parts]
+        parts += (_PREV_KV, varint(len(before)), before)
+    return [_EVENTS, varint(sum(map(len, parts))), *parts]

@@ -34,11 +34,18 @@ from kvd.frontend.v3.watch_responses import encode_event, split_into_responses
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
-from kvd.store.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
+from kvd.store.mvcc.messages import (
+    WatchCreateRequest,
+    WatchRequest,
+    WatchResponse,
+    field_tag,
+)
 from kvd.store.mvcc.records import is_deletion, varint
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.mvcc.watchers import FAILED, Watcher
+
+_WATCH_ID: Final = field_tag(WatchResponse, "watch_id")
 
 _log: Final = Logger(__name__)
 NO_WATCHER: Final = -1
@@ -537,7 +544,7 @@ class _OpenWatcher:
         key_range: Interval,
     ) -> None:
         self.watch_id: Final = watch_id
-        self._id_field = b"\x10" + varint(watch_id) if watch_id else b""
+        self._id_field = _WATCH_ID + varint(watch_id) if watch_id else b""
         self.key_range: Final = key_range
         self._call = call
         self._service = call.service

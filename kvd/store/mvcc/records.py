@@ -19,12 +19,24 @@ from typing import Final
 
 # A protobuf tag is a field number, followed by three bits for the wire type.
 WIRE_TYPE_BITS: Final = 3
+WIRE_TYPE_MASK: Final = 0b111
 WIRE_VARINT: Final = 0
+WIRE_FIXED64: Final = 1
 WIRE_LENGTH_DELIMITED: Final = 2
+WIRE_FIXED32: Final = 5
 
 _U64: Final = 1 << 64
-_DELETION: Final = 0x08
-_VALUE: Final = 0x2A
+# The protobuf tags of the fields of ``mvccpb.KeyValue``.
+_KEY: Final = b"\x0a"
+_CREATE_REVISION: Final = b"\x10"
+_MOD_REVISION: Final = b"\x18"
+_VERSION: Final = b"\x20"
+_VALUE: Final = b"\x2a"
+_VALUE_BYTE: Final = 0x2A
+_LEASE: Final = b"\x30"
+# ``Event.type`` with the value DELETE, and the tag of ``Event.kv``.
+_TOMBSTONE_PREFIX: Final = b"\x08\x01\x12"
+_DELETION: Final = 0x08  # The first byte of that prefix.
 # All one-byte strings, precomputed because a list lookup is faster than creating one.
 _BYTES: Final = [bytes((number,)) for number in range(256)]
 
@@ -75,20 +87,20 @@ def encode_record(
 ) -> bytes:
     """Encode a key version as a canonical ``mvccpb.KeyValue``."""
     parts = [
-        b"\x0a",
+        _KEY,
         varint(len(key)),
         key,
-        b"\x10",
+        _CREATE_REVISION,
         varint(create_revision),
-        b"\x18",
+        _MOD_REVISION,
         varint(mod_revision),
-        b"\x20",
+        _VERSION,
         varint(version),
     ]
     if value:
-        parts += (b"\x2a", varint(len(value)), value)
+        parts += (_VALUE, varint(len(value)), value)
     if lease:
-        parts += (b"\x30", varint(lease))
+        parts += (_LEASE, varint(lease))
     return b"".join(parts)
 
 
@@ -97,7 +109,9 @@ def encode_deletion(key: bytes, mod_revision: int) -> bytes:
     size = varint(len(key))
     revision = varint(mod_revision)
     inner = varint(2 + len(size) + len(key) + len(revision))
-    return b"".join((b"\x08\x01\x12", inner, b"\x0a", size, key, b"\x18", revision))
+    return b"".join(
+        (_TOMBSTONE_PREFIX, inner, _KEY, size, key, _MOD_REVISION, revision)
+    )
 
 
 def is_deletion(change: bytes) -> bool:
@@ -143,7 +157,7 @@ def _offset_after_version_field(record: bytes) -> int:
 def _value_bounds(record: bytes) -> tuple[int, int]:
     """Return the start and end offsets of the value within a record."""
     at = _offset_after_version_field(record)
-    if at == len(record) or record[at] != _VALUE:
+    if at == len(record) or record[at] != _VALUE_BYTE:
         return at, at
     size, at = read_varint(record, at + 1)
     return at, at + size
@@ -173,7 +187,7 @@ def lease_of(record: bytes) -> int:
 def without_value(record: bytes) -> bytes:
     """Return a record without its value, for ``keys_only`` ranges."""
     at = _offset_after_version_field(record)
-    if at == len(record) or record[at] != _VALUE:
+    if at == len(record) or record[at] != _VALUE_BYTE:
         return record
     size, end = read_varint(record, at + 1)
     return record[:at] + record[end + size :]

@@ -10,7 +10,13 @@ from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.v3 import calls, key_responses, key_validation, keys
+from kvd.frontend.v3 import (
+    calls,
+    key_proposals,
+    key_reads,
+    key_responses,
+    key_validation,
+)
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, build_rpc_table
 from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.keys import Keys
@@ -239,7 +245,7 @@ def read_all_keys_in_txn(harness, times):
 
 @pytest.mark.usefixtures("_small_steps")
 def test_large_transaction_response_is_chunked(harness, monkeypatch):
-    monkeypatch.setattr(keys, "SHORT_BYTES", 100)
+    monkeypatch.setattr(key_reads, "SHORT_BYTES", 100)
     for number in range(20):
         put(harness, b"%d" % number, b"value")
     response = read_all_keys_in_txn(harness, 5)
@@ -258,9 +264,9 @@ def test_transaction_response_over_the_size_limit_is_rejected(harness, monkeypat
     for number in range(20):
         put(harness, b"%d" % number, b"value")
     size = len(read_all_keys_in_txn(harness, 5))
-    monkeypatch.setattr(keys, "TXN_BYTES_MAX", size)
+    monkeypatch.setattr(key_reads, "TXN_BYTES_MAX", size)
     assert len(read_all_keys_in_txn(harness, 5)) == size
-    monkeypatch.setattr(keys, "TXN_BYTES_MAX", size - 1)
+    monkeypatch.setattr(key_reads, "TXN_BYTES_MAX", size - 1)
     rejection = read_all_keys_in_txn(harness, 5).value.rejection
     assert rejection.status == rpc_errors.Status.RESOURCE_EXHAUSTED
 
@@ -343,7 +349,7 @@ def test_unavailable_member_errors_are_translated_to_v3_errors(harness):
 def test_canceling_a_large_response_stops_its_encoding(harness):
     for number in range(50):
         put(harness, b"%d" % number)
-    delete = harness.rpcs["/etcdserverpb.KV/DeleteRange"].unary
+    delete = harness.rpcs["/etcdserverpb.KV/DeleteRange"].invoke
     request = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
     response, outcomes = delete(Caller(), request), []
     response.addErrback(lambda failure: outcomes.append(translate_error(failure.value)))
@@ -385,7 +391,7 @@ def test_large_prev_kv_in_a_transaction_is_not_copied(harness):
     body = pb.Request(put=pb.PutRequest(key=b"a", value=bytes(600_000)))
     harness.v3.apply(index=1, time_ns=0, body=body.SerializeToString())
     put_ = operation(put=pb.PutRequest(key=b"a", prev_kv=True))
-    txn = harness.rpcs["/etcdserverpb.KV/Txn"].unary
+    txn = harness.rpcs["/etcdserverpb.KV/Txn"].invoke
     response = txn(Caller(), pb.TxnRequest(success=[put_]))
     tracemalloc.start()
     try:
@@ -405,7 +411,7 @@ def send_expensive_txn(harness, monkeypatch):
     """
     for number in range(9):
         put(harness, b"%d" % number)
-    monkeypatch.setattr(keys, "_KEY_SECONDS", APPLY_BUDGET_SECONDS / 9)
+    monkeypatch.setattr(key_proposals, "_KEY_SECONDS", APPLY_BUDGET_SECONDS / 9)
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=99)
     deletion = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
 
@@ -484,7 +490,7 @@ def test_a_write_whose_response_is_too_large_is_reported_as_applied(
     harness, monkeypatch
 ):
     put(harness, b"a", bytes(500))
-    monkeypatch.setattr(keys, "TXN_BYTES_MAX", 400)
+    monkeypatch.setattr(key_reads, "TXN_BYTES_MAX", 400)
     read = operation(range=pb.RangeRequest(key=b"a"))
     write = operation(put=pb.PutRequest(key=b"b"))
     error = harness.call("Txn", pb.TxnRequest(success=[write, read]))

@@ -6,7 +6,7 @@ import gc
 
 import pytest
 
-from kvd.frontend.v3 import keys, long_responses
+from kvd.frontend.v3 import key_reads, long_responses
 from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.maintenance import Maintenance
@@ -79,7 +79,7 @@ def run(queued):
 
 @pytest.fixture
 def store(monkeypatch):
-    for module in (keys, long_responses, memory_ledger):
+    for module in (key_reads, long_responses, memory_ledger):
         monkeypatch.setattr(module, "SMALL_BYTES", 1)
     monkeypatch.setattr(long_responses, "_WAITING_BYTES", 1)
     gc.disable()  # the revision must be released without a garbage collection
