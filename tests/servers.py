@@ -15,6 +15,8 @@ from enum import Enum
 from functools import cache
 from pathlib import Path
 from typing import Final
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 from kvd.testing import servers
 from kvd.testing.servers import HOST, ServerLocation, free_ports
@@ -203,6 +205,26 @@ def proxy_for(
             **options,
         },
     )
+
+
+def call_v3(member, path: str, **request: object) -> dict:
+    """
+    Call the v3 JSON gateway at ``member.url``, and return the decoded response.
+
+    :raises HTTPError: the call failed.
+    """
+    url, body = f"{member.url}/v3/{path}", json.dumps(request).encode()
+    with urlopen(url, body, timeout=120) as response:
+        return json.load(response)
+
+
+def try_v3(member, path: str, **request: object) -> dict:
+    """Like ``call_v3``, but return the decoded error if the call fails."""
+    try:
+        return call_v3(member, path, **request)
+    except HTTPError as error:
+        with error:
+            return json.load(error)
 
 
 def start_all(servers: Sequence[Server]) -> None:

@@ -24,6 +24,7 @@ from tests.servers import (
     free_ports,
     kill_all,
     start_all,
+    try_v3,
 )
 
 CHANGE_SECONDS = 30.0
@@ -138,7 +139,7 @@ class DynamicCluster:
         def added() -> bool:
             wanted = {"peerURLs": [own], "isLearner": True}
             # Use the member that lists members next, since others may lag behind.
-            document.update(call_v3(self.any_running(), "cluster/member/add", **wanted))
+            document.update(try_v3(self.any_running(), "cluster/member/add", **wanted))
             return "member" in document  # etcd rejects changes just after startup
 
         until(added, f"{name} as a learner")
@@ -217,17 +218,6 @@ def request_change(
     finally:
         connection.close()
     return response.status, json.loads(content) if content else {}
-
-
-def call_v3(server: Server, path: str, **request: object) -> dict:
-    """The response to a call of the v3 API, or its error, as JSON."""
-    connection = HTTPConnection(HOST, server.port, timeout=CHANGE_SECONDS)
-    try:
-        connection.request("POST", f"/v3/{path}", json.dumps(request))
-        response: dict = json.loads(connection.getresponse().read())
-    finally:
-        connection.close()
-    return response
 
 
 def is_voter(server: Server) -> bool:

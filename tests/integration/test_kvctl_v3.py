@@ -18,6 +18,7 @@ import pytest
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
 from tests.cli.kvctl.conftest import run_kvctl
+from tests.cli.kvctl.fake_transport import Terminal
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import COMMAND_SECONDS
 from tests.servers import Implementation, kill_all, single_member, start_all
@@ -288,11 +289,6 @@ def test_export_and_import_preserve_keys_and_leases(member):
     assert imported()[0] == 1
     assert imported("--skip") == (0, "2 unchanged, 1 skipped; 3 in the file\n")
     assert imported("--overwrite") == (0, "1 replaced, 2 unchanged; 3 in the file\n")
-
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
 
 
 def test_missing_key_hint_suggests_the_api_version_in_which_the_key_exists(member):

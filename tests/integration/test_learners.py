@@ -6,9 +6,9 @@ import pytest
 
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.conftest import SUBJECT
-from tests.integration.dynamic_cluster import DynamicCluster, call_v3, is_voter
+from tests.integration.dynamic_cluster import DynamicCluster, is_voter
 from tests.polling import until
-from tests.servers import Implementation, cluster, kill_all, start_all
+from tests.servers import Implementation, cluster, kill_all, start_all, try_v3
 
 KEY = "a2V5"  # "key"
 NOT_SUPPORTED = "etcdserver: rpc not supported for learner"
@@ -26,48 +26,48 @@ def growing(tmp_path):
 
 def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
     first, second = growing.servers.values()
-    assert "error" not in call_v3(first, "kv/put", key=KEY, value=KEY)
+    assert "error" not in try_v3(first, "kv/put", key=KEY, value=KEY)
     learner = growing.add_learner("m3")
     member_id = str(int(growing.id_of(""), 16))
     promotion = {"ID": member_id}
     # A learner that has never started cannot be promoted (T35).
-    rejected = call_v3(growing.leader(), "cluster/member/promote", **promotion)
+    rejected = try_v3(growing.leader(), "cluster/member/promote", **promotion)
     assert rejected["error"] == NOT_READY
     second_one = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
-    rejected = call_v3(first, "cluster/member/add", **second_one)
+    rejected = try_v3(first, "cluster/member/add", **second_one)
     assert rejected["error"] == "etcdserver: too many learner members in cluster"
 
     learner.start()
 
     def copied() -> bool:
-        requested = call_v3(learner, "kv/range", key=KEY, serializable=True)
+        requested = try_v3(learner, "kv/range", key=KEY, serializable=True)
         return "kvs" in requested
 
     until(lambda: learner.fetch("/version")[0] == 200, "the learner answers")
     until(copied, "the learner's copy")
-    assert call_v3(learner, "maintenance/status")["isLearner"]
+    assert try_v3(learner, "maintenance/status")["isLearner"]
     for path, request in (
         ("kv/range", {"key": KEY}),
         ("kv/put", {"key": KEY}),
         ("lease/grant", {"TTL": 10}),
         ("cluster/member/list", {}),
     ):
-        assert call_v3(learner, path, **request)["error"] == NOT_SUPPORTED
+        assert try_v3(learner, path, **request)["error"] == NOT_SUPPORTED
     assert not is_voter(learner)
 
     def promoted() -> bool:
-        return "error" not in call_v3(second, "cluster/member/promote", **promotion)
+        return "error" not in try_v3(second, "cluster/member/promote", **promotion)
 
     until(promoted, "the promotion")
     until(lambda: is_voter(learner), "the vote")
-    assert "error" not in call_v3(learner, "kv/put", key=KEY, value=KEY)
+    assert "error" not in try_v3(learner, "kv/put", key=KEY, value=KEY)
 
     # The promotion survives a restart of all members (T34).
     for server in growing.servers.values():
         server.stop()
     start_all(list(growing.servers.values()))
     assert all(is_voter(server) for server in growing.servers.values())
-    listed = call_v3(learner, "cluster/member/list")["members"]
+    listed = try_v3(learner, "cluster/member/list")["members"]
     assert len(listed) == 3
     assert not any(member.get("isLearner") for member in listed)
 
@@ -92,13 +92,13 @@ def test_read_replica_from_kvctl_serves_v3_clients_and_cannot_be_promoted(tmp_pa
         replica.start()
         replica.wait_ready()
         assert replica.fetch("/readyz")[0] == 200
-        lease = call_v3(replica, "lease/grant", TTL=600)["ID"]
-        assert call_v3(replica, "lease/keepalive", ID=lease)["result"]["TTL"] == "600"
-        assert "error" not in call_v3(replica, "kv/put", key=KEY, lease=lease)
-        found = call_v3(replica, "kv/range", key=KEY)
+        lease = try_v3(replica, "lease/grant", TTL=600)["ID"]
+        assert try_v3(replica, "lease/keepalive", ID=lease)["result"]["TTL"] == "600"
+        assert "error" not in try_v3(replica, "kv/put", key=KEY, lease=lease)
+        found = try_v3(replica, "kv/range", key=KEY)
         assert found["kvs"][0]["lease"] == lease
         member_id = found["header"]["member_id"]
-        rejected = call_v3(voter, "cluster/member/promote", ID=member_id)
+        rejected = try_v3(voter, "cluster/member/promote", ID=member_id)
         assert "cannot promote a read replica" in rejected["error"]
         assert not is_voter(replica)
     finally:

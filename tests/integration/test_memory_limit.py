@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from urllib.request import urlopen
 
 import grpc
 
@@ -15,21 +13,15 @@ from kvd.config import Config
 from kvd.server.options.memory_limit import fit_memory_limit
 from kvd.store.mvcc.messages import PutRequest
 from tests.polling import until
-from tests.servers import Implementation, cluster, kill_all, start_all
+from tests.servers import Implementation, call_v3, cluster, kill_all, start_all
 
 LIMIT_BYTES = int(os.environ.get("TEST_MEMORY_LIMIT_MIB", "256")) << 20
 VALUE = os.urandom(1_000_000)
 WRITERS = 16
 
 
-def call(member, path, **request):
-    url, body = f"{member.url}/v3/{path}", json.dumps(request).encode()
-    with urlopen(url, body, timeout=120) as response:
-        return json.load(response)
-
-
 def revision(member):
-    return int(call(member, "maintenance/status")["header"]["revision"])
+    return int(call_v3(member, "maintenance/status")["header"]["revision"])
 
 
 def peak_bytes(member):
@@ -57,15 +49,15 @@ def fill(member):
         put = channel.unary_unary("/etcdserverpb.KV/Put")
         list(pool.map(write, range(WRITERS)))
         write(0)  # Only a write that does not fit by itself raises the alarm.
-    until(lambda: call(member, "maintenance/alarm").get("alarms"))
+    until(lambda: call_v3(member, "maintenance/alarm").get("alarms"))
 
 
 def make_space(member):
-    call(member, "kv/compaction", revision=revision(member), physical=True)
+    call_v3(member, "kv/compaction", revision=revision(member), physical=True)
     # A snapshot that is being written keeps the compacted history until it is complete.
-    until(lambda: int(call(member, "maintenance/status")["dbSize"]) < 3 * len(VALUE))
-    for alarm in call(member, "maintenance/alarm").get("alarms", ()):
-        call(member, "maintenance/alarm", action="DEACTIVATE", **alarm)
+    until(lambda: int(call_v3(member, "maintenance/status")["dbSize"]) < 3 * len(VALUE))
+    for alarm in call_v3(member, "maintenance/alarm").get("alarms", ()):
+        call_v3(member, "maintenance/alarm", action="DEACTIVATE", **alarm)
 
 
 def test_full_store_fits_the_limit_through_a_restart_and_a_snapshot_transfer(tmp_path):

@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import shutil
-from urllib.request import urlopen
 
 import pytest
 
 from kvd.client import ClientError, sync
 from tests.polling import until
-from tests.servers import Implementation, cluster, kill_all
+from tests.servers import Implementation, call_v3, cluster, kill_all
 
 ROOT = ("root", "secret")
-
-
-def call(member, path, **request):
-    urlopen(f"{member.url}/v3/{path}", json.dumps(request).encode(), 60).close()
 
 
 def start(members):
@@ -63,10 +57,10 @@ def test_empty_cluster_waits_beside_its_archive_until_restore_from_is_set(member
     first, last = members
     start(members)
     wait_ready(members)
-    call(first, "auth/user/add", name="root", password=ROOT[1])
-    call(first, "auth/role/add", name="root")
-    call(first, "auth/user/grant", user="root", role="root")
-    call(first, "auth/enable")
+    call_v3(first, "auth/user/add", name="root", password=ROOT[1])
+    call_v3(first, "auth/role/add", name="root")
+    call_v3(first, "auth/user/grant", user="root", role="root")
+    call_v3(first, "auth/enable")
     lose_all_data(members)
 
     start(members)

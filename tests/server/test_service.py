@@ -279,20 +279,24 @@ class Transport(StringTransport):
     abortConnection = loseConnection
 
 
-@pytest.fixture
-def harness():
-    instance = MemberHarness()
+def recording_log(harness, *namespaces):
+    """Yield a harness, and add the log events of these namespaces to its ``lines``."""
 
     def observe(event):
-        if str(event.get("log_namespace", "")).startswith(
-            ("kvd.server.service", "kvd.server.bootstrap.start")
-        ):
+        if str(event.get("log_namespace", "")).startswith(namespaces):
             text = event["log_format"].format(**event)
-            instance.lines.append((event["log_level"].name, text))
+            harness.lines.append((event["log_level"].name, text))
 
     globalLogPublisher.addObserver(observe)
-    yield instance
+    yield harness
     globalLogPublisher.removeObserver(observe)
+
+
+@pytest.fixture
+def harness():
+    yield from recording_log(
+        MemberHarness(), "kvd.server.service", "kvd.server.bootstrap.start"
+    )
 
 
 PUT = (

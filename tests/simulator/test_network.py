@@ -1,27 +1,18 @@
 """Tests the simulated network between two fake members that record their events."""
 
-from random import Random
-
 import pytest
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, succeed
 
-from kvd.base.after_reading import AfterReading
-from kvd.errors import StorageError
 from kvd.raft.messages import (
     Configuration,
     Heartbeat,
     InstallSnapshot,
     SnapshotMeta,
 )
-from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
-from tests.simulator.network import Network
-from tests.simulator.transport import DialingTransport, encode_and_decode
+from tests.simulator.transport import encode_and_decode
+from tests.simulator.two_members import FakeMember, World, Writer, beat, url
 
 META = SnapshotMeta(7, 2, Configuration(frozenset((1, 2))))
-
-
-def url(member_id):
-    return f"http://peer-{member_id}:2380"
 
 
 class Reader:
@@ -37,94 +28,6 @@ class Reader:
 
     def close(self):
         self.closed = True
-
-
-class Writer:
-    def __init__(self):
-        self.content = b""
-        self.state = "open"
-
-    def write(self, chunk):
-        self.content += chunk
-        return succeed(None)
-
-    def commit(self):
-        self.state = "committed"
-        return succeed(None)
-
-    def abort(self):
-        self.state = "aborted"
-        return succeed(None)
-
-
-class FakeMember:
-    """A fake member that acts as its own persistence and event handler."""
-
-    def __init__(self, network, member_id):
-        self.recorded = []
-        self.member_id = member_id
-        self.rejection = ""
-        self.addresses = {url(member_id)}
-        self.strangers = False
-        self.reader = None
-        self.writers = []
-        machine = MachineClock(network.timeline, epoch_ns=0)
-        self.process = SimulatedProcess(network.timeline, machine, crashed=lambda: None)
-        self.persistence = self.events = self
-        self.after_reading = AfterReading(self.process)
-        self.transport = DialingTransport(network, member_id, self.process)
-        self.transport.owner = self
-        network.endpoints[member_id] = self
-
-    def rejection_reason(self, member_id):
-        return self.rejection
-
-    def replaced_disk_reason(self, hello):
-        return ""
-
-    def hello_for(self, member_id):
-        return self.member_id
-
-    def admits(self, hello):
-        return self.strangers or self.transport.knows(hello)
-
-    def open_snapshot(self):
-        if self.reader is None:
-            return fail(StorageError("there is none"))
-        return succeed(self.reader)
-
-    def receive_snapshot(self, meta, size):
-        self.writers.append(Writer())
-        return self.writers[-1]
-
-    def message_received(self, message):
-        self.recorded.append(message)
-
-    def peer_unreachable(self, member_id):
-        self.recorded.append(("unreachable", member_id))
-
-    def snapshot_sent(self, member_id, *, ok):
-        self.recorded.append(("sent", member_id, ok))
-
-    def removal_reported(self, member_id, reason):
-        self.recorded.append(("removed", member_id, reason))
-
-
-class World:
-    def __init__(self, seed=1):
-        self.timeline = Timeline()
-        self.network = Network(self.timeline, Random(seed))
-        self.one = FakeMember(self.network, 1)
-        self.two = FakeMember(self.network, 2)
-        for end in (self.one, self.two):
-            end.transport.set_peers({1: (url(1),), 2: (url(2),)})
-
-    def beat(self, *rounds):
-        self.one.transport.send([beat(number) for number in rounds])
-
-
-def beat(number, to=2):
-    return Heartbeat(to=to, sender=1, term=1, commit=0, round=number)
 
 
 def install():

@@ -1,67 +1,17 @@
 """Tests accepted, refused, waiting and partitioned simulated peer connections."""
 
-from random import Random
-
 import pytest
 from twisted.internet import error
 from twisted.internet.protocol import Factory, Protocol
 
-from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
-from tests.simulator.network import Network
-from tests.simulator.peerport import PeerPort
+from tests.simulator.two_members import (
+    World,
+)
 
 
 class Echo(Protocol):
     def dataReceived(self, data):
         self.transport.write(data.upper())
-
-
-class HelloClient(Protocol):
-    def __init__(self):
-        self.received = b""
-        self.lost = False
-
-    def connectionMade(self):
-        self.transport.write(b"hello")
-
-    def dataReceived(self, data):
-        self.received += data
-
-    def connectionLost(self, reason):
-        self.lost = True
-
-
-class World:
-    """Two members, of which member 1 connects to member 2."""
-
-    def __init__(self):
-        self.timeline = Timeline()
-        self.network = Network(self.timeline, Random(1))
-        self.ports = {}
-        self.client_port, self.server_port = self.port(1), self.port(2)
-
-    def port(self, member_id):
-        clock = MachineClock(self.timeline, epoch_ns=0)
-        process = SimulatedProcess(self.timeline, clock, crashed=lambda: None)
-        return PeerPort(
-            self.network,
-            process,
-            ports=self.ports,
-            member_id=member_id,
-            addresses=lambda: {member_id},
-        )
-
-    def dial(self, url=2):
-        """Connect, and return the Deferred and a list that collects its outcome."""
-        attempt = self.client_port.connect(url).connect(
-            Factory.forProtocol(HelloClient)
-        )
-        outcomes = []
-        attempt.addBoth(outcomes.append)
-        return attempt, outcomes
-
-    def run(self, seconds):
-        self.timeline.run(self.timeline.now + seconds)
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ import kvd.testing.process
 from kvd.testing import MemberProcess, ServerFailed
 from kvd.testing.servers import Server
 from tests.forked_member import ForkedMember
+from tests.servers import call_v3
 
 LIMIT_SECONDS = 120
 
@@ -94,12 +95,6 @@ def test_reset_leaves_the_member_running_and_empty(member):
     member.reset()
 
     assert keys(member) == []
-
-
-def call_v3(member, method, **request):
-    body = json.dumps(request).encode()
-    with urlopen(f"{member.url}/v3/{method}", body, LIMIT_SECONDS) as response:
-        return json.loads(response.read())
 
 
 def test_reset_deletes_v3_keys_and_leases(member):

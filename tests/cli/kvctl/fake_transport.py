@@ -100,3 +100,10 @@ def run(line: str, *responses, stdin: bytes = b"") -> CommandResult:
     except CommandError as failure:
         return CommandResult(failure.status, "", f"{failure.text}\n", [], "")
     return run_command(context)
+
+
+class Terminal(io.StringIO):
+    """Captured output that kvctl treats as a terminal."""
+
+    def isatty(self):
+        return True

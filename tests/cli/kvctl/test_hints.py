@@ -10,11 +10,7 @@ from kvd.cli.kvctl import program
 from kvd.cli.kvctl.errors import EndpointFailed, format_failure_hints
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.transport import BlockingTransport, EndpointResponse
-
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
+from tests.cli.kvctl.fake_transport import Terminal
 
 
 def run_with_stderr(*words, err):

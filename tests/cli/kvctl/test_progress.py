@@ -5,12 +5,7 @@ from __future__ import annotations
 import io
 
 from kvd.cli.kvctl.progress import progress_bar
-from tests.cli.kvctl.fake_transport import make_context
-
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
+from tests.cli.kvctl.fake_transport import Terminal, make_context
 
 
 def render_bar(err, total):

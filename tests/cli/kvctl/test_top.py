@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 from contextlib import suppress
 
 import pytest
@@ -18,6 +17,7 @@ from kvd.cli.kvctl.top import (
 )
 from kvd.frontend.checks.observations import format_bytes, replication_lag
 from tests.cli.kvctl.conftest import run_kvctl
+from tests.cli.kvctl.fake_transport import Terminal
 from tests.cli.kvctl.observations import (
     healthy_observation,
     make_member,
@@ -84,11 +84,6 @@ def test_top_reports_unreachable_cluster_and_keeps_polling():
         "http://m2: timed out"
     )
     assert back[0].cells[0] == "m1"
-
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
 
 
 class Context:

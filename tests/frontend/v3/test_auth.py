@@ -26,6 +26,7 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.harness import ServiceHarness
+from tests.frontend.v3.outlet import Outlet
 
 READ, WRITE, READWRITE = 0, 1, 2
 SELF_CHECKING_METHODS = {
@@ -443,27 +444,13 @@ def test_tokens_are_ignored_while_auth_is_disabled(no_auth):
 # -- streams ---------------------------------------------------------------------------
 
 
-class Outlet:
-    is_blocked = False
-
-    def __init__(self):
-        self.responses = []
-        self.ended = []
-
-    def send(self, response):
-        self.responses.append(pb.WatchResponse.FromString(response))
-
-    def end(self, rejection=None):
-        self.ended.append(rejection)
-
-
 def watch(cluster, key, end=b""):
     create = pb.WatchCreateRequest(key=key, range_end=end)
     return pb.WatchRequest(create_request=create)
 
 
 def open_watch(cluster):
-    outlet = Outlet()
+    outlet = Outlet(pb.WatchResponse)
     rpc = cluster.rpcs["/etcdserverpb.Watch/Watch"]
     return outlet, rpc.open(cluster.caller, outlet)
 
@@ -576,13 +563,13 @@ def test_open_stream_keeps_working_after_its_token_expires(cluster):
 
 def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster):
     cluster.become("ann")
-    outlet = Outlet()
+    outlet = Outlet(pb.WatchResponse)
     stream = cluster.rpcs["/etcdserverpb.KV/RangeStream"].open(cluster.caller, outlet)
     stream.on_request(pb.RangeRequest(key=b"/w/1"))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.apply_change("user_revoke_role", revoke)
     cluster.member.iterate()
-    assert outlet.ended == [rpc_errors.PERMISSION_DENIED]
+    assert outlet.ends == [rpc_errors.PERMISSION_DENIED]
 
 
 def test_watch_on_a_lagging_member_succeeds_once_its_token_is_applied(cluster):
@@ -601,11 +588,11 @@ def test_denied_request_ends_a_keep_alive_stream(cluster):
     inner = SimpleNamespace(received=received.append, stop=lambda: stopped.append(True))
     path = "/etcdserverpb.Lease/LeaseKeepAlive"
     rpc = Rpc(path, open_=lambda _caller, _outlet: inner)
-    outlet = Outlet()
+    outlet = Outlet(pb.WatchResponse)
     stream = cluster.authorization.wrap_rpcs({path: rpc})[path].open(Caller(), outlet)
     stream.on_request(pb.LeaseKeepAliveRequest(ID=7))
     cluster.member.iterate()
-    assert outlet.ended == [rpc_errors.USER_EMPTY]
+    assert outlet.ends == [rpc_errors.USER_EMPTY]
     assert (stopped, received) == ([True], [])
 
 

@@ -12,6 +12,7 @@ from kvd.store.mvcc.rpc_errors import (
     NOT_SUPPORTED_FOR_LEARNER,
     RequestRejected,
 )
+from tests.frontend.v3.outlet import Outlet
 from tests.service_context import service_context
 
 UNARY, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
@@ -31,19 +32,6 @@ class Member:
 
     def on_leader_changed(self, callback):
         self.changed = callback
-
-
-class Outlet:
-    is_blocked = False
-
-    def __init__(self):
-        self.sent, self.ends = [], []
-
-    def send(self, response):
-        self.sent.append(response)
-
-    def end(self, rejection=None):
-        self.ends.append(rejection)
 
 
 class Requests:
@@ -98,7 +86,7 @@ def test_calls_that_require_a_leader_succeed_while_there_is_one(availability):
     service.outlet.send(b"x")
     service.outlet.end()
     service.outlet.end()  # ignored
-    assert (outlet.sent, outlet.ends) == ([b"x"], [None])
+    assert (outlet.responses, outlet.ends) == ([b"x"], [None])
     assert service.calls == ["request", "half closed", "resume"]
     assert not availability._streams
 

@@ -28,28 +28,14 @@ from kvd.store.mvcc.messages import (
 from kvd.store.mvcc.records import varint_size
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from tests.frontend.v3.lease_fakes import FakeMember
+from tests.frontend.v3.outlet import Outlet
 from tests.service_context import service_context
 
-
-class Outlet:
-    is_blocked = False
-
-    def __init__(self, rpc):
-        self.read = rpc.method.response.FromString
-        self.responses, self.ends = [], []
-
-    def send(self, response):
-        self.responses.append(self.read(response))
-
-    def end(self, rejection=None):
-        self.ends.append(rejection)
-
-    @property
-    def ttls(self):
-        return [(item.ID, item.TTL) for item in self.responses]
-
-
 ANN = V3Identity("ann", 1)
+
+
+def ttls(outlet):
+    return [(item.ID, item.TTL) for item in outlet.responses]
 
 
 class LeaseHarness:
@@ -111,7 +97,7 @@ class LeaseHarness:
 
     def open(self):
         rpc = self.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
-        outlet = Outlet(rpc)
+        outlet = Outlet(rpc.method.response)
         return rpc.open(Caller(), outlet), outlet
 
 
@@ -165,7 +151,7 @@ def test_grant_fails_for_huge_ttl_duplicate_id_or_no_quorum(service):
 def test_negative_lease_id_is_accepted(service):
     assert service.grant(60, -7).ID == -7
     _, outlet = keep_alive(service, -7)
-    assert outlet.ttls == [(-7, 60)]
+    assert ttls(outlet) == [(-7, 60)]
 
 
 def test_second_revoke_of_a_lease_returns_not_found(service):
@@ -193,7 +179,7 @@ def test_keep_alive_responses_are_in_order_with_the_full_ttl(service):
     service.grant(30, 8)
     service.member.run(10)
     _, outlet = keep_alive(service, 8, 99, 7, 8)
-    assert outlet.ttls == [(8, 30), (99, 0), (7, 60), (8, 30)]
+    assert ttls(outlet) == [(8, 30), (99, 0), (7, 60), (8, 30)]
     assert outlet.responses[0].header.member_id == 1
 
 
@@ -235,7 +221,7 @@ def test_keep_alive_for_an_expired_lease_waits_for_revocation_and_returns_ttl_ze
     service.member.propose_if_leader = real
     service.member.run(0.7)
     assert 7 not in service.machine.leases
-    assert outlet.ttls == [(7, 0), (8, 60)]
+    assert ttls(outlet) == [(7, 0), (8, 60)]
 
 
 def test_keep_alive_times_out_if_expired_lease_is_never_revoked(service):
@@ -259,7 +245,7 @@ def test_delayed_keep_alive_response_subtracts_the_delay_from_the_reported_ttl(s
     service.member.run(4)
     service.member.propose_if_leader = real
     service.member.run(0.7)
-    assert outlet.ttls == [(7, 0), (8, 56), (9, 0)]
+    assert ttls(outlet) == [(7, 0), (8, 56), (9, 0)]
     assert list(service.machine.leases) == [8]
 
 
@@ -270,7 +256,7 @@ def test_half_closed_stream_ends_after_its_last_response(service):
     stream.on_half_close()
     assert outlet.ends == []
     service.member.clock.advance(0)
-    assert outlet.ttls == [(7, 60)]
+    assert ttls(outlet) == [(7, 60)]
     assert outlet.ends == [None]
     stream, outlet = service.open()
     stream.on_half_close()
@@ -431,10 +417,10 @@ def test_keep_alive_on_the_leader_is_answered_within_the_same_reactor_iteration(
     service,
 ):
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
-    outlet = Outlet(rpc)
+    outlet = Outlet(rpc.method.response)
     stream = rpc.open(Caller(), outlet)
     service.after_reading.read(lambda: stream.on_request(LeaseKeepAliveRequest(ID=7)))
-    assert outlet.ttls == [(7, 0)]
+    assert ttls(outlet) == [(7, 0)]
 
 
 def test_renewal_requested_in_a_renewal_callback_is_sent_in_the_next_batch(
@@ -458,7 +444,7 @@ def test_each_stream_may_queue_only_one_keep_alive_while_the_leader_is_busy(
 ):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.BUSY_COUNT", 3)
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
-    outlets = [Outlet(rpc), Outlet(rpc)]
+    outlets = [Outlet(rpc.method.response), Outlet(rpc.method.response)]
     greedy, other = [rpc.open(Caller(), item) for item in outlets]
     request = LeaseKeepAliveRequest(ID=7)
     assert [greedy.on_request(request) for _ in range(2)] == [None, None]
@@ -467,7 +453,7 @@ def test_each_stream_may_queue_only_one_keep_alive_while_the_leader_is_busy(
     assert next_ is not None
     service.member.clock.advance(0)
     assert next_.called
-    assert [item.ttls for item in outlets] == [[(7, 0)] * 3, [(7, 0)]]
+    assert [ttls(item) for item in outlets] == [[(7, 0)] * 3, [(7, 0)]]
 
 
 @pytest.mark.parametrize("data", [b"1234567", bytes(8 * (IDS_MAX + 1))])

@@ -12,6 +12,7 @@ from kvd.store.mvcc import machine, rpc_errors
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from tests.frontend.v3.harness import ServiceHarness
+from tests.frontend.v3.outlet import Outlet
 
 NOSPACE, CORRUPT = 1, 2
 
@@ -208,20 +209,12 @@ def test_grpc_health_check_reports_serving():
     assert caught.value.rejection.text == "unknown service"
 
 
-class Outlet:
-    def __init__(self):
-        self.sent = []
-
-    def send(self, response):
-        self.sent.append(pb.HealthCheckResponse.FromString(response).status)
-
-
 @pytest.mark.parametrize(("service", "status"), [("", 1), ("x", 3)])
 def test_grpc_health_watch_sends_the_current_status(service, status):
-    outlet = Outlet()
+    outlet = Outlet(pb.HealthCheckResponse)
     watch = HealthService().watch(Caller(), outlet)
     watch.on_request(pb.HealthCheckRequest(service=service))
     watch.on_half_close()
     watch.resume()
     watch.stop()
-    assert outlet.sent == [status]
+    assert [response.status for response in outlet.responses] == [status]

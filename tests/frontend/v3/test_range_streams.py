@@ -9,20 +9,9 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.harness import ServiceHarness
+from tests.frontend.v3.outlet import Outlet
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
-
-
-class Outlet:
-    def __init__(self):
-        self.is_blocked = False
-        self.chunks, self.ends = [], []
-
-    def send(self, response):
-        self.chunks.append(pb.RangeStreamResponse.FromString(response).range_response)
-
-    def end(self, rejection=None):
-        self.ends.append(rejection)
 
 
 @pytest.fixture
@@ -48,6 +37,10 @@ def run(harness):
         harness.clock.advance(0)
 
 
+def chunks_of(outlet):
+    return [response.range_response for response in outlet.responses]
+
+
 def merged(chunks):
     whole = pb.RangeResponse()
     for chunk in chunks:
@@ -57,45 +50,45 @@ def merged(chunks):
 
 @pytest.mark.parametrize("request_", [{}, {"limit": 30}, {"keys_only": True}])
 def test_merged_chunks_equal_the_range_response(harness, request_):
-    outlet = Outlet()
+    outlet = Outlet(pb.RangeStreamResponse)
     stream(harness, outlet, **request_)
     run(harness)
     assert outlet.ends == [None]
-    assert merged(outlet.chunks) == harness.call(
+    assert merged(chunks_of(outlet)) == harness.call(
         "Range", pb.RangeRequest(**EVERYTHING, **request_)
     )
-    assert len(outlet.chunks[0].kvs) == 10
-    for chunk in outlet.chunks[:-1]:
+    assert len(chunks_of(outlet)[0].kvs) == 10
+    for chunk in chunks_of(outlet)[:-1]:
         assert not (chunk.HasField("header") or chunk.count or chunk.more)
-    assert max(chunk.ByteSize() for chunk in outlet.chunks) < 2 * 4000
+    assert max(chunk.ByteSize() for chunk in chunks_of(outlet)) < 2 * 4000
 
 
 def test_chunks_stay_bounded_when_large_values_follow_small_ones(harness):
     for number in range(20):
         harness.call("Put", pb.PutRequest(key=b"z%02d" % number, value=b"v" * 3000))
-    outlet = Outlet()
+    outlet = Outlet(pb.RangeStreamResponse)
     stream(harness, outlet)
     run(harness)
-    assert len(merged(outlet.chunks).kvs) == 120
-    assert max(chunk.ByteSize() for chunk in outlet.chunks) < 2 * 4000
+    assert len(merged(chunks_of(outlet)).kvs) == 120
+    assert max(chunk.ByteSize() for chunk in chunks_of(outlet)) < 2 * 4000
 
 
 def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
-    outlet = Outlet()
+    outlet = Outlet(pb.RangeStreamResponse)
     call = stream(harness, outlet)
     harness.member.iterate()
     harness.clock.advance(0)
     outlet.is_blocked = True
     run(harness)
-    sent = len(outlet.chunks)
+    sent = len(chunks_of(outlet))
     harness.call("DeleteRange", pb.DeleteRangeRequest(**EVERYTHING))
     harness.call("Compact", pb.CompactionRequest(revision=102, physical=True))
     run(harness)
-    assert len(outlet.chunks) == sent, "the client is not reading"
+    assert len(chunks_of(outlet)) == sent, "the client is not reading"
     outlet.is_blocked = False
     call.resume()
     run(harness)
-    assert len(merged(outlet.chunks).kvs) == merged(outlet.chunks).count == 100
+    assert len(merged(chunks_of(outlet)).kvs) == merged(chunks_of(outlet)).count == 100
 
 
 @pytest.mark.parametrize(
@@ -111,7 +104,7 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
 )
 def test_sorted_or_filtered_range_stream_is_rejected(harness, request_, rejection):
     with pytest.raises(RequestRejected) as rejected:
-        stream(harness, Outlet(), **request_)
+        stream(harness, Outlet(pb.RangeStreamResponse), **request_)
     assert rejected.value.rejection == rejection
 
 
@@ -119,23 +112,26 @@ def test_sorted_or_filtered_range_stream_is_rejected(harness, request_, rejectio
 @pytest.mark.parametrize("limit", [0, 30])
 def test_range_stream_accepts_a_sort_target_without_an_order(harness, target, limit):
     harness.call("Put", pb.PutRequest(key=b"005", value=b"z"))
-    outlet, request = Outlet(), {"sort_target": target, "limit": limit}
+    outlet, request = (
+        Outlet(pb.RangeStreamResponse),
+        {"sort_target": target, "limit": limit},
+    )
     stream(harness, outlet, **request)
     run(harness)
     assert outlet.ends == [None]
     expected = harness.call("Range", pb.RangeRequest(**EVERYTHING, **request))
-    assert merged(outlet.chunks) == expected
+    assert merged(chunks_of(outlet)) == expected
 
 
 def test_future_revision_fails_the_range_stream(harness):
-    outlet = Outlet()
+    outlet = Outlet(pb.RangeStreamResponse)
     stream(harness, outlet, revision=1000)
     run(harness)
-    assert (outlet.chunks, outlet.ends) == ([], [rpc_errors.FUTURE_REV])
+    assert (chunks_of(outlet), outlet.ends) == ([], [rpc_errors.FUTURE_REV])
 
 
 def test_canceled_range_stream_sends_no_more_chunks(harness):
-    outlet = Outlet()
+    outlet = Outlet(pb.RangeStreamResponse)
     stream(harness, outlet).stop()
     run(harness)
-    assert (outlet.chunks, outlet.ends) == ([], [])
+    assert (chunks_of(outlet), outlet.ends) == ([], [])

@@ -21,6 +21,7 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.bolt_reader import PAGE, BoltReader
 from tests.frontend.v3.harness import ServiceHarness
+from tests.frontend.v3.outlet import Outlet
 
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 names = st.binary(min_size=1, max_size=9)
@@ -72,24 +73,6 @@ def test_bbolt_database_holds_long_keys():
 # -- The Snapshot RPC ------------------------------------------------------------------
 
 
-class Outlet:
-    """:ivar capacity: the number of responses after which the outlet blocks."""
-
-    def __init__(self, capacity=1 << 30):
-        self.capacity = capacity
-        self.responses, self.ended = [], []
-
-    @property
-    def is_blocked(self):
-        return len(self.responses) >= self.capacity
-
-    def send(self, response):
-        self.responses.append(pb.SnapshotResponse.FromString(response))
-
-    def end(self, rejection=None):
-        self.ended.append(rejection)
-
-
 @pytest.fixture
 def harness():
     harness = ServiceHarness()
@@ -119,7 +102,7 @@ def put(harness, key, value=b"", lease=0):
 
 
 def start_snapshot(harness, outlet=None):
-    outlet = outlet or Outlet()
+    outlet = outlet or Outlet(pb.SnapshotResponse)
     call = harness.rpcs[SNAPSHOT].open(Caller(), outlet)
     call.on_request(pb.SnapshotRequest())
     call.on_half_close()
@@ -128,11 +111,11 @@ def start_snapshot(harness, outlet=None):
 
 def finish_snapshot(harness, outlet):
     for _ in range(10_000):
-        if outlet.ended:
+        if outlet.ends:
             break
         harness.clock.advance(0)
     *blobs, last = outlet.responses
-    assert outlet.ended == [None]
+    assert outlet.ends == [None]
     data = b"".join(item.blob for item in blobs)
     left = len(data)
     for item in blobs:
@@ -199,7 +182,7 @@ def test_snapshot_omits_compacted_revisions(harness):
 def test_snapshot_is_sent_with_backpressure(harness):
     for number in range(100):
         put(harness, b"%d" % number, b"x" * 10_000)
-    outlet, call = start_snapshot(harness, Outlet(capacity=3))
+    outlet, call = start_snapshot(harness, Outlet(pb.SnapshotResponse, capacity=3))
     harness.clock.pump([0] * 1000)
     assert 3 <= len(outlet.responses) < 40, "at most one step's output"
     outlet.capacity = 1 << 30
@@ -209,7 +192,7 @@ def test_snapshot_is_sent_with_backpressure(harness):
 
 def test_concurrent_snapshots_are_limited(harness):
     for _ in range(9):  # a call without a request does not count
-        harness.rpcs[SNAPSHOT].open(Caller(), Outlet())
+        harness.rpcs[SNAPSHOT].open(Caller(), Outlet(pb.SnapshotResponse))
     calls = [start_snapshot(harness)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
     with pytest.raises(RequestRejected) as rejected:
         start_snapshot(harness)
@@ -222,13 +205,13 @@ def test_concurrent_snapshots_are_limited(harness):
 def test_slow_snapshot_times_out(harness):
     """Otherwise a client that does not read would pin compacted history forever."""
     put(harness, b"a", b"x" * 100_000)
-    slow, _ = start_snapshot(harness, Outlet(capacity=1))
+    slow, _ = start_snapshot(harness, Outlet(pb.SnapshotResponse, capacity=1))
     quick, _ = start_snapshot(harness)
     finish_snapshot(harness, quick)
     harness.clock.advance(snapshot_stream.SECONDS_MAX)
-    (rejection,) = slow.ended
+    (rejection,) = slow.ends
     assert rejection.text.endswith("took more than an hour")
-    assert quick.ended == [None]
+    assert quick.ends == [None]
     apply(harness, compaction=pb.CompactionRequest(revision=2))
     put(harness, b"a")
     apply(harness, compaction=pb.CompactionRequest(revision=3))
@@ -240,14 +223,16 @@ def test_slow_snapshot_times_out(harness):
 def test_canceled_snapshot_sends_nothing_more(harness, responses):
     for number in range(50):
         put(harness, b"%d" % number, b"x" * 100_000)
-    outlet, call = start_snapshot(harness, Outlet(capacity=responses))
+    outlet, call = start_snapshot(
+        harness, Outlet(pb.SnapshotResponse, capacity=responses)
+    )
     harness.clock.pump([0] * 100)
     outlet.capacity = 1 << 30
     call.stop()
     sent = len(outlet.responses)
     assert sent >= responses
     harness.clock.pump([0] * 100)
-    assert (len(outlet.responses), outlet.ended) == (sent, [])
+    assert (len(outlet.responses), outlet.ends) == (sent, [])
 
 
 def test_internal_error_ends_the_snapshot_call(harness, monkeypatch, logged_failures):
@@ -257,6 +242,6 @@ def test_internal_error_ends_the_snapshot_call(harness, monkeypatch, logged_fail
             patch.setattr(BoltFile, method, lambda _self: (1 / 0 for _ in "a"))
             outlet, _ = start_snapshot(harness)
             harness.clock.pump([0] * 100)
-            assert outlet.ended == [rpc_errors.INTERNAL_ERROR]
+            assert outlet.ends == [rpc_errors.INTERNAL_ERROR]
     assert len(logged_failures) == 2
     logged_failures.clear()

@@ -6,16 +6,7 @@ from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.watches import Watches
 from kvd.store.mvcc import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
-
-
-class Outlet:
-    is_blocked = False
-
-    def __init__(self):
-        self.notified = []
-
-    def send(self, response):
-        self.notified.append(pb.WatchResponse.FromString(response))
+from tests.frontend.v3.outlet import Outlet
 
 
 @pytest.fixture
@@ -26,18 +17,18 @@ def harness():
 
 
 def test_watchers_without_an_id_are_assigned_consecutive_ids(harness):
-    outlet = Outlet()
+    outlet = Outlet(pb.WatchResponse)
     call = harness.watches.watch(Caller(), outlet)
     for _ in range(3):
         create = pb.WatchCreateRequest(key=b"a")
         call.on_request(pb.WatchRequest(create_request=create))
-    assert [notified.watch_id for notified in outlet.notified] == [0, 1, 2]
-    assert not any(notified.canceled for notified in outlet.notified)
+    assert [notified.watch_id for notified in outlet.responses] == [0, 1, 2]
+    assert not any(notified.canceled for notified in outlet.responses)
 
 
 def test_a_new_store_can_be_watched_from_its_first_revision(harness):
     """Patroni does this, using the revision of its first range response."""
-    outlet = Outlet()
+    outlet = Outlet(pb.WatchResponse)
     call = harness.watches.watch(Caller(), outlet)
     create = pb.WatchCreateRequest(key=b"a", start_revision=1)
     call.on_request(pb.WatchRequest(create_request=create))
@@ -47,6 +38,6 @@ def test_a_new_store_can_be_watched_from_its_first_revision(harness):
     harness.v3.apply(index=1, time_ns=0, body=put)
     while harness.v3.publish():
         pass
-    created, event = outlet.notified
+    created, event = outlet.responses
     assert created.created
     assert event.events[0].kv.mod_revision == 2

@@ -20,25 +20,7 @@ from kvd.store.mvcc.snapshot import encode_history
 from kvd.store.mvcc.watchers import WatcherGroup
 from kvd.store.state_machine import IncrementalApply, run_to_completion
 from tests.frontend.v3.harness import ServiceHarness
-
-
-class Outlet:
-    """
-    Records the responses sent to a client. Set ``blocked`` to simulate a slow one.
-    """
-
-    def __init__(self):
-        self.is_blocked = False
-        self.notified = []
-        self.ended = []
-
-    def send(self, response):
-        if self.notified is None:
-            raise ZeroDivisionError
-        self.notified.append(pb.WatchResponse.FromString(join_chunks(response)))
-
-    def end(self, rejection=None):
-        self.ended.append(rejection)
+from tests.frontend.v3.outlet import Outlet
 
 
 class WatchHarness:
@@ -53,7 +35,7 @@ class WatchHarness:
         self.outlet, self.call = self.open()
 
     def open(self):
-        outlet = Outlet()
+        outlet = Outlet(pb.WatchResponse)
         return outlet, self.service.watch(Caller(), outlet)
 
     def send(self, **request):
@@ -104,7 +86,7 @@ class WatchHarness:
         """Return ``(watch ID, summary)`` for each response since the last call."""
         self.iterate()
         outlet = outlet or self.outlet
-        notified, outlet.notified = outlet.notified, []
+        notified, outlet.responses = outlet.responses, []
         return [(item.watch_id, summarize(item)) for item in notified]
 
 
@@ -197,7 +179,7 @@ def test_progress_response_follows_the_events_of_all_watchers(harness):
     harness.put(b"b")
     harness.request_progress()
     harness.clock.advance(PROGRESS_SECONDS)
-    assert harness.outlet.notified == []
+    assert harness.outlet.responses == []
     received = harness.take_responses()
     harness.clock.advance(PROGRESS_SECONDS)
     *events, progress = received + harness.take_responses()
@@ -368,7 +350,7 @@ def test_events_include_prev_kv_only_if_requested(harness):
     harness.put(b"a", value=b"3")
     harness.iterate()
     events = {0: [], 1: []}
-    for response in harness.outlet.notified:
+    for response in harness.outlet.responses:
         events[response.watch_id] += response.events
     assert [event.prev_kv.value for event in events[0]] == [b"1", b"2", b""]
     assert not events[0][2].HasField("prev_kv")
@@ -385,13 +367,13 @@ def test_prev_kv_is_delivered_even_if_a_compaction_follows(
     harness.put(*keys, value=b"1")
     harness.watch(b"a", b"b", prev_kv=True)
     harness.iterate()
-    del harness.outlet.notified[:]
+    del harness.outlet.responses[:]
     for key in keys:
         harness.put(key, value=b"2")
     harness.delete(b"a", b"b")
     harness.compact(harness.v3.revision)
     harness.iterate()
-    events = [event for item in harness.outlet.notified for event in item.events]
+    events = [event for item in harness.outlet.responses for event in item.events]
     before = [event.prev_kv.value for event in events]
     assert before == [b"1"] * len(keys) + [b"2"] * len(keys)
     harness.iterate()
@@ -415,8 +397,8 @@ def test_events_are_encoded_once_for_all_watchers_with_and_without_prev_kv(
         harness.put(b"a", value=b"%d" % number)
     harness.iterate()
     assert len(encoded) == 2 * 20
-    assert len(harness.outlet.notified) == 30
-    for response in harness.outlet.notified:
+    assert len(harness.outlet.responses) == 30
+    for response in harness.outlet.responses:
         values = [b"%d" % number for number in range(21)]
         assert [event.kv.value for event in response.events] == values[1:]
         before = values[:-1] if response.watch_id % 2 else [b""] * 20
@@ -428,12 +410,12 @@ def test_cached_watch_event_does_not_reveal_a_compacted_prev_kv(harness):
     harness.watch(prev_kv=True)
     harness.put(b"a", value=b"2")
     harness.iterate()
-    assert harness.outlet.notified[-1].events[0].prev_kv.value == b"1"
+    assert harness.outlet.responses[-1].events[0].prev_kv.value == b"1"
     harness.compact(3)
     harness.iterate()
     harness.watch(prev_kv=True, start_revision=3)
     harness.iterate()
-    (event,) = harness.outlet.notified[-1].events
+    (event,) = harness.outlet.responses[-1].events
     assert (event.kv.value, event.HasField("prev_kv")) == (b"2", False)
 
 
@@ -473,7 +455,7 @@ def test_long_event_history_is_split_into_responses_at_revision_boundaries(harne
     harness.iterate()
     harness.watch(b"a", b"z", start_revision=2)
     harness.iterate()
-    revisions = [item.header.revision for item in harness.outlet.notified]
+    revisions = [item.header.revision for item in harness.outlet.responses]
     assert revisions == [7, 2, 3, 4, 7]
     assert [events for _, events in harness.take_responses()] == [
         "created",
@@ -571,7 +553,7 @@ def test_later_watch_responses_do_not_overtake_a_large_one_being_encoded(harness
     while harness.v3.publish():
         pass
     harness.request_progress()
-    assert harness.outlet.notified == []
+    assert harness.outlet.responses == []
     received = harness.take_responses()
     harness.clock.advance(PROGRESS_SECONDS)
     assert received + harness.take_responses() == [
@@ -659,10 +641,10 @@ def test_watch_stream_whose_keys_exceed_the_memory_budget_is_ended():
     for _ in range(10):
         harness.watch(b"x" * 50_000)
     harness.iterate()
-    assert not harness.outlet.ended
+    assert not harness.outlet.ends
     harness.watch(b"x" * 50_000)
     harness.iterate()
-    assert (harness.outlet.ended, outlet.ended) == ([SHED_STREAM_ERROR], [])
+    assert (harness.outlet.ends, outlet.ends) == ([SHED_STREAM_ERROR], [])
     assert harness.service.watcher_count == 1
     assert harness.service.ledger.used_bytes == watches.WATCHER_BYTES + 3
 
@@ -671,12 +653,12 @@ def test_one_client_address_can_use_only_half_of_the_remaining_watcher_capacity(
     harness,
 ):
     for address, count in (("a", 300), ("b", 150), ("a", 0)):
-        outlet = Outlet()
+        outlet = Outlet(pb.WatchResponse)
         call = harness.service.watch(Caller(ClientIdentity(address)), outlet)
         create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
         for _ in range(400):
             call.on_request(create)
-        created = sum(not item.canceled for item in outlet.notified)
+        created = sum(not item.canceled for item in outlet.responses)
         assert created == count
         if not count:
             break
@@ -703,10 +685,10 @@ def test_internal_error_ends_only_the_affected_watch_call(harness, logged_failur
     call.on_request(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
     harness.take_responses()
     harness.take_responses(other)
-    harness.outlet.notified = None
+    harness.outlet.send = lambda _: 1 / 0
     harness.put(b"a")
     assert harness.take_responses(other) == [(0, "+a2")]
-    assert harness.outlet.ended[0].status == rpc_errors.Status.INTERNAL
+    assert harness.outlet.ends[0].status == rpc_errors.Status.INTERNAL
     assert harness.service.watcher_count == 1
     logged_failures.clear()
 
@@ -714,7 +696,8 @@ def test_internal_error_ends_only_the_affected_watch_call(harness, logged_failur
 def test_repeated_internal_error_does_not_crash_the_member(harness, logged_failures):
     harness.watch()
     harness.take_responses()
-    harness.outlet.notified = harness.outlet.ended = None
+    harness.outlet.send = lambda _: 1 / 0
+    harness.outlet.ends = None
     harness.put(b"a")
     harness.iterate()
     assert harness.service.watcher_count == 0
@@ -737,9 +720,7 @@ def test_internal_error_while_sending_past_events_ends_the_affected_watch_stream
         harness.watch(start_revision=2)
         harness.watch(start_revision=2)
         harness.iterate()
-    assert [item.status for item in harness.outlet.ended] == [
-        rpc_errors.Status.INTERNAL
-    ]
+    assert [item.status for item in harness.outlet.ends] == [rpc_errors.Status.INTERNAL]
     assert harness.service.watcher_count == 0
     (failure,) = logged_failures
     assert failure.check(WatchersFailed)
@@ -868,7 +849,7 @@ def test_progress_notifications_are_sent_in_batches(harness, checks, monkeypatch
     call_later = harness.clock.callLater
 
     def count(*call):
-        notified.append(len(harness.outlet.notified))
+        notified.append(len(harness.outlet.responses))
         return call_later(*call)
 
     monkeypatch.setattr(harness.clock, "callLater", count)

@@ -7,29 +7,19 @@ from functools import partial
 import attrs
 import pytest
 from twisted.internet.task import Clock
-from twisted.logger import globalLogPublisher
 
 from kvd.server.bootstrap.discover import InitialMemberDiscovery
 from kvd.server.discovery.srv import SrvTarget
 from tests.server.discovery.service import URL, FakeDiscoveryService
 from tests.server.discovery.test_srv import HTTP, FakeDns
-from tests.server.test_service import CONFIG, MemberHarness
+from tests.server.test_service import CONFIG, MemberHarness, recording_log
 
 DISCOVERED = attrs.evolve(CONFIG, discovery=URL, initial_cluster=())
 
 
 @pytest.fixture
 def harness():
-    instance = MemberHarness()
-
-    def observe(event):
-        if str(event.get("log_namespace", "")).startswith("kvd."):
-            text = event["log_format"].format(**event)
-            instance.lines.append((event["log_level"].name, text))
-
-    globalLogPublisher.addObserver(observe)
-    yield instance
-    globalLogPublisher.removeObserver(observe)
+    yield from recording_log(MemberHarness(), "kvd.")
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ from random import Random
 import attrs
 import pytest
 from twisted.internet.defer import Deferred
-from twisted.logger import globalLogPublisher
 
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError, UpgradeRequired
@@ -63,6 +62,7 @@ from tests.server.test_service import (
     THREE,
     MemberHarness,
     Transport,
+    recording_log,
     skip_bootstrap_agreement,
 )
 
@@ -75,16 +75,7 @@ RESTORED = attrs.evolve(CONFIG, data_dir="/backup", force_new_cluster=True)
 
 @pytest.fixture
 def harness():
-    instance = MemberHarness()
-
-    def observe(event):
-        if str(event.get("log_namespace", "")).startswith("kvd."):
-            text = event["log_format"].format(**event)
-            instance.lines.append((event["log_level"].name, text))
-
-    globalLogPublisher.addObserver(observe)
-    yield instance
-    globalLogPublisher.removeObserver(observe)
+    yield from recording_log(MemberHarness(), "kvd.")
 
 
 def back_up_member(harness, directory="/backup"):

@@ -9,7 +9,6 @@ import attrs
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone
-from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 
 from kvd.base.process.descriptors import ConnectionLimits
@@ -17,7 +16,7 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.proxy.service import ProxyService
 from tests.server.test_service import Process as MemberProcess
-from tests.server.test_service import Reactor, Transport, Worker
+from tests.server.test_service import Reactor, Transport, Worker, recording_log
 from tests.simulator.disks import FaultyDisk
 
 CONFIG = Config(
@@ -130,16 +129,7 @@ class ProxyMachine:
 
 @pytest.fixture
 def harness():
-    instance = ProxyMachine()
-
-    def observe(event):
-        if str(event.get("log_namespace", "")).startswith("kvd.server.proxy"):
-            text = event["log_format"].format(**event)
-            instance.lines.append((event["log_level"].name, text))
-
-    globalLogPublisher.addObserver(observe)
-    yield instance
-    globalLogPublisher.removeObserver(observe)
+    yield from recording_log(ProxyMachine(), "kvd.server.proxy")
 
 
 def test_proxy_fetches_the_member_list_and_then_serves(harness):

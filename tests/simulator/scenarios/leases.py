@@ -146,38 +146,12 @@ class LeaseWorld(World):
 
     # -- calls ---------------------------------------------------------------
 
-    def call(self, run, method, request):
-        """
-        Call a Lease method, and return a list that will hold the response or error.
-        """
-        rpc = coroutine_rpcs(NAME, self.services[run.member_id])[SERVICE + method]
-        results = self.submit(run, lambda _: rpc.unary(Caller(), request))
-
-        class Decoded(list):
-            def __init__(self):
-                self.raw = results
-
-            def __bool__(self):
-                return bool(results)
-
-            def __getitem__(self, at):
-                response = results[at]
-                if isinstance(response, bytes):
-                    return rpc.method.response.FromString(response)
-                return response
-
-        return Decoded()
-
-    def result(self, run, method, request):
-        results = self.call(run, method, request)
-        self.until(lambda: results)
-        return results[0]
+    def rpc(self, run, name):
+        return coroutine_rpcs(NAME, self.services[run.member_id])[SERVICE + name]
 
     def grant(self, run, ttl, lease_id=0):
         requested = self.timeline.now
-        response = self.result(
-            run, "LeaseGrant", LeaseGrantRequest(TTL=ttl, ID=lease_id)
-        )
+        response = self.result(run, "LeaseGrant", TTL=ttl, ID=lease_id)
         self.promises.promise(response.ID, requested=requested, ttl=response.TTL)
         return response.ID
 
@@ -200,9 +174,7 @@ class LeaseWorld(World):
                 results.append(rejection)
 
         def begin():
-            rpc = coroutine_rpcs(NAME, self.services[run.member_id])[
-                SERVICE + "LeaseKeepAlive"
-            ]
+            rpc = self.rpc(run, "LeaseKeepAlive")
             stream = rpc.open(Caller(), Outlet(ended))
             stream.on_request(LeaseKeepAliveRequest(ID=lease_id))
             stream.on_half_close()
@@ -253,9 +225,7 @@ class Client:
         ttl = self.random.randrange(2, 6)
         lease_id = self.random.randrange(1, 2**63)
         request = LeaseGrantRequest(TTL=ttl, ID=lease_id)
-        rpc = coroutine_rpcs(NAME, world.services[run.member_id])[
-            SERVICE + "LeaseGrant"
-        ]
+        rpc = world.rpc(run, "LeaseGrant")
 
         def granted(_):
             world.promises.promise(lease_id, requested=requested, ttl=ttl)

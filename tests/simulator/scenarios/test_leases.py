@@ -4,7 +4,6 @@ import pytest
 
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.frontend.v3.leases import Leases
-from kvd.store.mvcc.messages import LeaseRevokeRequest, LeaseTimeToLiveRequest
 from tests.simulator.faults import Nemesis
 from tests.simulator.scenarios.leases import LeaseViolation, LeaseWorld, run_with_faults
 
@@ -80,7 +79,7 @@ def test_keep_alive_for_a_revoked_lease_fails_on_every_member(world):  # T23
         one, other = runs[number % 3], runs[(number + 1) % 3]
         lease_id = world.grant(one, 60)
         racing = world.keep_alive(other, lease_id)
-        world.result(other, "LeaseRevoke", LeaseRevokeRequest(ID=lease_id))
+        world.result(other, "LeaseRevoke", ID=lease_id)
         assert world.renew(one, lease_id) == 0
         assert racing[0] in {0, 60}
 
@@ -104,8 +103,7 @@ def test_lease_checkpoints_preserve_the_remaining_ttl_across_elections():  # T26
         world.lead(among=[run.member_id for run in world.others(old)])
         world.heal()
         world.settle()
-    request = LeaseTimeToLiveRequest(ID=lease_id)
-    response = world.result(world.lead(), "LeaseTimeToLive", request)
+    response = world.result(world.lead(), "LeaseTimeToLive", ID=lease_id)
     assert response.grantedTTL == 1000
     assert 680 < response.TTL <= 701
 

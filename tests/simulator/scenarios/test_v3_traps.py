@@ -4,44 +4,21 @@ from itertools import permutations
 
 import pytest
 
-from kvd.frontend.v3.calls import Caller, join_chunks
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from tests.simulator.scenarios.world import World
 from tests.simulator.v3_history import hashes
 
 
-class KeysWorld(World):
-    """Members that serve v3, and clients that call its KV service."""
-
-    def __init__(self, members, **tuning):
-        super().__init__(members, **tuning)
-        self.lead()
-        self.level()
-
-    def call(self, run, name, **fields):
-        """Call a KV method, and return a list that will hold the response or error."""
-        rpc = run.rpcs[f"/etcdserverpb.KV/{name}"]
-        request = rpc.method.request(**fields)
-
-        def begin(_):
-            response = rpc.invoke(Caller(), request)
-            return response.addCallback(
-                lambda encoded: rpc.method.response.FromString(join_chunks(encoded))
-            )
-
-        return self.submit(run, begin)
-
-    def result(self, run, name, **fields):
-        responses = self.call(run, name, **fields)
-        self.until(lambda: responses)
-        if isinstance(responses[0], Exception):
-            raise responses[0]
-        return responses[0]
+def serving_v3(members, **tuning):
+    world = World(members, **tuning)
+    world.lead()
+    world.level()
+    return world
 
 
 def test_single_member_responds_only_after_write_is_durable():  # T02
     # etcd #14370
-    world = KeysWorld(1, segment_bytes=1024, snapshot_count=7, catchup_entries=0)
+    world = serving_v3(1, segment_bytes=1024, snapshot_count=7, catchup_entries=0)
     for number in range(1, 13):
         run = world.lead()
         world.result(run, "Put", key=b"k", value=b"%d" % number)
@@ -53,7 +30,7 @@ def test_single_member_responds_only_after_write_is_durable():  # T02
 @pytest.mark.parametrize("which", ["leader", "follower"])
 def test_data_and_applied_index_are_consistent_after_a_crash(which):  # T01
     # etcd #13766. The member crashes at each of its disk operations in turn.
-    world = KeysWorld(3, segment_bytes=1024, snapshot_count=5, catchup_entries=0)
+    world = serving_v3(3, segment_bytes=1024, snapshot_count=5, catchup_entries=0)
     for step in range(12):
         leader = world.lead()
         other, victim = world.others(leader)
@@ -74,7 +51,7 @@ def test_data_and_applied_index_are_consistent_after_a_crash(which):  # T01
 
 def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():  # T28
     # etcd #7331, #20418, #21375
-    world = KeysWorld(3)
+    world = serving_v3(3)
     responded = 0
     for steps in range(30):
         old = world.lead()
@@ -102,7 +79,7 @@ def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():
 
 def test_write_is_applied_at_most_once():  # T39
     # etcd #18424
-    world = KeysWorld(3)
+    world = serving_v3(3)
     for ends in permutations(world.cluster.machines, 2):
         link = world.network.link(*ends)
         link.repeat, link.drop = 0.3, 0.1

@@ -3,6 +3,7 @@
 from twisted.internet.defer import Deferred
 
 from kvd.errors import KvdError, RequestError
+from kvd.frontend.v3.calls import Caller, join_chunks
 from kvd.store.v2.auth_codec import AuthRequest, encode_auth_request
 from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from tests.simulator.cluster import CheckedCluster
@@ -130,6 +131,29 @@ class World:
         return self.submit(
             run, lambda run: run.node.propose("v2", encode_command(command))
         )
+
+    def rpc(self, run, name):
+        return run.rpcs[f"/etcdserverpb.KV/{name}"]
+
+    def call(self, run, name, **fields):
+        """Call a v3 method, and return a list that will hold the response or error."""
+        rpc = self.rpc(run, name)
+        request = rpc.method.request(**fields)
+
+        def begin(_):
+            response = rpc.invoke(Caller(), request)
+            return response.addCallback(
+                lambda encoded: rpc.method.response.FromString(join_chunks(encoded))
+            )
+
+        return self.submit(run, begin)
+
+    def result(self, run, name, **fields):
+        responses = self.call(run, name, **fields)
+        self.until(lambda: responses)
+        if isinstance(responses[0], Exception):
+            raise responses[0]
+        return responses[0]
 
     def change_auth(self, run, change, by=None):
         """Change users, roles or the authentication setting, and return the result."""
