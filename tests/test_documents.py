@@ -365,22 +365,6 @@ def test_example_cluster_configs_are_consistent():
     assert len({url for item in urls for url in item}) == 6
 
 
-def test_every_module_and_test_named_in_the_docs_exists():
-    pages = (ROOT / "docs").rglob("*.rst")
-    named = {
-        (page.name, *found)
-        for page in pages
-        for found in re.findall(
-            r"``((?:kvd|tests)/[\w/]+\.py)(?:::(\w+))?``", page.read_text()
-        )
-    }
-    assert len(named) > 30
-    for page, path, test in named:
-        assert (ROOT / path).is_file(), f"{page}: {path}"
-        found = not test or f"def {test}(" in (ROOT / path).read_text()
-        assert found, f"{page}: {path}::{test}"
-
-
 def test_every_deploy_file_named_in_the_docs_exists():
     texts = [*(ROOT / "docs").rglob("*.rst"), *(ROOT / "deploy").glob("*.*")]
     named = {

@@ -71,8 +71,8 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
     RPCs use ``callRemote`` and responders. The class combines the same parts as
     ``amp.AMP``, but omits its ``StartTLS`` responder and its log lines. A protocol
     violation is a :class:`PeerError`, which drops this connection without a traceback.
-    A responder raises ``Declined`` to fail one RPC and keep the connection. Nothing is
-    sent or delivered once the connection is ``closed``.
+    A responder raises ``RpcDeclined`` to fail one RPC and keep the connection. Nothing
+    is sent or delivered once the connection is ``closed``.
     """
 
     # Typed as Any because the transport can be TCP, TLS or a test fake, and no Twisted
@@ -242,7 +242,7 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         return response.addErrback(self._responder_failed)
 
     def _responder_failed(self, failure: Failure) -> amp.AmpBox:
-        # The responder raised Declined, which AMP sends back as an error response.
+        # The responder raised RpcDeclined, which AMP sends back as an error response.
         if failure.check(amp.RemoteAmpError):
             failure.raiseException()
         if not failure.check(PeerError):

@@ -222,7 +222,7 @@ class PeerSurveyor:
         """
         Return this process's encrypted status report in response to a peer's request.
 
-        :raises Declined: the sender does not have the shared key.
+        :raises RpcDeclined: the sender does not have the shared key.
         """
         try:
             member_id, url = codec.load_json(self._decrypt(request, _REQUEST))

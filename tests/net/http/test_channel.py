@@ -146,7 +146,6 @@ def test_too_many_header_fields_get_431(make_port, read):
 
 
 def test_body_limit_is_enforced_before_buffering(make_port, read):
-    """This covers fault H03 in ``docs/design/faults.rst``."""
     port = make_port(max_v2_request_bytes=1000)
     form = f"value={'x' * 994}"
     assert read(port.fetch(put("/a", form))[0])[0].status == 201
@@ -177,7 +176,7 @@ def test_body_limit_is_enforced_before_buffering(make_port, read):
 def test_large_body_is_awaited_instead_of_rejected_if_the_size_limit_allows_it(
     make_port,
 ):
-    """This control for fault H03 shows that only the limit causes an early response."""
+    """This control shows that only the limit causes an early response."""
     port = make_port(max_v2_request_bytes=2**62)
     head = put("/a", "").replace("Length: 0", "Length: 1001")
     client = port.connect().send(head)
@@ -228,7 +227,6 @@ def test_connections_beyond_the_limit_get_503(make_port, read):
 
 
 def test_header_timeout_is_not_extended_by_arriving_bytes(port):
-    """This covers fault H02 in ``docs/design/faults.rst``."""
     client = port.connect()
     port.clock.advance(3600)  # idle connections have no timeout by default
     assert client.end == "open"

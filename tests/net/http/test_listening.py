@@ -46,8 +46,6 @@ class Accepted:
 
 def test_accepting_resumes_after_running_out_of_descriptors(port):
     """
-    This covers fault H04 in ``docs/design/faults.rst``.
-
     Twisted uses a reserved descriptor to accept and close the waiting connections, and
     then resumes accepting.
     """
