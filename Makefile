@@ -1,6 +1,7 @@
 # make run      start a single member with default options on http://127.0.0.1:2379
 # make quick    lint and the fast unit tests, in under a minute
-# make test     run everything that CI runs
+# make test     the tests that need no root, system packages or compiler
+# make test-all everything that CI runs
 # make help     list all targets
 
 SHELL := /bin/bash
@@ -30,12 +31,8 @@ export PIP_ROOT_USER_ACTION := ignore
 # Tests start hundreds of members, which would each recompile all sources.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
-	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
-	bench-neighbors soak s3 upgrade kubernetes fuzz fuzz-planted spelling constraints clean
-
-help: ## show this list of targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
+# A target with a description after two hash signs is a command, which make help lists.
+.PHONY: native $(shell sed -nE 's/^([a-z0-9-]+):.*[\x23]{2} .*/\1/p' Makefile)
 
 # Recreate the environment if it is incomplete, has been moved, or has a different
 # interpreter than it was created with or than PYTHON requests.
@@ -61,6 +58,11 @@ CURRENT = $(shell [ -e $(NATIVE)/stamp ] && \
 	[ -z "$$(find setup.py kvd \( -name '*.py' -o -name '*.binpb' \) -newer $(NATIVE)/stamp)" ] && \
 	echo $(CURDIR)/$(NATIVE))
 
+##@ Everyday work
+
+help: ## show this list of targets
+	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z0-9-]+):.*## /  \1\t/p' Makefile | expand -t 19
+
 run: $(SERVER) ## start a single member with default options on http://127.0.0.1:2379
 	@[ -n '$(CURRENT)' ] || echo "running as plain Python; 'make compiled' takes a few minutes" \
 		"and can double kvd's throughput" >&2
@@ -69,48 +71,64 @@ run: $(SERVER) ## start a single member with default options on http://127.0.0.1
 compiled: $(if $(CURRENT),,native) ## compile the hot paths to native code, which make run then uses
 
 # CI builds without optimization, which halves the compile time.
+OPTIMIZE := $(if $(CI),0,2)
 native: $(TESTS)
 	@rm -rf $(NATIVE)
 	@mkdir -p $(NATIVE)
 	@touch $(NATIVE)/begun
 	@echo "compiling; this takes a few minutes ..."
-	@KVD_COMPILE=1 KVD_OPTIMIZE=$(if $(CI),0,2) $(BIN)/python -m pip wheel -q --no-build-isolation --no-deps \
+	@KVD_COMPILE=1 KVD_OPTIMIZE=$(OPTIMIZE) $(BIN)/python -m pip wheel -q --no-build-isolation --no-deps \
 		-w $(NATIVE)/wheel . > $(VENV)/compiled.log 2>&1 || { \
 		grep -m 5 error $(VENV)/compiled.log; \
 		echo "compilation failed (it needs gcc and python3-dev); see $(VENV)/compiled.log"; exit 1; }
 	@$(BIN)/python -m pip install -q --no-deps --target $(NATIVE) $(NATIVE)/wheel/*.whl
 	@mv $(NATIVE)/begun $(NATIVE)/stamp
 
+format: $(TESTS) ## format the code and apply ruff's automatic fixes
+	@$(BIN)/ruff check -q --fix-only .
+	@$(BIN)/ruff format -q .
+	@$(BIN)/ruff check -q .
+
 # The packages whose tests are in memory and fast. Keep their total under a minute.
 QUICK := raft replica/apply store/v2 store/mvcc store/membership replica/storage replica/node frontend/grpc
 quick: lint imports ## lint and run the fast unit tests, in under a minute
 	@$(PYTEST) -n $(WORKERS) -m "not slow" $(QUICK:%=tests/%)
 
-# Run three stages at a time. Integration tests mostly wait, so they start first, next
-# to the CPU-bound stages. Stages that start servers run one after another, because they
-# derive ports from the worker number. The comparison with etcd is part of on-native.
-test: ## run everything that CI runs
-	@$(MAKE) --no-print-directory --jobs=2 tools $(TESTS)
-	@$(MAKE) --no-print-directory --jobs=3 ONCE=yes \
-		integration lint types imports docs compiled simulation unit browser on-native
+BASIC := lint unit types imports seeds
+test: $(TESTS) ## run the tests that need no root, system packages or compiler
+	@$(MAKE) --no-print-directory --jobs=2 $(BASIC) cluster
+	@echo "make test passed; make test-all adds etcd, the browser and the native build"
 
-# With ONCE, the tools are already installed. A stage that depended on them again would
-# be scheduled last.
-ifdef ONCE
-browser: integration
-on-native: browser
+# Run three stages at a time. Tests of real processes mostly wait, so they start first,
+# next to the CPU-bound stages.
+test-all: ## run make test and all remaining stages, as CI does
+	@$(MAKE) --no-print-directory --jobs=2 tools $(TESTS)
+	@$(MAKE) --no-print-directory --jobs=3 ALL=yes all-stages
+
+ifdef ALL
+# With a compiler, the tests in ON_NATIVE run on the native build instead of the source.
+CAN_COMPILE := $(and $(shell command -v gcc),$(shell command -v python3-config))
+ELSEWHERE = $(if $(CAN_COMPILE),$(ON_NATIVE:%=--ignore=%))
+.PHONY: all-stages processes
+all-stages: processes lint types imports docs $(if $(CAN_COMPILE),compiled) simulation \
+	$(BASIC) unit-slow browser $(if $(CAN_COMPILE),on-native,conformance)
+# Stages that start servers run one after another, because they derive ports from the
+# worker number. As a prerequisite, cluster would make integration start last.
+processes:
+	@$(MAKE) --no-print-directory cluster
+	@$(MAKE) --no-print-directory integration
+browser: processes
+on-native conformance: browser
 else
-integration browser on-native: tools
+unit-slow integration conformance browser on-native: tools
 endif
 
-# Install Debian's etcd, etcdctl, curl, wrk, iproute2 and chromium, which the tests use.
-tools:
-	@bash tests/tools.sh
+clean: ## remove build output and the virtual environment, but not member data
+	rm -rf $(VENV) docs/_build .mypy_cache .ruff_cache .pytest_cache .hypothesis \
+		.import_linter_cache .coverage .coverage.* *.egg-info build dist
+	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-format: $(TESTS) ## format the code and apply ruff's automatic fixes
-	@$(BIN)/ruff check -q --fix-only .
-	@$(BIN)/ruff format -q .
-	@$(BIN)/ruff check -q .
+##@ Stages of make test
 
 lint: $(TESTS) spelling ## check formatting, lint rules and spelling
 	@$(BIN)/ruff format --check -q . || \
@@ -128,122 +146,68 @@ imports: $(TESTS) ## check that imports follow the package layers
 	@$(BIN)/lint-imports --no-cache > $(VENV)/imports.log 2>&1 || \
 		{ cat $(VENV)/imports.log; exit 1; }
 
+NOT_UNIT := simulator/scenarios conformance integration browser fresh s3 kubernetes upgrade
+UNIT := -n $(WORKERS) $(NOT_UNIT:%=--ignore=tests/%)
+SLOW := slow or system or netns
 unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
 	@rm -f .coverage .coverage.*
-	@$(BIN)/coverage run -m pytest -n $(WORKERS) -m "not slow" $(COMPLETE:%=tests/%)
+	@$(BIN)/coverage run -m pytest $(UNIT) -m "not ($(SLOW))" $(COMPLETE:%=tests/%)
 	@$(BIN)/coverage combine -q
 	@$(BIN)/coverage report --fail-under=100 > /dev/null || \
 		{ $(BIN)/coverage report; exit 1; }
 	@echo "100 % branch coverage in $(COMPLETE)"
-	@$(PYTEST) -n $(WORKERS) -m slow $(COMPLETE:%=tests/%)
-	@$(PYTEST) -n $(WORKERS) $(COMPLETE:%=--ignore=tests/%) \
-		--ignore=tests/simulator/scenarios --ignore=tests/conformance --ignore=tests/integration \
-		--ignore=tests/browser --ignore=tests/fresh --ignore=tests/s3 \
-		--ignore=tests/kubernetes --ignore=tests/upgrade
+	@$(PYTEST) $(UNIT) -m "not ($(SLOW))" $(COMPLETE:%=--ignore=tests/%)
 
-simulation: $(TESTS) ## run whole clusters on a simulated clock, network and disk
+# make simulation runs the seeds below 250.
+seeds: $(TESTS) ## simulate clusters with random faults; SEEDS=20, SEED=N is the first
+	@$(BIN)/python -m tests.simulator --seeds $(or $(SEEDS),20) --start $(or $(SEED),250)
+
+CLUSTER := $(addprefix tests/integration/,test_torture.py test_v3_kills.py \
+	test_tls.py::test_certificate_rotation_and_revocation_do_not_disrupt_other_clients \
+	test_tls.py::test_cluster_works_with_peer_auto_tls)
+cluster: $(TESTS) ## test real three-member clusters with TLS and kill -9
+	@$(PYTEST) -n 3 $(BY_FILE) $(CLUSTER)
+
+##@ Stages that make test-all adds
+
+tools: ## as root on Debian, install the programs that the tests use; otherwise list them
+	@bash tests/tools.sh
+
+unit-slow: $(TESTS) ## run the unit tests that are slow, or need root or a system package
+	@$(PYTEST) $(UNIT) -m "$(SLOW)"
+
+simulation: $(TESTS) ## run the simulator's scenarios, planted bugs and 250 seeds
 	@$(PYTEST) -n $(WORKERS) tests/simulator/scenarios $(ELSEWHERE)
 
-conformance: $(TESTS) tools ## compare kvd's responses with those of etcd 3.4
+conformance: $(TESTS) ## compare kvd's responses with those of etcd 3.4
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/conformance
 
-integration: $(TESTS) ## test real processes with real clients, including kill -9
-	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/integration $(ELSEWHERE)
+integration: $(TESTS) ## test real processes with real clients and proxies
+	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/integration $(ELSEWHERE) \
+		$(if $(ALL),$(CLUSTER:%=--deselect=%))
 
 browser: $(TESTS) ## test the web UI in Debian's Chromium
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/browser
 
 # The tests that cover what compilation could break: requests, responses, whole members,
 # the process and the disk. Planted bugs run on the source, because compiled code cannot
-# be patched. Run all integration tests natively before a release.
+# be patched. Run all integration tests natively before a release. Only test_disk.py
+# runs on both builds, because the source needs it for branch coverage.
 ON_NATIVE = tests/simulator/scenarios/test_seeds.py tests/conformance tests/integration/test_process.py \
 	tests/replica/storage/test_disk.py
-# make test runs those tests only on the native build, which also finds bugs in the
-# source.
-ELSEWHERE = $(if $(ONCE),$(ON_NATIVE:%=--ignore=%))
-
 on-native: compiled ## test the native build; choose tests with ON_NATIVE="tests/integration"
 	@PYTHONPATH=$(CURDIR)/$(NATIVE) KVD_TESTED=compiled $(PYTEST) \
 		-o pythonpath="$(NATIVE) ." -n $(WAITING_WORKERS) $(BY_FILE) $(ON_NATIVE)
 
-# Run as root. Not part of make test, because it needs minutes, the default ports and
-# the network.
-fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian 12 and 13
-	@$(PYTEST) -x tests/fresh
-
-# Not part of make test, because it needs the Git history.
-upgrade: $(TESTS) ## upgrade a cluster of the previous release under load, member by member
-	@$(PYTEST) tests/upgrade
-
-# Not part of make test, because Debian has no S3 server. conda-forge has seaweedfs.
-s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH
-	@$(PYTEST) tests/s3
-
-# Run as root, with the tools that CONTRIBUTING.rst lists. On a busy machine, raise
-# ELECTION_TIMEOUT (in milliseconds). Select tests with ONLY=EXPRESSION.
-kubernetes: $(TESTS) tools ## test the image and the Helm chart on a single-node Kubernetes
-	@bash tests/kubernetes/build_images.sh
-	@bash tests/kubernetes/isolate.sh $(PYTEST) -s -k '$(ONLY)' tests/kubernetes
-
 docs: $(TESTS) ## build the manual in docs/_build/html
-	@$(PYTEST) -q tests/test_documents.py
 	@$(BIN)/sphinx-build -q -n -E -W docs docs/_build/html
 	@echo "documentation: docs/_build/html/index.html"
 
-# Takes four minutes, and needs fonts-inter and fonts-jetbrains-mono to look right. The
-# members' data is in memory, so that a slow disk does not show in the screenshot.
-picture: $(TESTS) tools ## retake the web UI screenshot for the README and the manual
-	@KVD_REWRITE=1 $(PYTEST) --basetemp=/dev/shm/kvd-picture tests/browser/test_screenshot.py
-	@rm -rf /dev/shm/kvd-picture
+##@ Long tests
 
-deb: compiled ## build a Debian package for this machine's Debian release
-	@bash tools/debian.sh $(BIN)/python $(NATIVE)/wheel/*.whl
-
-# Run as root. Needs debootstrap, the network, and half an hour on two cores.
-release: $(SERVER) ## build the source archive, wheels and Debian packages in dist
-	@bash tools/release.sh $(BIN)/python $(VERSIONS)
-
-# Run this after adding or changing an option in kvd/config/options.py.
-tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
-	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
-
-proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/store/mvcc
-	@$(BIN)/python tools/schema.py
-
-news: $(TESTS) ## preview the release notes of the next release
-	@$(BIN)/towncrier build --draft --version next
-
-# ETCD="/usr/bin /opt/etcd-3.5" compares with these releases. LARGE=yes uses a million
-# keys. BENCHMARK=/opt/etcd/benchmark runs the workloads of etcd's own tool instead.
-# FLAGS="--quick --only watch" is passed on.
-bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES, BENCHMARK=PATH
-	@$(BIN)/python -m bench $(if $(BENCHMARK),official $(BENCHMARK),run $(LARGE:%=--large)) \
-		--build '$(CURRENT)' $(ETCD:%=--etcd %) $(FLAGS)
-
-bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
-	@$(BIN)/python -m bench instructions --build '$(CURRENT)'
-
-.PHONY: bench-wrappers lock-contention bad-network
-bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio clients add
-	@$(BIN)/python -m bench wrappers
-
-bad-network: $(TESTS) tools ## run every recipe behind one address while members fail; needs root and nft
-	@unshare --net --mount --pid --fork --kill-child --mount-proc \
-		$(PYTEST) -s tests/integration/bad_network.py
-
-lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and etcd, while leaders are killed
-	@$(PYTEST) tests/integration/contention/mixed_clients.py
-
-bench-neighbors: $(TESTS) tools ## measure an ordinary client under each attack, beside etcd 3.5
-	@$(BIN)/python -m bench neighbors --build '$(CURRENT)'
-
-.PHONY: bench-crowd
-bench-crowd: $(TESTS) tools ## serve thousands of well-behaved clients, beside etcd 3.5; ONLY=EXPRESSION
-	@$(BIN)/python -m bench crowd --build '$(CURRENT)' --only '$(ONLY)' $(FLAGS)
-
-.PHONY: bench-replicas
-bench-replicas: $(TESTS) tools ## measure the leader's CPU time per read and event with read replicas
-	@$(BIN)/python -m bench replicas --build '$(CURRENT)'
+# Not part of make test-all, because it needs the Git history.
+upgrade: $(TESTS) ## upgrade a cluster of the previous release under load, member by member
+	@$(PYTEST) tests/upgrade
 
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
@@ -259,6 +223,67 @@ fuzz-planted: $(TESTS) ## check that the fuzzer finds five planted bugs; MINUTES
 	@$(BIN)/python -m tests.fuzzer $(PLANTED:%=--plant %) --minutes $(or $(MINUTES),30) \
 		$(SEED:%=--seed %)
 
+bad-network: $(TESTS) tools ## run every recipe behind one address while members fail; needs root and nft
+	@unshare --net --mount --pid --fork --kill-child --mount-proc \
+		$(PYTEST) -s tests/integration/bad_network.py
+
+lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and etcd, while leaders are killed
+	@$(PYTEST) tests/integration/contention/mixed_clients.py
+
+# Not part of make test-all, because Debian has no S3 server. conda-forge has seaweedfs.
+s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH
+	@$(PYTEST) tests/s3
+
+# Run as root, with the tools that CONTRIBUTING.rst lists. On a busy machine, raise
+# ELECTION_TIMEOUT (in milliseconds). Select tests with ONLY=EXPRESSION.
+kubernetes: $(TESTS) tools ## test the image and the Helm chart on a single-node Kubernetes
+	@bash tests/kubernetes/build_images.sh
+	@bash tests/kubernetes/isolate.sh $(PYTEST) -s -k '$(ONLY)' tests/kubernetes
+
+# Run as root. Not part of make test-all, because it needs minutes, the default ports and
+# the network.
+fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian 12 and 13
+	@$(PYTEST) -x tests/fresh
+
+##@ Benchmarks (python -m bench)
+
+# ETCD="/usr/bin /opt/etcd-3.5" compares with these releases. LARGE=yes uses a million
+# keys. BENCHMARK=/opt/etcd/benchmark runs the workloads of etcd's own tool instead.
+# FLAGS="--quick --only watch" is passed on.
+bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES, BENCHMARK=PATH
+	@$(BIN)/python -m bench $(if $(BENCHMARK),official $(BENCHMARK),run $(LARGE:%=--large)) \
+		--build '$(CURRENT)' $(ETCD:%=--etcd %) $(FLAGS)
+
+bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
+	@$(BIN)/python -m bench instructions --build '$(CURRENT)'
+
+bench-crowd: $(TESTS) tools ## serve thousands of well-behaved clients, beside etcd 3.5; ONLY=EXPRESSION
+	@$(BIN)/python -m bench crowd --build '$(CURRENT)' --only '$(ONLY)' $(FLAGS)
+
+bench-neighbors: $(TESTS) tools ## measure an ordinary client under each attack, beside etcd 3.5
+	@$(BIN)/python -m bench neighbors --build '$(CURRENT)'
+
+bench-replicas: $(TESTS) tools ## measure the leader's CPU time per read and event with read replicas
+	@$(BIN)/python -m bench replicas --build '$(CURRENT)'
+
+bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio clients add
+	@$(BIN)/python -m bench wrappers
+
+##@ Generated files and releases
+
+# Run this after adding or changing an option in kvd/config/options.py.
+tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
+	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
+
+proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/store/mvcc
+	@$(BIN)/python tools/schema.py
+
+# Takes four minutes, and needs fonts-inter and fonts-jetbrains-mono to look right. The
+# members' data is in memory, so that a slow disk does not show in the screenshot.
+picture: $(TESTS) tools ## retake the web UI screenshot for the README and the manual
+	@KVD_REWRITE=1 $(PYTEST) --basetemp=/dev/shm/kvd-picture tests/browser/test_screenshot.py
+	@rm -rf /dev/shm/kvd-picture
+
 # Resolves with the oldest supported Python, whose choices also run on the newer ones.
 RESOLVED := build/constraints
 constraints: ## update the pinned dependency versions in constraints.txt; needs Python 3.11
@@ -269,9 +294,14 @@ constraints: ## update the pinned dependency versions in constraints.txt; needs 
 		} > $(RESOLVED)/constraints.txt
 	@mv $(RESOLVED)/constraints.txt constraints.txt
 	@rm -rf $(RESOLVED)
-	@echo "updated constraints.txt; run make test before you commit it"
+	@echo "updated constraints.txt; run make test-all before you commit it"
 
-clean: ## remove build output and the virtual environment, but not member data
-	rm -rf $(VENV) docs/_build .mypy_cache .ruff_cache .pytest_cache .hypothesis \
-		.import_linter_cache .coverage .coverage.* *.egg-info build dist
-	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+news: $(TESTS) ## preview the release notes of the next release
+	@$(BIN)/towncrier build --draft --version next
+
+deb: compiled ## build a Debian package for this machine's Debian release
+	@bash tools/debian.sh $(BIN)/python $(NATIVE)/wheel/*.whl
+
+# Run as root. Needs debootstrap, the network, and half an hour on two cores.
+release: $(SERVER) ## build the source archive, wheels and Debian packages in dist
+	@bash tools/release.sh $(BIN)/python $(VERSIONS)

@@ -54,6 +54,7 @@ def _pairs(member: Config) -> list[tuple[str, str]]:
     return [(name, url) for name, urls in member.initial_cluster for url in urls]
 
 
+@pytest.mark.system
 def test_unit_files_are_accepted_by_systemd(tmp_path):
     require(not missing_tools("systemd-analyze"), "systemd-analyze (Debian: systemd)")
     for unit in DEPLOY.glob("kvd*.*"):
@@ -86,10 +87,12 @@ def promtool_accepts(rules, tmp_path) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.system
 def test_alerting_rules_are_accepted_by_prometheus(tmp_path):
     promtool_accepts(ALERTS, tmp_path)
 
 
+@pytest.mark.system
 def test_membership_alerts_fire_only_for_the_affected_member(tmp_path):
     require(not missing_tools("promtool"), "promtool (Debian: prometheus)")
     series = {
@@ -124,6 +127,7 @@ def test_every_alert_is_documented_on_the_monitoring_page():
             assert f"``{part}``" in shown
 
 
+@pytest.mark.system
 def test_dashboard_queries_only_existing_metrics(tmp_path):
     document = json.loads((DEPLOY / "dashboard.json").read_text(encoding="utf-8"))
     drawn = [

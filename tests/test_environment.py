@@ -151,3 +151,21 @@ def test_constraints_pin_every_dependency_to_an_allowed_version():
         pin = pins.get(canonicalize_name(requirement.name))
         assert pin, f"{requirement} is not pinned; run make constraints"
         assert pin in requirement.specifier, f"{requirement} excludes its pin, {pin}"
+
+
+@pytest.mark.parametrize(("ci", "outcome"), [("", "SKIPPED"), ("true", "FAILED")])
+def test_skipped_test_is_named_and_fails_only_in_ci(tmp_path, ci, outcome):
+    test = tmp_path / "test_tool.py"
+    test.write_text("import pytest\ndef test_it(): pytest.skip('needs a tool')\n")
+    options = ["-c", "pyproject.toml", "--rootdir", tmp_path, "-p", "tests.conftest"]
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *options, "--noconftest", test],
+        cwd=ROOT,
+        env=os.environ | {"CI": ci},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    (line,) = (line for line in done.stdout.splitlines() if line.startswith(outcome))
+    assert "::test_it" in line
+    assert done.returncode == (1 if ci else 0)

@@ -14,7 +14,7 @@ concurrency:
 
 jobs:
   # The full suite runs on Debian 12, because it compares kvd with that release's etcd 3.4.
-  test:
+  test-all:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container:
@@ -22,7 +22,7 @@ jobs:
       # The tests create network namespaces, kill process trees and run Chromium.
       options: --privileged --init --shm-size=1g
     steps:
-      - name: Install the prerequisites of make test
+      - name: Install the prerequisites of make test-all
         run: |
           apt-get update
           apt-get install --no-install-recommends -y \
@@ -31,12 +31,12 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make test
+      - run: .ci/run
 
-  # Checks that the pinned dependencies also install and work on a newer Python.
-  quick:
+  # Checks that make test works without root, and on a newer Python.
+  test:
     runs-on: ubuntu-latest
-    timeout-minutes: 15
+    timeout-minutes: 20
     steps:
       - uses: actions/checkout@v5
         with:
@@ -44,4 +44,4 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - run: make quick PYTHON=python3.13
+      - run: make test PYTHON=python3.13

@@ -175,7 +175,13 @@ def test_completed_keys_are_not_executed_by_the_shell(bash, script_dir, server):
     assert not (script_dir / "owned").exists()
 
 
-@pytest.mark.parametrize("name", ["bash", "zsh", "fish"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "bash",
+        *(pytest.param(name, marks=pytest.mark.system) for name in ("zsh", "fish")),
+    ],
+)
 def test_completion_script_has_valid_syntax(script_dir, name):
     if name != "bash" and shutil.which(name) is None:
         pytest.skip(f"{name} is not installed")
@@ -193,6 +199,7 @@ _kvctl
 """
 
 
+@pytest.mark.system
 def test_zsh_completes_commands_flags_files_and_keys(script_dir, server):
     require(not missing_tools("zsh"), "zsh")
 
@@ -214,6 +221,7 @@ FISH = ["fish", "--no-config", "-c", 'source complete.fish; complete -C "$LINE"'
 
 
 @pytest.mark.skipif(shutil.which("fish") is None, reason="fish is not installed")
+@pytest.mark.system
 def test_fish_completes_commands_flags_and_keys(script_dir, server):
     def fish(line):
         found = shell(script_dir, *FISH, LINE=line, KVCTL_ENDPOINTS=server.url)

@@ -243,7 +243,7 @@ def test_header_timeout_is_not_extended_by_arriving_bytes(port):
 def test_slow_client_stays_connected_if_the_header_timeout_is_reset_on_each_byte(
     port, monkeypatch
 ):
-    """This control for fault H02 injects the bug that the previous test detects."""
+    """This control injects the bug that the previous test detects."""
     site = port.site
     kept = type(site).start_request_timeout
 

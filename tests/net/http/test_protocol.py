@@ -392,7 +392,7 @@ def test_a_body_over_2048_bytes_is_chunked(port, read, size):
 
 
 def test_client_input_cannot_inject_response_headers(port, read):
-    """Client input can never end a response header line (fault H09)."""
+    """Client input can never end a response header line."""
     for target in (
         "/v2/keys/..%0d%0aX:y",
         "/v2/..%0d%0aSet-Cookie:%20x/..",

@@ -1,4 +1,4 @@
-"""Tests which client certificates are accepted, and what is logged (fault A06)."""
+"""Tests which client certificates are accepted, and what is logged."""
 
 from __future__ import annotations
 

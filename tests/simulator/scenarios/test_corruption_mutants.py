@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 
 def first_problem():
-    """Return the first problem in the seeds of ``make test`` that flip bits."""
+    """Return the first problem in the seeds of ``make simulation`` that flip bits."""
     for seed in range(ENOUGH_TO_COUNT):
         if "bit_flip" in plan_of(seed).faults and (problem := simulate(seed).problem):
             print(f"seed {seed}: {problem}")

@@ -17,7 +17,7 @@ from tests.simulator.simulation import plan_of, simulate
 
 
 def first_problem():
-    """Run those seeds of ``make test`` that check delays, until one fails."""
+    """Run those seeds of ``make simulation`` that check delays, until one fails."""
     for seed in range(ENOUGH_TO_COUNT):
         if plan_of(seed).delays and (problem := simulate(seed).problem):
             return problem

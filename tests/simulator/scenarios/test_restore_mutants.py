@@ -15,7 +15,7 @@ from .test_seeds import ENOUGH_TO_COUNT
 
 
 def expect(pattern, *, factories=None, faults=FORCED):
-    """Run the seeds of ``make test`` that have these faults, until one fails."""
+    """Run the seeds of ``make simulation`` that have these faults, until one fails."""
     for seed in range(ENOUGH_TO_COUNT):
         if plan_of(seed).forced in faults:
             problem = simulate(seed, factories=factories).problem

@@ -1,0 +1,89 @@
+name: long
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  debian:
+    name: ${{ matrix.target }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - target: upgrade
+          - target: compiled soak
+          - target: fuzz
+          - target: fuzz-planted
+          - target: seeds SEEDS=5000 SEED=${{ github.run_number }}0000
+          - target: lock-contention
+          - target: on-native ON_NATIVE=tests/integration
+          - target: compiled bench-crowd
+          - target: compiled bench-neighbors
+          - target: bad-network
+            packages: nftables
+          - target: s3
+            conda: seaweedfs
+    container:
+      image: debian:12
+      options: --privileged --init --shm-size=1g
+    steps:
+      - name: Install the prerequisites
+        run: |
+          apt-get update
+          apt-get install --no-install-recommends -y ${{ matrix.packages }} \
+            build-essential ca-certificates git openssl procps python3-dev python3-venv
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # make upgrade runs the previous release
+          persist-credentials: false
+      - if: matrix.conda
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-root-path: /opt/conda
+          environment-name: tools
+          create-args: -c conda-forge ${{ matrix.conda }}
+      - run: PATH="$PATH:/opt/conda/envs/tools/bin" make ${{ matrix.target }} OPTIMIZE=2
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: findings-${{ strategy.job-index }}
+          path: |
+            build/fuzz
+            bench/results
+          if-no-files-found: ignore
+
+  # These targets start containers of their own, so they run directly on the machine.
+  machine:
+    name: ${{ matrix.target }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [release fresh, kubernetes ELECTION_TIMEOUT=5000]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Install the prerequisites
+        run: |
+          sudo apt-get update
+          sudo apt-get install -y buildah containernetworking-plugins \
+            debian-archive-keyring debootstrap dnsmasq-base mmdebstrap python3-venv
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: tools
+          create-args: >-
+            -c conda-forge kubernetes-helm seaweedfs
+            kubernetes-client=1.34 kubernetes-node=1.34 kubernetes-server=1.34
+      # sudo unsets CI, so make fresh may skip what applies to only one Debian release.
+      - run: sudo env PATH="$MAMBA_ROOT_PREFIX/envs/tools/bin:$PATH" make ${{ matrix.target }}
