@@ -261,6 +261,10 @@ class RequestParser:
         if isinstance(buffer, bytearray):
             del buffer[:at]
             at = 0
+        elif at == len(buffer):
+            # An idle connection must not keep its last read, which is not charged.
+            self._data = b""
+            at = 0
         self._position = at
         self._scanned = 0
         self._line_bytes = -1

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import kvd
 from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.v3.calls import Caller
 from kvd.store.mvcc import messages as pb
@@ -42,7 +43,10 @@ def retained_bytes(action):
     finally:
         tracemalloc.stop()
     del kept
-    traces = snapshot.filter_traces([tracemalloc.Filter(True, "*/kvd/*")]).traces
+    # This file allocates the input that a socket read would.
+    sources = (f"{kvd.__path__[0]}/*", __file__)
+    filters = [tracemalloc.Filter(True, source) for source in sources]
+    traces = snapshot.filter_traces(filters).traces
     return sum(trace.size for trace in traces)
 
 
