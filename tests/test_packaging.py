@@ -60,6 +60,7 @@ def names_in(wheel):
     return {name for name in names if ".dist-info/" not in name}
 
 
+@pytest.mark.slow
 def test_wheel_built_from_sdist_has_the_same_files(source, wheel, tmp_path):
     archive = built("sdist", source, tmp_path / "sdist")
     run_command("tar", "-xzf", str(archive), cwd=tmp_path)

@@ -11,8 +11,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.fuzzer.cases import CROWD_ACTIONS, CROWD_APIS, request_step
 from tests.fuzzer.planted import BUGS
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 FOUND = Path(__file__).with_name("found")

@@ -284,6 +284,7 @@ def test_unsupported_http_method_returns_405(port, method):
     assert response.body == b"Method Not Allowed\n"
 
 
+@pytest.mark.slow
 def test_nine_megabyte_value_is_accepted(port):
     value = "x" * (9 << 20)
     assert port.request("PUT", "/v2/keys/a", f"value={value}").status == 201

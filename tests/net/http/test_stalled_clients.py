@@ -61,6 +61,7 @@ def test_declared_length_of_a_body_reserves_no_memory(port):
     assert port.admission.ledger.used_bytes == 0
 
 
+@pytest.mark.slow
 def test_stalled_request_bodies_delay_the_next_one_only_briefly(make_port, read):
     port, size = make_port(client_memory_bytes=200 * MIB), 10 * MIB
     slow = [port.connect().send(head(size) + START) for _ in range(2)]
@@ -76,6 +77,7 @@ def test_stalled_request_bodies_delay_the_next_one_only_briefly(make_port, read)
     assert read(honest.output)[0].status == 201
 
 
+@pytest.mark.slow
 def test_stalled_bodies_do_not_delay_the_body_of_another_client(make_port, read):
     port, size = make_port(client_memory_bytes=200 * MIB), 10 * MIB
     for _ in range(9):

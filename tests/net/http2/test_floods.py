@@ -310,6 +310,7 @@ def test_ending_many_streams_is_spread_over_several_reactor_iterations(end):
     assert all(item.notified == ["stop"] for item in port.watches)
 
 
+@pytest.mark.slow
 def test_unsent_data_blocks_only_its_own_stream_until_the_client_reads():
     port = GrpcPort()
     client = RawClient(port)

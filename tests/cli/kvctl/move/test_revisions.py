@@ -23,6 +23,8 @@ from kvd.client.v3 import Compacted, Put, prefix
 from tests.cli.kvctl.move.test_move import slow_down_reads
 from tests.cli.kvctl.move.two_clusters import STEP_SECONDS
 
+pytestmark = pytest.mark.slow
+
 KEYS = [f"/{directory}/{name}" for directory in "ab" for name in "uvwxyz"]
 RESTORED = 10**15  # a revision that only a restore reaches
 
