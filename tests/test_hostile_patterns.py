@@ -78,12 +78,6 @@ WORST = {
     ],
     "kvd.base.gocompat.strings._TOKEN": [fill("a"), fill("a", "(")],
     "kvd.net.http_client._REJECTION": [fill("certificat"), fill("unknown c")],
-    "kvd.net.http.chunked_body._HEX": [fill("a"), fill("a", "x")],
-    "kvd.net.http.chunked_body._SIZE_LINE": [
-        fill("a"),
-        fill("a", begin="1;"),
-        fill(" ", "x", "1"),
-    ],
     "kvd.frontend.v2.authentication._BASE64": [
         fill("YTph"),
         fill("YTph", "!"),
@@ -96,16 +90,6 @@ WORST = {
         fill("\\", begin='"'),
         fill("a\\n", begin='"'),
     ],
-    "kvd.net.http.headers._CREDENTIALS_LINE": [
-        each[: 16 << 10]  # the pattern is not used on longer blocks
-        for each in (
-            fill("a ", begin="Authorization: "),
-            fill(" ", begin="Authorization: a"),
-            fill("Authorization: a\r\n ", begin="Authorization: "),
-            fill("Authorization: "),
-        )
-    ],
-    "kvd.net.http.headers._DIGITS": [fill("1"), fill("1", "x")],
     "kvd.net.http.bridge._HEADER_NAME": [fill("a")],
     "kvd.net.http.headers.HOST": [fill("a"), fill("a", "/")],
     "kvd.net.http.request_parser._HEAD_END": [fill("\n\r"), fill("\r")],

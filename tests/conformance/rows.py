@@ -41,6 +41,7 @@ class RawStep:
     :ivar heads: True for HEAD requests, whose responses have no body.
     :ivar then: more bytes to send after the first response.
     :ivar finish: True to half-close the connection after sending.
+    :ivar any_400: True if two responses with status 400 count as equal.
     """
 
     data: bytes
@@ -48,6 +49,7 @@ class RawStep:
     heads: bool = False
     then: bytes = b""
     finish: bool = False
+    any_400: bool = False
 
 
 @attrs.frozen
@@ -109,6 +111,17 @@ class Row:
 
 def row(name: str, *steps: Step, deviation: str = "") -> Row:
     return Row(name, steps, deviation)
+
+
+def malformed_row(name: str, *steps: Step) -> Row:
+    """Return a row of malformed HTTP, whose 400 responses may differ in wording."""
+    return row(
+        name,
+        *(
+            attrs.evolve(step, any_400=True) if isinstance(step, RawStep) else step
+            for step in steps
+        ),
+    )
 
 
 def request_bytes(

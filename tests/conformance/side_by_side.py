@@ -362,7 +362,13 @@ class ServerPair:
                 time.sleep(float(ready.split()[1]))  # sleep once for both servers
                 started = time.monotonic()
                 continue
-            difference = describe_difference(*(side.step(ready) for side in self.sides))
+            results = [side.step(ready) for side in self.sides]
+            is_lenient = isinstance(step, RawStep) and step.any_400
+            if is_lenient and all(
+                result.text.startswith("HTTP/1.1 400 ") for result in results
+            ):
+                continue
+            difference = describe_difference(*results)
             now = time.monotonic()
             if is_waiting_step(ready):
                 started = now

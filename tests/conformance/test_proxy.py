@@ -197,6 +197,10 @@ FORWARDED = [
     row(
         "a body that cannot be read",
         RawStep(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"zz\r\n"),
+        deviation="kvd has one message for all malformed chunks",
+    ),
+    row(
+        "a chunk that is longer than declared",
         RawStep(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"3\r\nabcd\r\n"),
     ),
     row(

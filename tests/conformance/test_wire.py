@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conformance.rows import RawStep, names, row
+from tests.conformance.rows import RawStep, malformed_row, names, row
 
 pytestmark = pytest.mark.oracle
 
 HOST = b"Host: server\r\n"
+H2C = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings:\r\n"
+STRICT = "kvd rejects malformed headers and ambiguous body framing with status 400"
 END = b"\r\n"
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 
@@ -205,7 +207,7 @@ REJECTIONS = [
         RawStep(get(b"/version", b"Host:\r\n")),
         RawStep(get(b"/version", b"Host: \r\n")),
     ),
-    row(
+    malformed_row(
         "two hosts return 400",
         RawStep(get(b"/version", HOST + HOST)),
         RawStep(get(b"/version", HOST + b"host: other\r\n")),
@@ -220,23 +222,22 @@ REJECTIONS = [
         RawStep(get(b"/version", b"Host: a@b\r\n")),
         RawStep(get(b"/version", b"Host: a_b!$&'()*+,;=~%\r\n")),
     ),
-    row(
+    malformed_row(
         "a space in a header's name returns 400",
         RawStep(get(b"/version", HOST + b"A b: c\r\n")),
         RawStep(get(b"/version", HOST + b"Ab : c\r\n")),
     ),
-    row(
+    malformed_row(
         "other invalid characters in a header name",
         RawStep(get(b"/version", HOST + b"A(b: c\r\n")),
         RawStep(get(b"/version", HOST + b"A@b: c\r\n")),
-        RawStep(get(b"/version", HOST + b": c\r\n")),
         RawStep(get(b"/version", HOST + b"A\x80: c\r\n")),
     ),
-    row(
+    malformed_row(
         "a header without a colon returns 400",
         RawStep(get(b"/version", HOST + b"Nonsense\r\n")),
     ),
-    row(
+    malformed_row(
         "a control character in a header's value",
         RawStep(get(b"/version", HOST + b"A: b\x01c\r\n")),
         RawStep(get(b"/version", HOST + b"A: b\x7fc\r\n")),
@@ -245,11 +246,20 @@ REJECTIONS = [
         RawStep(get(b"/version", HOST + b"A: b\x00c\r\n")),
     ),
     row(
-        "a folded header",
-        RawStep(get(b"/version", HOST + b"A: b\r\n c\r\n")),
-        RawStep(get(b"/version", b" A: b\r\n" + HOST)),
+        "a header without a name",
+        RawStep(get(b"/version", HOST + b": c\r\n")),
+        deviation=STRICT,
     ),
     row(
+        "a folded header",
+        RawStep(get(b"/version", HOST + b"A: b\r\n c\r\n")),
+        deviation=STRICT,
+    ),
+    malformed_row(
+        "a first header that is a continuation",
+        RawStep(get(b"/version", b" A: b\r\n" + HOST)),
+    ),
+    malformed_row(
         "a bad length returns 400",
         *(
             RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length: " + bad + b"\r\n"))
@@ -268,8 +278,9 @@ REJECTIONS = [
     row(
         "an empty length",
         RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length:\r\n")),
+        deviation=STRICT,
     ),
-    row(
+    malformed_row(
         "two lengths that differ return 400",
         RawStep(
             method(b"PUT", b"$/a", HOST + b"Content-Length: 1\r\nContent-Length: 2\r\n")
@@ -278,7 +289,7 @@ REJECTIONS = [
         RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length: 1, 2\r\n") + b"ab"),
     ),
     row(
-        "two lengths that are the same are accepted",
+        "two lengths that are the same",
         RawStep(
             method(
                 b"PUT",
@@ -287,12 +298,17 @@ REJECTIONS = [
             )
             + b"value=1"
         ),
+        deviation=STRICT,
     ),
     row(
-        "a transfer coding other than chunked returns 501",
+        "a transfer coding other than chunked",
         RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: gzip\r\n")),
         RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: gzip, chunked\r\n")),
         RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: identity\r\n")),
+        deviation=STRICT,
+    ),
+    row(
+        "a transfer coding in capitals",
         RawStep(
             method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: CHUNKED\r\n")
             + b"0\r\n\r\n"
@@ -308,9 +324,10 @@ REJECTIONS = [
             )
             + b"0\r\n\r\n"
         ),
+        deviation=STRICT,
     ),
     row(
-        "Content-Length is ignored with chunked encoding",
+        "Content-Length with chunked encoding",
         RawStep(
             method(
                 b"PUT",
@@ -320,8 +337,7 @@ REJECTIONS = [
             + b"7\r\nvalue=1\r\n0\r\n\r\n"
         ),
         "GET $/a",
-        deviation="both accept the chunked body, but kvd then closes the connection"
-        " to prevent request smuggling (RFC 9112 6.1)",
+        deviation=STRICT,
     ),
     row(
         "a header block above 1 MiB returns 431",
@@ -425,6 +441,17 @@ BODIES = [
         "GET $/a",
     ),
     row(
+        "an offer to upgrade to h2c is ignored, and the body is read",
+        RawStep(put(b"$/a", b"value=1", HOST + FORM + H2C)),
+        RawStep(
+            method(
+                b"PUT", b"$/a", HOST + FORM + H2C + b"Transfer-Encoding: chunked\r\n"
+            )
+            + b"7\r\nvalue=2\r\n0\r\n\r\n"
+        ),
+        "GET $/a",
+    ),
+    row(
         "a chunked body may have a trailer",
         RawStep(
             method(b"PUT", b"$/a", HOST + FORM + b"Transfer-Encoding: chunked\r\n")
@@ -432,7 +459,7 @@ BODIES = [
         ),
         "GET $/a",
     ),
-    row(
+    malformed_row(
         "a bad chunk size",
         RawStep(
             method(b"PUT", b"$/a", HOST + FORM + b"Transfer-Encoding: chunked\r\n")

@@ -414,6 +414,7 @@ def test_credentials_are_not_kept_in_the_header_cache(embedded):
     embedded.users()
     client = embedded.client(auth=("root", "pw"))
     embedded.settle(client.get("/"), client.get("/"))
+    embedded.settle(embedded.client().get("/"))  # These headers may be cached.
     field = base64.b64encode(b"root:pw")
     assert embedded.site.blocks.known
     assert not any(field in block for block in embedded.site.blocks.known)

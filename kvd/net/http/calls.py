@@ -431,7 +431,7 @@ def _parse_header_block(blocks: HeaderBlockCache, request: CallRequest) -> Heade
     """
     data = b"\r\n".join([b"%b: %b" % field for field in request.fields])
     if not request.is_http10:
-        known = blocks.known.get(data) or blocks.lookup_ignoring_credentials(data)
+        known = blocks.known.get(data)
         if known is not None:
             return known
     return blocks.parse(data, request.is_http10)

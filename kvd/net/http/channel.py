@@ -467,9 +467,7 @@ class Http1Connection:
         block = request.headers
         if unread:
             self._close_after_response = self._linger = True
-        elif block.has_ambiguous_framing or not (
-            block.keep_alive_http10 if request.is_http10 else block.keep_alive
-        ):
+        elif not (block.keep_alive_http10 if request.is_http10 else block.keep_alive):
             self._close_after_response = True
         if self._port.deadlines:
             self._port.clear_timeout(self)

@@ -1,44 +1,59 @@
-"""An incremental decoder for chunked request bodies, with Go's error messages."""
+"""Decodes chunked request bodies with llhttp, within size limits."""
 
 from __future__ import annotations
 
-import re
+from typing import Final
 
-from kvd.base.gocompat import strings
+from httptools import HttpParserError, HttpRequestParser
 
-_LINE_MAX = 4096  # maximum bytes in a chunk-size line, including extensions
-_TRAILER_MAX = 64 << 10  # maximum bytes in all trailer fields together
-_HEX = re.compile(rb"[0-9a-fA-F]+")
-# A chunk-size line. The group excludes trailing whitespace and chunk extensions.
-_SIZE_LINE = re.compile(rb"([0-9a-fA-F]{1,15}+)(?:;[^\n]{0,4000}+|[ \t\r]{0,4000}+)\n")
-TOO_LARGE = "http: POST too large"
+TOO_LARGE: Final = "http: POST too large"
+# llhttp gets these headers instead of the request's own, because httptools skips the
+# body of a request that offers an upgrade, as ``curl --http2`` does.
+_HEADERS: Final = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+# llhttp does not limit chunk extensions and trailers. The encoded body may be this many
+# times as large as its content, plus this many bytes.
+_EXPANSION_MAX: Final = 16
+_OVERHEAD_BYTES_MAX: Final = 64 << 10
 
 
-class ChunkedBody:
+class _Content:
     """
-    Decodes a chunked body incrementally, as its bytes arrive.
+    Receives llhttp's callbacks. Trailers have no callback, so they are discarded.
 
-    The decoder passes through these states::
-
-        size -> data -> CRLF -> size ... size 0 -> trailers -> complete
-
-    :ivar data: the content decoded so far.
-    :ivar complete: true once the end of the body has been read.
-    :ivar problem: the error message if decoding failed, otherwise "".
+    If the parser's owner received them, a reference cycle would keep the body alive.
     """
-
-    _SIZE = -1
-    _TRAILERS = -2
 
     def __init__(self) -> None:
         self.data = bytearray()
         self.complete = False
+
+    def on_body(self, data: bytes) -> None:
+        self.data += data
+
+    def on_message_complete(self) -> None:
+        self.complete = True
+
+
+class ChunkedBody:
+    """
+    Decodes a chunked body (RFC 9112 7.1) incrementally, as its bytes arrive.
+
+    :ivar data: the content decoded so far.
+    :ivar problem: the error message if decoding failed, otherwise "".
+    """
+
+    def __init__(self) -> None:
+        self._content = _Content()
+        self.data = self._content.data
         self.problem = ""
-        # Bytes remaining in this chunk, including its CRLF. A negative value is one of
-        # the states _SIZE and _TRAILERS.
-        self._left = self._SIZE
-        self._pending = bytearray()
-        self._trailer_bytes = 0
+        self._encoded_bytes = 0
+        self._parser = HttpRequestParser(self._content)
+        self._parser.feed_data(_HEADERS)
+
+    @property
+    def complete(self) -> bool:
+        """Whether the end of the body has been read."""
+        return self._content.complete
 
     def feed(self, data: bytes, *, limit: int) -> bytes:
         """
@@ -47,85 +62,32 @@ class ChunkedBody:
         :param limit: the maximum content size in bytes. Exceeding it sets ``problem``
             to :data:`TOO_LARGE`.
         """
-        pending = self._pending
-        pending += data
-        while pending and not self.complete and not self.problem:
-            if self._left == self._SIZE:
-                self._read_complete_chunks()
-            progressed = self._read_data() if self._left >= 0 else self._read_line()
-            if len(self.data) > limit:
-                self.problem = TOO_LARGE
-            if not progressed:
-                break
-        if not self.complete:
-            return b""
-        rest = bytes(pending)
-        pending.clear()
-        return rest
-
-    def _read_complete_chunks(self) -> None:
-        """
-        Decode all fully received chunks in one tight loop, so that a body of one-byte
-        chunks is cheap.
-        """
-        pending, data = self._pending, self.data
         at = 0
-        while line := _SIZE_LINE.match(pending, at):
-            begin = line.end()
-            end = begin + int(line[1], 16)
-            if begin == end or pending[end : end + 2] != b"\r\n":
+        while at < len(data) and not self._content.complete:
+            end = _next_possible_end(data, at)
+            try:
+                self._parser.feed_data(data[at:end])
+            except HttpParserError:
+                self.problem = "malformed chunked encoding"
                 break
-            data += pending[begin:end]
-            at = end + 2
-        del pending[:at]
+            at = end
+        self._encoded_bytes += at
+        size = len(self.data)
+        if size > limit:
+            self.problem = TOO_LARGE
+        elif self._encoded_bytes > size * _EXPANSION_MAX + _OVERHEAD_BYTES_MAX:
+            self.problem = "chunk extensions or trailers are too large"
+        return b"" if self.problem else data[at:]
 
-    def _read_data(self) -> bool:
-        pending = self._pending
-        content = min(self._left - 2, len(pending))
-        if content > 0:
-            self.data += pending[:content]
-            del pending[:content]
-            self._left -= content
-            return True
-        if len(pending) < 2 and b"\r\n".startswith(pending):
-            return False
-        if pending[:2] != b"\r\n":
-            self.problem = "malformed chunked encoding"
-            return False
-        del pending[:2]
-        self._left = self._SIZE
-        return True
 
-    def _read_line(self) -> bool:
-        pending = self._pending
-        end = pending.find(b"\n")
-        limit = _LINE_MAX if self._left == self._SIZE else _TRAILER_MAX
-        if (end if end >= 0 else len(pending)) > limit - self._trailer_bytes:
-            self.problem = "header line too long"
-            return False
-        if end < 0:
-            return False
-        line = bytes(pending[:end]).removesuffix(b"\r")
-        del pending[: end + 1]
-        if self._left == self._SIZE:
-            self._start_chunk(line)
-        elif line:
-            self._trailer_bytes += end + 1
-            if b":" not in line:
-                self.problem = (
-                    f"malformed MIME header: missing colon: {strings.quote(line)}"
-                )
-        else:
-            self.complete = True
-        return True
+def _next_possible_end(data: bytes, at: int) -> int:
+    """
+    Return the offset after the next blank line, where a chunked body could end.
 
-    def _start_chunk(self, line: bytes) -> None:
-        # Go trims trailing whitespace first, and then removes the chunk extensions.
-        size = line.rstrip(b" \t\n\r").partition(b";")[0]
-        if size and not _HEX.fullmatch(size):
-            self.problem = "invalid byte in chunk length"
-        elif len(size) > 16:
-            self.problem = "http chunk length too large"
-        else:
-            number = int(size or b"0", 16)
-            self._left = number + 2 if number else self._TRAILERS
+    httptools neither stops at the end of a message nor reports its offset, so it must
+    not be given any bytes of the next request.
+    """
+    if at < 2:
+        return at + 1  # The blank line may have started in the previous read.
+    found = data.find(b"\n\r\n", at - 2)
+    return len(data) if found < 0 else found + 3

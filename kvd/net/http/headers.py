@@ -1,5 +1,5 @@
 """
-Parses and validates request headers by the rules of Go's ``net/http``.
+Parses and validates request headers with llhttp.
 
 A client usually sends identical headers with every request. Each header block is
 therefore validated once and cached by its bytes (see ``docs/design/http.rst``).
@@ -8,7 +8,10 @@ therefore validated once and cached by its bytes (see ``docs/design/http.rst``).
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final
+
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from kvd.base.gocompat import strings
 from kvd.base.value_class import ValueClass
@@ -26,20 +29,18 @@ client. Scripts may not set ``Connection`` (Fetch standard, "forbidden request-h
 and proxies must remove it (RFC 9110 7.6.1), although HAProxy does not.
 """
 
-_NOT_IN_VALUE = bytes((*range(0x09), *range(0x0A, 0x20), 0x7F))
-_DIGITS = re.compile(rb"[0-9]+")
+# llhttp gets this request line instead of the real one, because it rejects unescaped
+# UTF-8 in the target, which curl sends and etcd accepts.
+_REQUEST_LINE: Final = b"POST / HTTP/1.1\r\n"
 _CONTENT_LENGTH_MAX = 2**63 - 1
-_CREDENTIALS = b"authorization"
-_CREDENTIALS_LINE = re.compile(
-    rb"(?:\A|(?<=\r\n))Authorization: ([!-~][ -~]*+)(?<! )(?:\r\n(?![ \t])|\Z)"
-)
+_FORM: Final = b"application/x-www-form-urlencoded"
+# Repeated fields with these names are joined into a list (RFC 9110 5.3), which is never
+# a valid Host. For any other name, the first field counts.
+_JOINED_NAMES: Final = (b"connection", b"expect", b"host", b"transfer-encoding")
 # Maximum number of comma-separated tokens in all header fields with the same name.
 _TOKENS_MAX = 1000
 _CACHE_ENTRIES_MAX = 1024
-_CACHED_BLOCK_BYTES_MAX = 2048
-# Maximum size of a header block that may be cached after its ``Authorization`` line has
-# been removed.
-_CREDENTIALS_BYTES_MAX = 16384
+CACHED_BLOCK_BYTES_MAX: Final = 2048
 
 
 class BadRequestError(Exception):
@@ -73,8 +74,6 @@ class HeaderBlock(ValueClass):
     :ivar length: the declared body length, or 0 if there is none.
     :ivar keep_alive: whether an HTTP/1.1 connection stays open after the response.
     :ivar keep_alive_http10: whether an HTTP/1.0 client requested keep-alive.
-    :ivar has_ambiguous_framing: true if both ``Content-Length`` and
-        ``Transfer-Encoding`` are present. The connection is closed after the response.
     :ivar awaits_continue: true if the client is waiting for ``100 Continue``.
     :ivar expects_other: true if ``Expect`` has a value other than ``100-continue``.
     :ivar form: whether the body is a URL-encoded form.
@@ -87,7 +86,6 @@ class HeaderBlock(ValueClass):
         "chunked",
         "keep_alive",
         "keep_alive_http10",
-        "has_ambiguous_framing",
         "awaits_continue",
         "expects_other",
         "host",
@@ -104,7 +102,6 @@ class HeaderBlock(ValueClass):
         chunked: bool,
         keep_alive: bool,
         keep_alive_http10: bool,
-        has_ambiguous_framing: bool,
         awaits_continue: bool,
         expects_other: bool,
         host: bytes | None,
@@ -118,7 +115,6 @@ class HeaderBlock(ValueClass):
         self.chunked: Final = chunked
         self.keep_alive: Final = keep_alive
         self.keep_alive_http10: Final = keep_alive_http10
-        self.has_ambiguous_framing: Final = has_ambiguous_framing
         self.awaits_continue: Final = awaits_continue
         self.expects_other: Final = expects_other
         self.host: Final = host
@@ -146,15 +142,16 @@ class HeaderBlock(ValueClass):
         A browser or proxy that presents a certificate on behalf of someone else does
         not send this option.
         """
-        values = [value for name, value in self.fields if name == b"connection"]
-        return CLIENT_CERTIFICATE_OPTION.encode("ascii") in _parse_tokens(values)
+        options = _parse_tokens(_join_values(self.fields, b"connection"))
+        return CLIENT_CERTIFICATE_OPTION.encode("ascii") in options
 
 
 class HeaderBlockCache:
     """
     Parses request header blocks, and caches the results by their bytes.
 
-    :ivar known: the cache. It holds only HTTP/1.1 blocks whose lines all end in CRLF.
+    :ivar known: the cache of HTTP/1.1 blocks. All connections share it, so it holds no
+        block with an ``Authorization`` field.
     """
 
     def __init__(self, *, count_max: int) -> None:
@@ -165,158 +162,110 @@ class HeaderBlockCache:
         """
         Parse and validate a header block, and cache it if possible.
 
-        :param block: all header lines, without the final line ending.
+        :param block: all header lines, separated by CRLF.
         :param is_http10: true for HTTP/1.0, which has no transfer codings and needs no
             ``Host``.
         :raises BadRequestError: the block is malformed or has too many fields.
         """
-        parsed = _parse_fields(
-            _split_fields(block, self._count_max), is_http10=is_http10
-        )
         line_feeds = block.count(b"\n")
-        usual = not is_http10 and line_feeds == block.count(b"\r\n")
-        if usual and len(block) <= _CACHED_BLOCK_BYTES_MAX:
-            self._add_to_cache(block, parsed)
+        if line_feeds >= self._count_max:
+            raise BadRequestError(HEADERS_TOO_LARGE)
+        fields = _parse_fields(block, line_feeds + 1) if block else []
+        parsed = _interpret_fields(fields, is_http10)
+        is_shareable = not is_http10 and not parsed.authorization
+        if is_shareable and len(block) <= CACHED_BLOCK_BYTES_MAX:
+            if len(self.known) >= _CACHE_ENTRIES_MAX:
+                self.known.clear()
+            self.known[block] = parsed
         return parsed
 
-    def _add_to_cache(self, block: bytes, parsed: HeaderBlock) -> None:
-        if len(self.known) >= _CACHE_ENTRIES_MAX:
-            self.known.clear()
-        if parsed.authorization:
-            block, credentials = _without_credentials(block)
-            if not credentials:
-                return
-            fields = tuple(field for field in parsed.fields if field[0] != _CREDENTIALS)
-            if len(fields) != len(parsed.fields) - 1:
-                return
-            parsed = parsed._replace(authorization=b"", fields=fields)
-        self.known[block] = parsed
 
-    def lookup_ignoring_credentials(self, block: bytes) -> HeaderBlock | None:
-        """
-        Find a header block in the cache, ignoring its ``Authorization`` line.
+class _FieldCollector:
+    """Receives llhttp's callbacks for one header block."""
 
-        Credentials are never stored in the cache, which all connections share.
-        """
-        if len(block) > _CACHED_BLOCK_BYTES_MAX:
-            return None
-        rest, credentials = _without_credentials(block)
-        known = self.known.get(rest) if credentials else None
-        if known is None or len(known.fields) >= self._count_max - 1:
-            return None
-        return known._replace(
-            authorization=credentials,
-            fields=(*known.fields, (_CREDENTIALS, credentials)),
-        )
+    def __init__(self) -> None:
+        self.fields: list[tuple[bytes, bytes]] = []
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.fields.append((name.lower(), value.rstrip()))
 
 
-def _without_credentials(block: bytes) -> tuple[bytes, bytes]:
-    """Split a header block into its other lines and its ``Authorization`` value."""
-    if len(block) > _CREDENTIALS_BYTES_MAX or b"Authorization: " not in block:
-        return block, b""
-    line = _CREDENTIALS_LINE.search(block)
-    if line is None:
-        return block, b""
-    return (block[: line.start()] + block[line.end() :]).removesuffix(b"\r\n"), line[1]
-
-
-def _split_fields(block: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
-    if not block:
-        return []
-    if block.count(b"\n") >= count_max:
-        raise BadRequestError(HEADERS_TOO_LARGE)
-    unfolded: list[list[bytes]] = []
-    for line in block.split(b"\n"):
-        whole = line.removesuffix(b"\r")
-        if whole[:1] not in {b" ", b"\t"}:
-            unfolded.append([whole])
-        elif unfolded:
-            unfolded[-1].append(whole)
-        else:
-            raise BadRequestError(BAD_REQUEST)
-    fields = []
-    for lines in unfolded:
-        # Replace obsolete line folding with a space (RFC 9112 5.2).
-        line = b" ".join(filter(None, (part.strip(b" \t") for part in lines)))
-        name, colon, value = line.partition(b":")
-        if not colon:
-            raise BadRequestError(BAD_REQUEST)
-        fields.append((name.lower(), value.strip(b" \t")))
-    return fields
-
-
-def _parse_fields(fields: list[tuple[bytes, bytes]], *, is_http10: bool) -> HeaderBlock:
-    values: dict[bytes, list[bytes]] = {}
-    for name, value in fields:
-        values.setdefault(name, []).append(value)
-    hosts = values.get(b"host", [])
-    if len(hosts) > 1:
+def _parse_fields(block: bytes, line_count: int) -> list[tuple[bytes, bytes]]:
+    """Split a block into fields, rejecting bad syntax and ambiguous body framing."""
+    collector = _FieldCollector()
+    try:
+        HttpRequestParser(collector).feed_data(_REQUEST_LINE + block + b"\r\n\r\n")
+    except HttpParserUpgrade:
+        pass  # The headers are valid. The route accepts or ignores the upgrade.
+    except HttpParserError as error:
+        raise BadRequestError(BAD_REQUEST, f"{BAD_REQUEST}: {error}") from None
+    if len(collector.fields) != line_count:
+        # llhttp found the end of the headers in a different place than the caller.
         raise BadRequestError(BAD_REQUEST)
-    codings = [] if is_http10 else values.get(b"transfer-encoding", [])
-    if codings and (len(codings) > 1 or codings[0].lower() != b"chunked"):
-        raise BadRequestError("501 Not Implemented", "Unsupported transfer encoding")
-    lengths = values.get(b"content-length", [])
-    length = 0 if codings else _parse_content_length(lengths)
-    if not hosts and not is_http10:
+    return collector.fields
+
+
+def _interpret_fields(
+    fields: list[tuple[bytes, bytes]], is_http10: bool
+) -> HeaderBlock:
+    values = dict(reversed(fields))
+    if len(values) < len(fields):
+        for name in values.keys() & _JOINED_NAMES:
+            values[name] = _join_values(fields, name)
+    host = values.get(b"host")
+    if host is None and not is_http10:
         raise BadRequestError(f"{BAD_REQUEST}: missing required Host header")
-    if hosts and not HOST.fullmatch(hosts[0]):
+    if host and not HOST.fullmatch(host):
         raise BadRequestError(f"{BAD_REQUEST}: malformed Host header")
-    for name, value in fields:
-        if name and not strings.is_http_token(name):
-            raise BadRequestError(f"{BAD_REQUEST}: invalid header name")
-        if len(value.translate(None, _NOT_IN_VALUE)) < len(value):
-            raise BadRequestError(f"{BAD_REQUEST}: invalid header value")
-    tokens = _parse_tokens(values.get(b"connection", []))
-    expects = values.get(b"expect", [])
-    continues = b"100-continue" in _parse_tokens(expects)
-    form, form_problem = _parse_content_type(values.get(b"content-type", [b""])[0])
+    coding = values.get(b"transfer-encoding")
+    if coding is not None and (is_http10 or coding.lower() != b"chunked"):
+        raise BadRequestError(f"{BAD_REQUEST}: unsupported Transfer-Encoding")
+    # llhttp allows any number of leading zeros, but int() does not.
+    length = int(values.get(b"content-length", b"").lstrip(b"0") or 0)
+    if length > _CONTENT_LENGTH_MAX:
+        raise BadRequestError(BAD_REQUEST)
+    options = _parse_tokens(values.get(b"connection", b""))
+    keep_alive = b"close" not in options
+    keep_alive_http10 = keep_alive and b"keep-alive" in options
+    expectations = _parse_tokens(values.get(b"expect", b""))
+    awaits_continue = b"100-continue" in expectations
+    expects_other = bool(expectations) and not awaits_continue
+    form, form_problem = _parse_content_type(values.get(b"content-type", b""))
     return HeaderBlock(
-        length=length,
-        chunked=bool(codings),
-        keep_alive=b"close" not in tokens,
-        keep_alive_http10=b"keep-alive" in tokens and b"close" not in tokens,
-        has_ambiguous_framing=bool(lengths and values.get(b"transfer-encoding")),
-        awaits_continue=continues,
-        expects_other=bool(expects and expects[0]) and not continues,
-        host=hosts[0] if hosts else None,
-        origin=values.get(b"origin", [b""])[0],
-        form=form,
-        form_problem=form_problem,
-        fields=tuple(fields),
-        authorization=values.get(_CREDENTIALS, [b""])[0],
+        length,
+        coding is not None,
+        keep_alive,
+        keep_alive_http10,
+        awaits_continue,
+        expects_other,
+        host,
+        values.get(b"origin", b""),
+        form,
+        form_problem,
+        tuple(fields),
+        values.get(b"authorization", b""),
     )
 
 
-def _parse_content_length(lengths: list[bytes]) -> int:
-    if len(set(lengths)) > 1:
-        raise BadRequestError(BAD_REQUEST)
-    digits = lengths[0] if lengths else b""
-    if not digits:
-        return 0
-    significant = digits.lstrip(b"0") or b"0"
-    if (
-        not _DIGITS.fullmatch(digits)
-        or len(significant) > 19
-        or int(significant) > _CONTENT_LENGTH_MAX
-    ):
-        raise BadRequestError(BAD_REQUEST)
-    return int(significant)
+def _join_values(fields: Sequence[tuple[bytes, bytes]], name: bytes) -> bytes:
+    return b", ".join([value for field_name, value in fields if field_name == name])
 
 
-def _parse_tokens(values: list[bytes]) -> set[bytes]:
-    if sum(value.count(b",") for value in values) >= _TOKENS_MAX:
+def _parse_tokens(value: bytes) -> list[bytes]:
+    if not value:
+        return []
+    tokens = value.lower().split(b",", _TOKENS_MAX)
+    if len(tokens) > _TOKENS_MAX:
         raise BadRequestError(HEADERS_TOO_LARGE)
-    return {
-        token.strip(b" \t").lower() for value in values for token in value.split(b",")
-    }
+    return [token.strip() for token in tokens]
 
 
 def _parse_content_type(content_type: bytes) -> tuple[bool, str]:
     """Return whether a ``Content-Type`` denotes a form, and its parse error if any."""
-    if not content_type:
-        return False, ""
+    if content_type in (b"", b"application/json", _FORM):
+        return content_type == _FORM, ""
     try:
         kind, problem = strings.parse_media_type(content_type)
     except strings.MediaTypeError as error:
         return False, str(error)
-    return kind == b"application/x-www-form-urlencoded", problem
+    return kind == _FORM, problem

@@ -1,11 +1,12 @@
 """
-An incremental parser for HTTP/1.0 and HTTP/1.1 requests that follows Go's rules.
+Splits a connection's input into HTTP/1.0 and HTTP/1.1 requests, within size limits.
 
 The parser passes through these states::
 
     between requests -> headers incomplete -> body incomplete -> between requests
 
 Each call parses at most one request, and leaves the following bytes in the buffer.
+llhttp parses the header fields (``headers``) and chunked bodies (``chunked_body``).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from kvd.net.http.common_responses import EXPECTATION_FAILED
 from kvd.net.http.exchange import Handler, Request
 from kvd.net.http.headers import (
     BAD_REQUEST,
+    CACHED_BLOCK_BYTES_MAX,
     HEADERS_TOO_LARGE,
     BadRequestError,
     HeaderBlock,
@@ -93,6 +95,7 @@ class RequestParser:
         self._scanned = 0
         self._line_bytes = -1  # length of the current request line, once known
         self._first = True  # true until the connection's first request has been parsed
+        # The latest header block with credentials, which the shared cache omits.
         self._credentials_block = b""
         self._credentials_fields: HeaderBlock | None = None
         self._body: _PartialBody | None = None
@@ -185,16 +188,15 @@ class RequestParser:
             return self._parse_next_slow_path()
         line, _, block = head.partition(b"\r\n")
         common_line = parse_typical_request_line(line)
-        blocks = self._blocks
-        fields = blocks.known.get(block)
-        if fields is None:
-            fields = self._cached_headers_with_credentials(block)
+        fields = self._blocks.known.get(block)
+        if fields is None and block == self._credentials_block:
+            fields = self._credentials_fields
         if (
             common_line is None
             or fields is None
             or len(line) > settings.request_line_bytes_max
         ):
-            if b"\n" in line or b"\n\n" in block or b"\n\r\n" in block:
+            if head.count(b"\n") != head.count(b"\r\n"):
                 return self._parse_next_slow_path()
             self._discard_input_up_to(end + 4)
             return self._parse_request_line_and_headers(line, block, common_line)
@@ -202,21 +204,6 @@ class RequestParser:
         self._first = False
         self.head_bytes = len(head)
         return self._route(common_line, fields)
-
-    def _cached_headers_with_credentials(self, block: bytes) -> HeaderBlock | None:
-        """
-        Find a header block in the shared cache, ignoring its ``Authorization`` line.
-
-        The client will send the same credentials again, so the result is also cached,
-        but only for this connection.
-        """
-        if block == self._credentials_block:
-            return self._credentials_fields
-        known = self._blocks.lookup_ignoring_credentials(block)
-        if known is not None:
-            self._credentials_block = block
-            self._credentials_fields = known
-        return known
 
     def _parse_next_slow_path(self) -> ParsedRequest | None:
         """Parse headers that use bare line feeds, are incomplete, or are too large."""
@@ -244,11 +231,11 @@ class RequestParser:
             self._scanned = max(0, size - 2)
             return None
         line = self._first_line(line_bytes)
-        block = bytes(buffer[at + line_bytes + 1 : found.start() + 1])
+        block = bytes(buffer[at + line_bytes + 1 : found.start()]).removesuffix(b"\r")
         self._discard_input_up_to(found.end())
-        return self._parse_request_line_and_headers(
-            line, block.removesuffix(b"\n").removesuffix(b"\r")
-        )
+        # RFC 9112 2.2 lets a server accept a bare LF in the headers. llhttp does not.
+        block = block.replace(b"\r\n", b"\n").replace(b"\n", b"\r\n")
+        return self._parse_request_line_and_headers(line, block)
 
     def _first_line(self, size: int) -> bytes:
         """Return the request line, given the number of bytes before its line feed."""
@@ -282,6 +269,9 @@ class RequestParser:
         parsed = common_line or parse_request_line(line, first=self._first)
         self._first = False
         headers = self._blocks.parse(block, parsed.is_http10)
+        is_private = bool(headers.authorization) and not parsed.is_http10
+        if is_private and len(block) <= CACHED_BLOCK_BYTES_MAX:
+            self._credentials_block, self._credentials_fields = block, headers
         self.head_bytes = len(line) + len(block) + _FIELD_BYTES * len(headers.fields)
         return self._route(parsed, headers)
 

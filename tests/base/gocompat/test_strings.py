@@ -12,8 +12,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.base.gocompat import strings
-from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
-from kvd.net.http.headers import BadRequestError, HeaderBlockCache
 from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 MS = 10**6
@@ -127,57 +125,6 @@ def test_unescape_matches_go_reference_implementation(text):
     except strings.BadEscapeError as error:
         meant = str(error)
     assert meant == reference_unescape(data)
-
-
-def test_chunked_body_rejects_an_overlong_chunk_size_line_or_trailer_section():
-    body = ChunkedBody()
-    assert body.feed(b"1;" + b"x" * 5_000, limit=9) == b""
-    assert body.problem == "header line too long"
-    body = ChunkedBody()
-    assert body.feed(b"0\r\n" + b"a: b\r\n" * 20_000, limit=9) == b""
-    assert body.problem == "header line too long"
-    body = ChunkedBody()
-    assert body.feed(b"0\r\na: b\r\n\r\nnext", limit=9) == b"next"
-    assert body.complete
-
-
-def test_http_header_cache_is_bounded_and_skips_large_or_irregular_header_blocks():
-    blocks = HeaderBlockCache(count_max=500)
-    first = blocks.parse(b"Host: a", False)
-    assert blocks.known == {b"Host: a": first}
-    blocks.parse(b"Host: b", True)
-    blocks.parse(b"Host: c\nA: b", False)
-    assert len(blocks.known) == 1
-    for number in range(3_000):
-        blocks.parse(b"Host: a\r\nX: %d" % number, False)
-    assert len(blocks.known) <= 1_024
-    size = len(blocks.known)
-    blocks.parse(b"Host: a\r\nX: " + b"x" * 3_000, False)
-    assert len(blocks.known) == size
-
-
-def test_rejected_header_block_is_not_cached():
-    blocks = HeaderBlockCache(count_max=500)
-    for _ in range(2):
-        with pytest.raises(BadRequestError):
-            blocks.parse(b"Host: a\r\nHost: a", False)
-    assert not blocks.known
-
-
-@pytest.mark.parametrize("digits", ["9223372036854775808", "9" * 20])
-def test_content_length_beyond_63_bits_is_rejected(digits):
-    with pytest.raises(BadRequestError):
-        HeaderBlockCache(count_max=9).parse(
-            f"Host: a\r\nContent-Length: {digits}".encode(), False
-        )
-
-
-def test_chunked_body_size_limit_applies_to_the_total_of_all_chunks():
-    body = ChunkedBody()
-    for _ in range(4):
-        assert body.feed(b"1\r\na\r\n2\r\nbc\r\n", limit=9) == b""
-    assert body.problem == TOO_LARGE
-    assert len(body.data) == 12
 
 
 # Each value fills the largest allowed header. The first once hung a member with only

@@ -434,5 +434,5 @@ def test_member_json_is_limited_in_depth_and_size(send_json, port, read):
     assert send_json(body=full + " ") == (413, "request body too large")
     start = "POST /v2/members HTTP/1.1\r\nHost: k\r\nContent-Type: application/json\r\n"
     output, end = port.fetch(start + "Transfer-Encoding: chunked\r\n\r\nzz\r\n")
-    assert json.loads(read(output)[0].body)["message"] == "invalid byte in chunk length"
+    assert json.loads(read(output)[0].body)["message"] == "malformed chunked encoding"
     assert end == "half"

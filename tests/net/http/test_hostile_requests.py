@@ -151,7 +151,8 @@ def test_headers_sent_byte_by_byte_are_not_rescanned(make_port):
 
 CHUNKS = {
     "of a byte": b"1\r\na\r\n",
-    "with an extension": b"1;\r\na\r\n",
+    "with an extension": b"1;a\r\na\r\n",
+    "of blank lines": b"400\r\n" + b"\r\n" * 513,
     "with a long extension": b"1;" + b"a" * 2000 + b"\r\na\r\n",
 }
 

@@ -171,14 +171,6 @@ ROWS: dict[str, tuple[str, str, str]] = {
     "a control character in the path": (get("/v2/keys/\x01"), BAD, "half"),
     "a control character in the query": (get("/v2/keys?a=\x7f"), BAD, "half"),
     "a target without a slash": (get("version"), BAD, "half"),
-    "two hosts": (GET + HOST + "\r\n", BAD, "half"),
-    "a length that is no number": (GET + "Content-Length: x\r\n\r\n", BAD, "half"),
-    "a header without a colon": (GET + "Foo\r\n\r\n", BAD, "half"),
-    "a first header that is a continuation": (
-        f"GET /version HTTP/1.1\r\n {HOST}\r\n",
-        BAD,
-        "half",
-    ),
     "no host": (
         "GET /version HTTP/1.1\r\n\r\n",
         rejection("400 Bad Request: missing required Host header"),
@@ -188,32 +180,6 @@ ROWS: dict[str, tuple[str, str, str]] = {
     "a malformed host": (
         "GET /version HTTP/1.1\r\nHost: a b\r\n\r\n",
         rejection("400 Bad Request: malformed Host header"),
-        "half",
-    ),
-    "a space in a header's name": (
-        GET + "A b: c\r\n\r\n",
-        rejection("400 Bad Request: invalid header name"),
-        "half",
-    ),
-    "a header's name in no ASCII": (
-        GET + "\xe4: c\r\n\r\n",
-        rejection("400 Bad Request: invalid header name"),
-        "half",
-    ),
-    "a header without a name": (GET + ": c\r\n\r\n", VERSION_OK, "open"),
-    "a control character in a header": (
-        GET + "A: b\x00c\r\n\r\n",
-        rejection("400 Bad Request: invalid header value"),
-        "half",
-    ),
-    "a lone CR in a header": (
-        GET + "A: b\rc\r\n\r\n",
-        rejection("400 Bad Request: invalid header value"),
-        "half",
-    ),
-    "a coding that we do not know": (
-        GET + "Transfer-Encoding: gzip\r\n\r\n",
-        rejection("501 Not Implemented", "Unsupported transfer encoding"),
         "half",
     ),
     "an expectation that we do not know": (
@@ -262,7 +228,6 @@ ROWS: dict[str, tuple[str, str, str]] = {
         VERSION_OK.replace("HTTP/1.1", "HTTP/1.0"),
         "closed",
     ),
-    "a folded header": (GET + "A: b\r\n\tc\r\n\r\n", VERSION_OK, "open"),
     "odd characters in the target": (get('/{}|"<>^`\\\xe4'), NOT_FOUND, "open"),
     "a pipeline": ((GET + "\r\n") * 3, VERSION_OK * 3, "open"),
     "a body that nobody reads": (
@@ -296,6 +261,36 @@ def test_response_matches_etcd_byte_for_byte(port, name, split):
         client.send(chunk)
     assert client.output.decode("latin-1") == output
     assert client.end == end
+
+
+MALFORMED_HEADERS = {
+    "two hosts": HOST + HOST,
+    "two empty hosts": "Host:\r\nHost:\r\n",
+    "a length that is no number": HOST + "Content-Length: x\r\n",
+    "an empty length": HOST + "Content-Length:\r\n",
+    "no colon": HOST + "Foo\r\n",
+    "a first header that is a continuation": " " + HOST,
+    "a folded header": HOST + "A: b\r\n\tc\r\n",
+    "a space in a name": HOST + "A b: c\r\n",
+    "a non-ASCII name": HOST + "\xe4: c\r\n",
+    "no name": HOST + ": c\r\n",
+    "a control character": HOST + "A: b\x00c\r\n",
+    "a lone CR": HOST + "A: b\rc\r\n",
+    "a CR before the line ending": HOST + "A: b\r\r\n",
+    "an unknown coding": HOST + "Transfer-Encoding: gzip\r\n",
+}
+
+
+@pytest.mark.parametrize("split", [False, True], ids=["whole", "byte by byte"])
+@pytest.mark.parametrize("name", MALFORMED_HEADERS)
+def test_malformed_header_gets_400_with_a_reason(port, read, name, split):
+    data = f"GET /version HTTP/1.1\r\n{MALFORMED_HEADERS[name]}\r\n".encode("latin-1")
+    client = port.connect()
+    for chunk in [data[i : i + 1] for i in range(len(data))] if split else [data]:
+        client.send(chunk)
+    (response,) = read(client.output)
+    assert (response.status, client.end) == (400, "half")
+    assert response.body.startswith(b"400 Bad Request: ")
 
 
 class TestOrigins:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-import httptools
+import h11
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -94,23 +94,18 @@ def test_pipelined_responses_do_not_depend_on_how_the_input_is_split_into_reads(
 
 @SETTINGS
 @given(PIPELINES)
-def test_parser_finds_the_same_requests_as_llhttp(make_port, data):
+def test_parser_finds_the_same_requests_as_h11(make_port, data):
     """An independent parser must agree on the requests that kvd accepts."""
 
-    class Seen:
-        def __init__(self) -> None:
-            self.urls: list[bytes] = []
-            self.bodies: list[bytes] = []
-
-        def on_url(self, url: bytes) -> None:
-            self.urls.append(url)
-            self.bodies.append(b"")
-
-        def on_body(self, body: bytes) -> None:
-            self.bodies[-1] += body
-
-    theirs = Seen()
-    httptools.HttpRequestParser(theirs).feed_data(data)
+    urls, bodies, rest = [], [], data
+    while rest:
+        reference = h11.Connection(h11.SERVER)
+        reference.receive_data(rest)
+        urls.append(reference.next_event().target)
+        bodies.append(b"")
+        while isinstance(event := reference.next_event(), h11.Data):
+            bodies[-1] += event.data
+        rest, _ = reference.trailing_data
     port = make_port()
     seen: list[tuple[bytes, bytes]] = []
     route = port.site.route
@@ -129,11 +124,9 @@ def test_parser_finds_the_same_requests_as_llhttp(make_port, data):
     port.connect().send(data)
     for _ in range(10):
         port.settle()
-    assert [len(body) for _, body in seen] == [len(b) for b in theirs.bodies]
-    assert len(seen) == len(theirs.urls)
-    for (target, received), url, body in zip(
-        seen, theirs.urls, theirs.bodies, strict=True
-    ):
+    assert [len(body) for _, body in seen] == [len(b) for b in bodies]
+    assert len(seen) == len(urls)
+    for (target, received), url, body in zip(seen, urls, bodies, strict=True):
         assert received == body
         if b"%" not in url:
             assert target.encode() == url

@@ -12,45 +12,49 @@ OLD = HEAD.replace(b"1.1", b"1.0")
 CHUNKED = b"Transfer-Encoding: chunked\r\n"
 BODY = b"7\r\nvalue=a\r\n0\r\n\r\n"
 NEXT = b"GET /v2/keys/smuggled HTTP/1.1\r\nHost: kvd\r\n\r\n"
+# llhttp skips the body, and some of its checks, if a request offers an upgrade.
+H2C = b"Connection: Upgrade\r\nUpgrade: h2c\r\n"
 # The possible outcomes.
 REJECTED = "rejected: no request is seen, the connection ends"
-CODED = "refused: 501, the connection ends"
 FORM = "answered 400, the connection ends"
-LAST = "answered, then the connection ends"
 OPEN = "answered, the next request is the next"
 
-# 35 cases of (name, bytes before the next request, expected outcome).
+# Cases of (name, bytes before the next request, expected outcome).
 CASES = [
-    ("length beside chunked", CHUNKED + b"Content-Length: 3\r\n\r\n" + BODY, LAST),
+    ("length beside chunked", CHUNKED + b"Content-Length: 3\r\n\r\n" + BODY, REJECTED),
     (
         "chunked beside length",
         b"Content-Length: 3\r\n" + CHUNKED + b"\r\n" + BODY,
-        LAST,
+        REJECTED,
     ),
     (
         "length 0 beside chunked",
         b"Content-Length: 0\r\n" + CHUNKED + b"\r\n" + BODY,
-        LAST,
+        REJECTED,
     ),
-    ("two codings", CHUNKED * 2 + b"\r\n" + BODY, CODED),
-    ("a list of codings", b"Transfer-Encoding: chunked, chunked\r\n\r\n" + BODY, CODED),
-    ("identity", b"Transfer-Encoding: identity\r\n\r\n" + BODY, CODED),
-    ("gzip, chunked", b"Transfer-Encoding: gzip, chunked\r\n\r\n" + BODY, CODED),
+    ("two codings", CHUNKED * 2 + b"\r\n" + BODY, REJECTED),
+    (
+        "a list of codings",
+        b"Transfer-Encoding: chunked, chunked\r\n\r\n" + BODY,
+        REJECTED,
+    ),
+    ("identity", b"Transfer-Encoding: identity\r\n\r\n" + BODY, REJECTED),
+    ("gzip, chunked", b"Transfer-Encoding: gzip, chunked\r\n\r\n" + BODY, REJECTED),
     (
         "chunked, identity",
         b"Transfer-Encoding: chunked, identity\r\n\r\n" + BODY,
-        CODED,
+        REJECTED,
     ),
-    ("an empty coding", b"Transfer-Encoding:\r\n\r\n" + BODY, CODED),
-    ("a vertical tab", b"Transfer-Encoding: \x0bchunked\r\n\r\n" + BODY, CODED),
-    ("a quoted coding", b'Transfer-Encoding: "chunked"\r\n\r\n' + BODY, CODED),
+    ("an empty coding", b"Transfer-Encoding:\r\n\r\n" + BODY, REJECTED),
+    ("a vertical tab", b"Transfer-Encoding: \x0bchunked\r\n\r\n" + BODY, REJECTED),
+    ("a quoted coding", b'Transfer-Encoding: "chunked"\r\n\r\n' + BODY, REJECTED),
     (
         "a coding with a parameter",
         b"Transfer-Encoding: chunked;a=b\r\n\r\n" + BODY,
-        CODED,
+        REJECTED,
     ),
     ("a coding with a space", b"Transfer-Encoding : chunked\r\n\r\n" + BODY, REJECTED),
-    ("a coding folded", b"Transfer-Encoding:\r\n chunked\r\n\r\n" + BODY, OPEN),
+    ("a coding folded", b"Transfer-Encoding:\r\n chunked\r\n\r\n" + BODY, REJECTED),
     ("a coding in capitals", b"TRANSFER-ENCODING: CHUNKED\r\n\r\n" + BODY, OPEN),
     (
         "two different lengths",
@@ -60,7 +64,7 @@ CASES = [
     (
         "two equal lengths",
         b"Content-Length: 7\r\nContent-Length: 7\r\n\r\nvalue=a",
-        OPEN,
+        REJECTED,
     ),
     (
         "an empty and a full length",
@@ -89,11 +93,22 @@ CASES = [
     ),
     (
         "chunk sizes of 17 digits",
-        CHUNKED + b"\r\n00000000000000007\r\nvalue=a\r\n0\r\n\r\n",
+        CHUNKED + b"\r\n10000000000000007\r\nvalue=a\r\n0\r\n\r\n",
         FORM,
     ),
     ("a chunk longer than it says", CHUNKED + b"\r\n7\r\nvalue=ab\r\n0\r\n\r\n", FORM),
     ("a chunk ended by a line feed", CHUNKED + b"\r\n7\r\nvalue=a\n0\r\n\r\n", FORM),
+    ("a chunk size with zeros", CHUNKED + b"\r\n" + b"0" * 16 + BODY, OPEN),
+    ("a length with 5,000 zeros", b"Content-Length: %05001d\r\n\r\nvalue=a" % 7, OPEN),
+    (
+        "a chunk size ended by a line feed",
+        CHUNKED + b"\r\n7\nvalue=a\r\n0\r\n\r\n",
+        FORM,
+    ),
+    ("a line feed in an extension", CHUNKED + b"\r\n7;a\nvalue=a\r\n0\r\n\r\n", FORM),
+    ("an empty chunk size", CHUNKED + b"\r\n7\r\nvalue=a\r\n\r\n\r\n", FORM),
+    ("a body ended by a line feed", CHUNKED + b"\r\n7\r\nvalue=a\r\n0\r\n\n", FORM),
+    ("trailers", CHUNKED + b"\r\n" + BODY[:-2] + H2C + b"A:\r\n\r\n", OPEN),
     ("chunk extensions", CHUNKED + b"\r\n7;a=b\r\nvalue=a\r\n0\r\n\r\n", OPEN),
     (
         "trailers that are no headers",
@@ -103,45 +118,42 @@ CASES = [
 ]
 
 
-@pytest.mark.parametrize("split", [False, True], ids=["whole", "byte by byte"])
+@pytest.mark.parametrize(
+    ("split", "offer"),
+    [(False, b""), (True, b""), (False, H2C)],
+    ids=["whole", "byte by byte", "upgrade"],
+)
 @pytest.mark.parametrize(
     ("name", "framed", "how"), CASES, ids=[row[0] for row in CASES]
 )
 def test_ambiguous_framing_cannot_smuggle_a_request(
-    make_port, read, name, framed, how, split
+    make_port, read, name, framed, how, split, offer
 ):
-    assert len(CASES) == 35
     port = make_port()
     client = port.connect()
-    data = HEAD + framed + NEXT
+    data = HEAD + offer + framed + NEXT
     for chunk in [data[i : i + 1] for i in range(len(data))] if split else [data]:
         client.send(chunk)
         port.settle()
     statuses = [response.status for response in read(client.output)]
     expected = {
         REJECTED: [400],
-        CODED: [501],
         FORM: [400],
-        LAST: [201],
         OPEN: [201, 404],
     }[how]
     assert statuses == expected
     assert client.end == ("open" if how == OPEN else client.end)
     assert client.end != "open" or how == OPEN
-    stored = [] if how in {REJECTED, CODED, FORM} else ["a"]
+    stored = [] if how in {REJECTED, FORM} else ["a"]
     listing = port.request("GET", "/v2/keys").body.decode()
     assert [
         name for name in ("a", "smuggled") if f'"key":"/{name}"' in listing
     ] == stored
 
 
-def test_http_1_0_with_transfer_encoding_and_length_closes_connection(port, read):
-    output, end = port.fetch(
-        OLD
-        + CHUNKED
-        + b"Connection: keep-alive\r\nContent-Length: 7\r\n\r\nvalue=q"
-        + NEXT
-    )
-    assert [response.status for response in read(output)] == [201]
-    assert end == "closed"
-    assert b'"value":"q"' in output
+@pytest.mark.parametrize("length", [b"", b"Content-Length: 7\r\n"])
+def test_http_1_0_with_transfer_encoding_is_rejected(port, read, length):
+    head = OLD + CHUNKED + length + b"Connection: keep-alive\r\n\r\n"
+    output, end = port.fetch(head + BODY + NEXT)
+    assert [response.status for response in read(output)] == [400]
+    assert end == "half"

@@ -204,7 +204,7 @@ def test_unreadable_request_body_gives_500(harness, read):
     (response,) = read(client.output)
     assert response.status == 500
     assert message(response) == (
-        "httpproxy: failed to read request body: invalid byte in chunk length"
+        "httpproxy: failed to read request body: malformed chunked encoding"
     )
     assert response["Connection"] == "close"
     assert not harness.upstream.requests
