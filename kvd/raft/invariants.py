@@ -2,36 +2,15 @@
 Runtime checks of Raft's safety properties (Raft paper figure 3).
 
 A failed check stops the member. Each check costs only a comparison or two, because the
-error message is formatted only on failure.
+error message is formatted only on failure. ``log``, ``progress`` and ``state`` have the
+checks of their own updates.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from kvd.errors import EntriesLost, InvariantViolated
+from kvd.errors import InvariantViolated
 from kvd.raft.messages import NOBODY, RaftRole, SnapshotMeta
-
-if TYPE_CHECKING:
-    from kvd.raft.log import Log
-    from kvd.raft.messages import Entry
-    from kvd.raft.progress import Progress
-    from kvd.raft.state import State
-
-
-def check_commit_advance(state: State, index: int) -> None:
-    """
-    Check that the commit index never decreases and never passes the end of the log.
-    """
-    if index < state.commit:
-        raise InvariantViolated(
-            f"the Raft commit index decreased from {state.commit} to {index}"
-        )
-    if index > state.log.last:
-        raise EntriesLost(
-            f"index {index} is committed, but the Raft log ends at {state.log.last}: "
-            "acknowledged entries have been lost"
-        )
+from kvd.raft.state import State
 
 
 def check_truncation(state: State, index: int) -> None:
@@ -44,30 +23,6 @@ def check_truncation(state: State, index: int) -> None:
     if state.role is RaftRole.LEADER:
         raise InvariantViolated(
             "a leader tried to overwrite an entry in its own Raft log"
-        )
-
-
-def check_append_is_contiguous(log: Log, first: Entry) -> None:
-    """Check that appended entries leave no gap, and that terms do not decrease."""
-    if first[0] != log.last + 1:
-        raise InvariantViolated(
-            f"Raft entry {first[0]} does not directly follow the last entry, {log.last}"
-        )
-    if first[1] < log.last_term:
-        raise InvariantViolated(
-            f"the term decreases from {log.last_term} to {first[1]} at Raft log index "
-            f"{first[0]}"
-        )
-
-
-def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
-    """
-    Check that two adjacent log entries have consecutive indexes and ordered terms.
-    """
-    if after[0] != entry[0] + 1 or after[1] < entry[1]:
-        raise InvariantViolated(
-            f"the Raft log is out of order: entry {after[0]} (term {after[1]}) "
-            f"follows entry {entry[0]} (term {entry[1]})"
         )
 
 
@@ -93,15 +48,6 @@ def check_single_leader(state: State, leader: int) -> None:
     if state.role is RaftRole.LEADER or state.leader not in {NOBODY, leader}:
         raise InvariantViolated(
             f"two leaders in Raft term {state.term}: {state.leader:x} and {leader:x}"
-        )
-
-
-def check_match_advance(progress: Progress, index: int, last: int) -> None:
-    """Check that a match index never decreases or exceeds the leader's last index."""
-    if index < progress.match or index > last:
-        raise InvariantViolated(
-            f"the match index of follower {progress.member_id:x} cannot move from "
-            f"{progress.match} to {index}; the leader's last index is {last}"
         )
 
 

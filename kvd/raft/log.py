@@ -17,8 +17,7 @@ from collections.abc import Iterable, Sequence
 from itertools import pairwise, repeat
 from typing import Final
 
-from kvd.errors import invariant
-from kvd.raft import invariants
+from kvd.errors import InvariantViolated, invariant
 from kvd.raft.messages import Entry, EntryKind, new_entry
 
 # The term reported for a compacted or missing entry. It never equals a real term.
@@ -179,7 +178,7 @@ class Log:
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries, which must directly follow the last entry."""
-        invariants.check_append_is_contiguous(self, entries[0])
+        check_append_is_contiguous(self, entries[0])
         end, change = self._bytes_up_to_index(self.last), EntryKind.CHANGE
         for entry in entries:
             self.entries.append(entry)
@@ -222,7 +221,31 @@ class Log:
         """Append entries that were recovered from disk, and mark them as durable."""
         found = list(entries)
         for before, entry in pairwise(found):
-            invariants.check_entries_are_consecutive(before, entry)
+            check_entries_are_consecutive(before, entry)
         if found:
             self.append(found)
         self.submitted = self.stable = self.last
+
+
+def check_append_is_contiguous(log: Log, first: Entry) -> None:
+    """Check that appended entries leave no gap, and that terms do not decrease."""
+    if first[0] != log.last + 1:
+        raise InvariantViolated(
+            f"Raft entry {first[0]} does not directly follow the last entry, {log.last}"
+        )
+    if first[1] < log.last_term:
+        raise InvariantViolated(
+            f"the term decreases from {log.last_term} to {first[1]} at Raft log index "
+            f"{first[0]}"
+        )
+
+
+def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
+    """
+    Check that two adjacent log entries have consecutive indexes and ordered terms.
+    """
+    if after[0] != entry[0] + 1 or after[1] < entry[1]:
+        raise InvariantViolated(
+            f"the Raft log is out of order: entry {after[0]} (term {after[1]}) "
+            f"follows entry {entry[0]} (term {entry[1]})"
+        )

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections import deque
 from enum import Enum
 
-from kvd.raft import invariants
+from kvd.errors import InvariantViolated
 
 
 class ProgressState(Enum):
@@ -160,7 +160,7 @@ class Progress:
             self.inflight_bytes -= inflight.popleft()[1]
         if index <= self.match:
             return False
-        invariants.check_match_advance(self, index, last)
+        check_match_advance(self, index, last)
         self.match = index
         self.next = max(self.next, index + 1)
         return True
@@ -182,3 +182,12 @@ class Progress:
         self.next = max(min(index, hint + 1), self.match + 1)
         self.paused = False
         return True
+
+
+def check_match_advance(progress: Progress, index: int, last: int) -> None:
+    """Check that a match index never decreases or exceeds the leader's last index."""
+    if index < progress.match or index > last:
+        raise InvariantViolated(
+            f"the match index of follower {progress.member_id:x} cannot move from "
+            f"{progress.match} to {index}; the leader's last index is {last}"
+        )

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from kvd.errors import invariant
-from kvd.raft import invariants
+from kvd.errors import EntriesLost, InvariantViolated, invariant
 from kvd.raft.log import Log
 from kvd.raft.messages import (
     NOBODY,
@@ -186,7 +185,7 @@ class State:
 
     def commit_to(self, index: int) -> None:
         """Advance the commit index to ``index``."""
-        invariants.check_commit_advance(self, index)
+        check_commit_advance(self, index)
         self.commit = index
 
     @property
@@ -292,4 +291,19 @@ class State:
             self._is_saving_snapshot
             or self.restore is not None
             or self.restoring is not None
+        )
+
+
+def check_commit_advance(state: State, index: int) -> None:
+    """
+    Check that the commit index never decreases and never passes the end of the log.
+    """
+    if index < state.commit:
+        raise InvariantViolated(
+            f"the Raft commit index decreased from {state.commit} to {index}"
+        )
+    if index > state.log.last:
+        raise EntriesLost(
+            f"index {index} is committed, but the Raft log ends at {state.log.last}: "
+            "acknowledged entries have been lost"
         )

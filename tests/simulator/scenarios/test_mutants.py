@@ -19,7 +19,6 @@ from twisted.internet.task import LoopingCall
 from kvd.errors import RequestError, Unavailable
 from kvd.raft import (
     election,
-    invariants,
     membership,
     reads,
     ready,
@@ -36,7 +35,7 @@ from kvd.raft.messages import (
     HeartbeatResponse,
     RaftRole,
 )
-from kvd.raft.progress import Progress
+from kvd.raft.progress import Progress, check_match_advance
 from kvd.raft.state import State
 from kvd.replica.apply.applier import Applier
 from kvd.replica.node import driver
@@ -456,7 +455,7 @@ def test_simulator_finds_decreasing_match_index(monkeypatch):  # R07
         self.inflight_bytes = 0
         if index == self.match:
             return False
-        invariants.check_match_advance(self, index, last)
+        check_match_advance(self, index, last)
         self.match = index
         self.next = max(self.next, index + 1)
         return True
