@@ -5,9 +5,8 @@ from __future__ import annotations
 import errno
 from random import Random
 
-from kvd.testing.disk import SimulatedDisk
+from kvd.testing.disk import SimulatedDisk, SimulatedFile
 from kvd.testing.files import Inode, SimulatedDirectory
-from kvd.testing.handles import SimulatedFile
 
 _TAIL_BYTES = 80  # about one record, and less than a segment header
 

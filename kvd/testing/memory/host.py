@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, TypeVar
+from typing import Protocol, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -17,14 +17,12 @@ from kvd.config import Config
 from kvd.frontend.admin.password_checks import LowPriorityThreads
 from kvd.server.components import Components, Environment
 from kvd.server.service import KvdService
-from kvd.testing.clock import MachineClock
+from kvd.testing.clock import MachineClock, Timeline
 from kvd.testing.disk import SimulatedDisk
-from kvd.testing.memory.net import MemoryReactor
+from kvd.testing.memory.fault_plan import FaultPlan
+from kvd.testing.memory.net import MemoryNetwork, MemoryReactor
 from kvd.testing.memory.site import MemorySite
 from kvd.testing.worker import SimulatedWorker
-
-if TYPE_CHECKING:
-    from kvd.testing.memory.world import World
 
 T = TypeVar("T")
 EPOCH_NS = 1_700_000_000 * 1_000_000_000
@@ -93,6 +91,16 @@ class MemoryService(KvdService):
         super()._start_failed(failure)
 
 
+class SharedState(Protocol):
+    """What the hosts of one in-memory cluster share. ``World`` implements it."""
+
+    timeline: Timeline
+    net: MemoryNetwork
+    plan: FaultPlan
+    hosts: list[Host]
+    problems: list[BaseException]
+
+
 class Host:
     """
     A member's simulated host, whose disk, clock and address survive restarts.
@@ -101,7 +109,7 @@ class Host:
     :ivar is_isolated: True if a test has partitioned the host from the other members.
     """
 
-    def __init__(self, world: World, number: int, *, seed: int) -> None:
+    def __init__(self, world: SharedState, number: int, *, seed: int) -> None:
         self.world = world
         self.name = f"m{number}"
         self.address = f"10.0.0.{number}"
