@@ -5,8 +5,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
@@ -47,10 +48,8 @@ from kvd.replica.transport.settings import (
     PeerIdentity,
     PeerSettings,
 )
-
-if TYPE_CHECKING:
-    from kvd.replica.transport.listener import PeerListener
-    from kvd.replica.transport.snapshot_receiver import IncomingSnapshot
+from kvd.replica.transport.snapshot_receiver import IncomingSnapshot
+from kvd.store.membership.directory_ids import BootstrapState
 
 PING_SECONDS_MAX = 60.0
 
@@ -86,6 +85,28 @@ class HelloRejection:
     reason: str
 
 
+class InboundHandler(Protocol):
+    """Serves the requests of inbound connections. ``PeerListener`` implements it."""
+
+    handle_status_request: Callable[[bytes], bytes] | None
+
+    def check_hello(self, hello: HelloFields) -> HelloRejection | None: ...
+    def hello_accepted(self, connection: InboundConnection) -> None: ...
+    def bootstrap_state(self) -> BootstrapState: ...
+    def encoded_member_list(self) -> bytes: ...
+    def http_response(self, request: bytes) -> tuple[bytes, bool] | None: ...
+    def message_received(
+        self, connection: InboundConnection, message: Message
+    ) -> None: ...
+    def rpc_received(
+        self, connection: InboundConnection, kind: bytes, body: bytes
+    ) -> Deferred[bytes]: ...
+    def start_snapshot_transfer(
+        self, connection: InboundConnection, message: InstallSnapshot, size: int
+    ) -> IncomingSnapshot: ...
+    def on_connection_closed(self, connection: InboundConnection, why: str) -> None: ...
+
+
 class InboundConnection(MessageConnection):
     """
     A connection accepted on the peer port, from a member or an unverified process.
@@ -117,7 +138,7 @@ class InboundConnection(MessageConnection):
         clock: IReactorTime,
         settings: PeerSettings,
         identity: PeerIdentity,
-        listener: PeerListener,
+        listener: InboundHandler,
     ) -> None:
         super().__init__(clock=clock, settings=settings, identity=identity)
         self._listener = listener

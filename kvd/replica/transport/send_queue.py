@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from twisted.logger import Logger
+from twisted.protocols import amp
 
 from kvd.raft.codec import Data
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, UrgentMessage
@@ -13,15 +14,22 @@ from kvd.replica.transport.message_stream import frame_message
 from kvd.replica.transport.peer_counts import PeerTrafficCounters
 from kvd.replica.transport.settings import PeerSettings
 
-if TYPE_CHECKING:
-    from kvd.replica.transport.message_connection import MessageConnection
-
 _log: Final = Logger(__name__)
 
 URGENT_WRITES_MAX: Final = 100
 """
 The most heartbeats and votes that may bypass the queue while the write buffer is full.
 """
+
+
+class MessageWriter(Protocol):
+    """The sending side of a peer connection. ``MessageConnection`` implements it."""
+
+    closed: bool
+    full: bool
+
+    def send_batch(self, chunk: Data) -> None: ...
+    def send_one_way(self, command: type[amp.Command], **arguments: object) -> None: ...
 
 
 class SendQueue:
@@ -37,7 +45,7 @@ class SendQueue:
 
     def __init__(
         self,
-        connection: MessageConnection,
+        connection: MessageWriter,
         *,
         member_id: int,
         settings: PeerSettings,

@@ -21,7 +21,7 @@ from kvd.replica.transport.commands import (
     AmpValues,
     RpcDeclined,
 )
-from kvd.replica.transport.inbound_connection import InboundConnection
+from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.settings import PeerSettings
 
 
@@ -45,7 +45,7 @@ class IncomingSnapshot:
     _log = Logger()
 
     _persistence: Persistence
-    _connection: InboundConnection
+    _connection: MessageConnection
     message: InstallSnapshot
     size: int
     _ready: Deferred[None]
@@ -55,7 +55,7 @@ class IncomingSnapshot:
     _settings: PeerSettings
 
     def __attrs_post_init__(self) -> None:
-        self.member_id = self._connection.member_id
+        self.member_id = self.message.sender
         self._stall_seconds = self._settings.snapshot_stall_seconds
         self._stall_call: IDelayedCall | None = None
         self._writer: SnapshotWriter | None = None
@@ -264,12 +264,12 @@ class SnapshotReceiver:
     _settings: PeerSettings
 
     def __attrs_post_init__(self) -> None:
-        self._current: tuple[InboundConnection, IncomingSnapshot] | None = None
+        self._current: tuple[MessageConnection, IncomingSnapshot] | None = None
         self._disk_free: Deferred[None] = succeed(None)
         self._logged_no_space = False
 
     def start_transfer(
-        self, connection: InboundConnection, message: InstallSnapshot, size: int
+        self, connection: MessageConnection, message: InstallSnapshot, size: int
     ) -> IncomingSnapshot:
         """
         Start receiving a snapshot, aborting any transfer in progress.
@@ -296,7 +296,7 @@ class SnapshotReceiver:
         self._disk_free = stream.idle
         return stream
 
-    def abort_transfer(self, connection: InboundConnection, why: str) -> None:
+    def abort_transfer(self, connection: MessageConnection, why: str) -> None:
         """
         Abort the snapshot transfer on a connection that has closed, if it has one.
         """
