@@ -12,7 +12,7 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-from kvd.net.http2.request_headers import RequestHeaders
+from kvd.net.http2.stream import RequestHeaders
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 PREFIX_BYTES: Final = 5

@@ -19,8 +19,8 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.net.http.exchange import ClientIdentity
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
-from kvd.net.http2.request_headers import TIMEOUT, RequestHeaders
-from kvd.net.http2.stream import Http2Stream, StreamReceiver
+from kvd.net.http2.request_headers import TIMEOUT
+from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 from kvd.store.mvcc.messages import METHODS
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 
@@ -37,16 +37,11 @@ class Services:
     Dispatches gRPC calls to their handlers.
 
     :ivar counts: the call counters of each method.
-    :ivar bytes_max: maximum size of a message.
-    :ivar seconds: returns the current time.
-    :ivar deadlines: the deadlines of all calls.
     """
 
     def __init__(self, rpcs: Rpcs, port: HttpPort) -> None:
-        self.bytes_max = port.settings.max_request_bytes + MESSAGE_OVERHEAD_BYTES
+        self._port = port
         self._origins = port.origins
-        self.seconds = port.clock.seconds
-        self.deadlines = port.admission.deadlines
         slow_requests = port.admission.slow_requests
         self.counts = [CallCounts(rpc.method, slow_requests) for rpc in rpcs.values()]
         self._names = {path.split("/")[1] for path in rpcs}
@@ -56,11 +51,12 @@ class Services:
         }
 
     def _build_stream_handler(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
+        bytes_max = self._port.settings.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         if rpc.unary is not None:
-            return UnaryMethod(rpc, self, counts)
+            return UnaryMethod(rpc, counts, self._port, bytes_max)
         if rpc.open is None:
             raise ValueError(f"no handler is registered for {rpc.method.path}")
-        return StreamingMethod(rpc, self, counts)
+        return StreamingMethod(rpc, counts, self._port, bytes_max)
 
     def receiver_for(
         self, headers: RequestHeaders, client: ClientIdentity

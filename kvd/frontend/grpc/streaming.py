@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -37,14 +37,11 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.long_responses import SHED_ERROR, SHED_STREAM_ERROR
 from kvd.net.admission.memory_ledger import MemoryReservation
+from kvd.net.http.base_port import BasePort
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
-from kvd.net.http2.request_headers import STREAM_BYTES
-from kvd.net.http2.stream import Http2Stream, StreamReceiver
+from kvd.net.http2.stream import STREAM_BYTES, Http2Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
-
-if TYPE_CHECKING:
-    from kvd.frontend.grpc.services import Services
 
 
 class StreamingMethod(StreamReceiver):
@@ -56,12 +53,14 @@ class StreamingMethod(StreamReceiver):
         exactly one.
     """
 
-    def __init__(self, rpc: Rpc, services: Services, counts: CallCounts) -> None:
+    def __init__(
+        self, rpc: Rpc, counts: CallCounts, port: BasePort, bytes_max: int
+    ) -> None:
         self.rpc = rpc
         self.open = cast(StreamHandler, rpc.open)
         self.parse = MessageParser(counts.method).parse
-        self.bytes_max = services.bytes_max
-        self.deadlines = services.deadlines
+        self.bytes_max = bytes_max
+        self.deadlines = port.admission.deadlines
         self.counts = counts
         self.is_client_streaming = counts.method.client_streams
 

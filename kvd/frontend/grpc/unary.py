@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
@@ -41,15 +41,12 @@ from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.timing import RequestTiming
+from kvd.net.http.base_port import BasePort
 from kvd.net.http2 import frames
 from kvd.net.http2.request_bodies import END_STREAM_BYTES
-from kvd.net.http2.request_headers import STREAM_BYTES
-from kvd.net.http2.stream import Http2Stream, StreamReceiver
+from kvd.net.http2.stream import STREAM_BYTES, Http2Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
-
-if TYPE_CHECKING:
-    from kvd.frontend.grpc.services import Services
 
 _log: Final = Logger(__name__)
 
@@ -66,15 +63,17 @@ class UnaryMethod(StreamReceiver):
     :ivar bytes_max: maximum size of a request.
     """
 
-    def __init__(self, rpc: Rpc, services: Services, counts: CallCounts) -> None:
+    def __init__(
+        self, rpc: Rpc, counts: CallCounts, port: BasePort, bytes_max: int
+    ) -> None:
         self._rpc = rpc
         self._handler = cast(UnaryHandler, rpc.unary)
         # Only the KV service is written to keep little memory for a waiting call.
         self._is_coroutine = not counts.method.path.startswith("/etcdserverpb.KV/")
         self._parse = MessageParser(counts.method).parse
-        self.bytes_max = services.bytes_max
-        self.deadlines = services.deadlines
-        self.seconds = services.seconds
+        self.bytes_max = bytes_max
+        self.deadlines = port.admission.deadlines
+        self.seconds = port.clock.seconds
         self.counts = counts
 
     # The ``stream`` argument is unused, because this only updates a counter.

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, cast
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, cast
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
@@ -17,9 +17,6 @@ from kvd.replica.node.interfaces import ApplyObserver
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.messages import METHODS, AlarmRequest, Message, Method
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
-
-if TYPE_CHECKING:
-    from kvd.frontend.v3.audit import AuditedCall
 
 READ_ONLY_TRAITS: Final = frozenset(("reads", "signs-in"))
 """
@@ -89,6 +86,19 @@ class BadBodyError(RequestRejected):
         super().__init__(Rejection(Status.INVALID_ARGUMENT, text))
 
 
+class AuditRecord(Protocol):
+    """What a handler adds to its call's audit record. ``AuditedCall`` implements it."""
+
+    user: str
+    proposal_reports_failure: bool
+
+    def set_request(self, request: Message) -> None: ...
+    def on_applied(self, result: object) -> None: ...
+    def record_failure(self, error: BaseException | None) -> None: ...
+    def record_download(self) -> None: ...
+    def record_denied(self, request: Message, rejection: Rejection) -> None: ...
+
+
 class Caller:
     """
     The client of a call, and the gRPC metadata that it sent.
@@ -108,7 +118,7 @@ class Caller:
         self.client = client
         self.metadata: Mapping[str, bytes] = metadata or {}
         self.principal: V3Identity | None = None
-        self.audit_record: AuditedCall | None = None
+        self.audit_record: AuditRecord | None = None
 
     def audit_observer(self) -> ApplyObserver | None:
         """Return the observer that records this call's proposal in the audit log."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeAlias, cast
+from typing import Final, TypeAlias, cast
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -11,6 +11,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import KvdError, RequestError, Unavailable
 from kvd.frontend.v3.calls import (
+    AuditRecord,
     Caller,
     ChunkedMessage,
     Encoded,
@@ -31,9 +32,6 @@ from kvd.store.mvcc.results import (
     ApplyResult,
 )
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
-
-if TYPE_CHECKING:
-    from kvd.frontend.v3.audit import AuditedCall
 
 _Respond: TypeAlias = Callable[[ApplyResult], UnaryResult]
 
@@ -61,7 +59,7 @@ class KeyProposer:
         entry: bytes,
         respond: _Respond,
         cost: int = 0,
-        audit_record: AuditedCall | None = None,
+        audit_record: AuditRecord | None = None,
         permit: ProposalPermit | None = None,
     ) -> PendingRpc:
         """
@@ -177,7 +175,7 @@ class _Proposal(PendingRpc):
         cost: int,
         respond: _Respond,
         permit: ProposalPermit | None,
-        audit_record: AuditedCall | None,
+        audit_record: AuditRecord | None,
     ) -> None:
         super().__init__()
         self._quota: Final = quota

@@ -4,12 +4,8 @@ Queues HTTP requests from in-process clients until the member's HTTP server exis
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from kvd.net.http.calls import STOPPING, Call
-
-if TYPE_CHECKING:
-    from kvd.net.http.port import HttpPort
+from kvd.net.http.port import HttpPort
 
 
 class CallQueue:
@@ -59,8 +55,8 @@ class CallQueue:
             call.reject(f"too many requests: {self._waiting_max} are already queued")
         else:
             self._waiting[call] = None
-            call.set_owner(self)
+            call.on_finished = self._on_call_finished
 
-    def on_call_finished(self, call: Call) -> None:
+    def _on_call_finished(self, call: Call) -> None:
         """Remove a finished request from the queue."""
         self._waiting.pop(call, None)

@@ -23,6 +23,7 @@ from twisted.python.failure import Failure
 from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow, Task
 from kvd.net.http import common_responses
+from kvd.net.http.base_port import BasePort
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.common_responses import INTERNAL_ERROR, PLAIN_TEXT
 from kvd.net.http.exchange import (
@@ -41,8 +42,6 @@ from kvd.net.http.request_line import RequestLine, parse_request_line
 if TYPE_CHECKING:
     from twisted.web.server import Request as WebRequest
 
-    from kvd.net.http.call_queue import CallQueue
-    from kvd.net.http.port import HttpPort
 
 STOPPING = "the member is stopping"
 STOPPED = "the member has stopped"
@@ -113,6 +112,7 @@ class Call:
            +-----------+------------------------+  served, rejected, aborted or canceled
 
     :ivar is_blocked: true while the response sink cannot accept more chunks.
+    :ivar on_finished: notifies the queue or the port that holds this call.
     """
 
     _log = Logger()
@@ -120,8 +120,8 @@ class Call:
     def __init__(self, request: CallRequest, sink: ResponseSink) -> None:
         self._request = request
         self._sink = sink
-        self._owner: CallQueue | HttpPort | None = None
-        self._server: HttpPort | None = None
+        self.on_finished: Callable[[Call], None] | None = None
+        self._server: BasePort | None = None
         self._flow: Flow | None = None
         self._run_task: Task | None = None
         self._origin = b""
@@ -171,7 +171,7 @@ class Call:
         if self._server is not None and not self._finished:
             self._reserve_memory(self._server, SMALL_BYTES).start_stall_timer()
 
-    def _reserve_memory(self, server: HttpPort, size: int) -> MemoryReservation:
+    def _reserve_memory(self, server: BasePort, size: int) -> MemoryReservation:
         if self._memory is None:
             flow = cast(Flow, self._flow)
             self._memory = server.admission.ledger.reserve(flow, lambda _: self.abort())
@@ -201,13 +201,7 @@ class Call:
 
     # -- Called by the port and the call queue -----------------------------------------
 
-    def set_owner(self, owner: CallQueue | HttpPort) -> None:
-        """
-        Set the ``CallQueue`` or ``HttpPort`` to notify when this request finishes.
-        """
-        self._owner = owner
-
-    def start(self, server: HttpPort) -> None:
+    def start(self, server: BasePort) -> None:
         """
         Serve the request now, or queue it if other clients are waiting for CPU time.
         """
@@ -219,7 +213,7 @@ class Call:
         self._run_task = partial(self._run_handler, server)
         server.scheduler.run_or_queue_request(self._flow, self._run_task)
 
-    def _run_handler(self, server: HttpPort) -> None:
+    def _run_handler(self, server: BasePort) -> None:
         self._server, self._run_task = server, None
         try:
             handler, request = self._parse_and_route(server)
@@ -291,7 +285,7 @@ class Call:
 
     # -- Internals ---------------------------------------------------------------------
 
-    def _parse_and_route(self, server: HttpPort) -> tuple[Handler, Request]:
+    def _parse_and_route(self, server: BasePort) -> tuple[Handler, Request]:
         """
         Parse and route the request, and read its body if the route takes one.
 
@@ -389,11 +383,11 @@ class Call:
                 self._run_task = None
             if self._request.client.flow is None:
                 self._flow.close()
-        if self._owner is not None:
-            self._owner.on_call_finished(self)
+        if self.on_finished is not None:
+            self.on_finished(self)
 
 
-def body_bytes_max(server: HttpPort, request: CallRequest) -> int:
+def body_bytes_max(server: BasePort, request: CallRequest) -> int:
     """Return the body size limit of a request's route, or 0 if it takes no body."""
     try:
         return server.route(*_parse_request_line_and_headers(server, request))[2]
@@ -408,7 +402,7 @@ def split_header_lines(headers: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _parse_request_line_and_headers(
-    server: HttpPort, request: CallRequest
+    server: BasePort, request: CallRequest
 ) -> tuple[RequestLine, HeaderBlock]:
     """
     Parse an in-process or HTTP/2 request's target and headers by the HTTP/1 rules.

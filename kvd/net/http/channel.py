@@ -10,7 +10,7 @@ request starts while the client is not reading its responses.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import (
@@ -27,6 +27,7 @@ from zope.interface import classImplements
 from kvd.net.admission.control import SHED
 from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow
+from kvd.net.http.base_port import BasePort
 from kvd.net.http.common_responses import INTERNAL_ERROR
 from kvd.net.http.exchange import (
     SWITCHING_PROTOCOLS,
@@ -58,9 +59,6 @@ from kvd.net.http.write_buffer import (
     shrink_transport_buffers,
 )
 
-if TYPE_CHECKING:
-    from kvd.net.http.port import HttpPort
-
 _log: Final = Logger(__name__)
 # Reading from the socket pauses when more than this many bytes are unparsed.
 _READ_AHEAD_MAX: Final = 16 << 10
@@ -81,7 +79,7 @@ class Http1Connection:
     _request_memory: MemoryReservation
     _unsent_memory: MemoryReservation
 
-    def __init__(self, port: HttpPort, client: ClientIdentity) -> None:
+    def __init__(self, port: BasePort, client: ClientIdentity) -> None:
         self._port = port
         self._settings = port.settings
         self._framing = port.framing

@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import re
 from sys import getsizeof
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvd.base.value_class import ValueClass
 from kvd.net.admission.memory_ledger import SMALL_BYTES
+from kvd.net.http.base_port import BasePort
 from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
 from kvd.net.http.common_responses import EXPECTATION_FAILED
 from kvd.net.http.exchange import Handler, Request
@@ -34,9 +35,6 @@ from kvd.net.http.request_line import (
     parse_request_line,
     parse_typical_request_line,
 )
-
-if TYPE_CHECKING:
-    from kvd.net.http.port import HttpPort
 
 # Maximum number of bytes to read and discard from a body that the route does not use,
 # as in Go.
@@ -84,7 +82,7 @@ class RequestParser:
     :ivar head_bytes: the memory of the latest request's line and headers.
     """
 
-    def __init__(self, port: HttpPort) -> None:
+    def __init__(self, port: BasePort) -> None:
         self._port = port
         self._settings = port.settings
         self._blocks = port.blocks

@@ -29,8 +29,7 @@ from kvd.net.http.write_buffer import (
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.http_requests import HttpRequests
-from kvd.net.http2.request_headers import RequestHeaders
-from kvd.net.http2.stream import Http2Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort

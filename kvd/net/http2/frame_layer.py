@@ -19,8 +19,7 @@ from kvd.net.http2.frames import FRAME_BYTES_MAX, WINDOW_BYTES, WINDOW_MAX
 from kvd.net.http2.header_decoder import HeaderBlockError
 from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeaderReader
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
-from kvd.net.http2.request_headers import RequestHeaders
-from kvd.net.http2.stream import Http2Stream
+from kvd.net.http2.stream import Http2Stream, RequestHeaders
 
 OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 """Rate limit for frames that carry no request data, such as PING and SETTINGS."""

@@ -7,14 +7,13 @@ from typing import Final
 
 from kvd.net.http2.header_decoder import Field, HeaderDecoder
 from kvd.net.http2.request_headers import (
-    STREAM_BYTES,
     TIMEOUT,
     MalformedRequestError,
-    RequestHeaders,
     check_fields,
     find_grpc_timeout,
     parse_request_headers,
 )
+from kvd.net.http2.stream import STREAM_BYTES, RequestHeaders
 
 HEADER_LIST_BYTES_MAX: Final = 32 << 10
 """Maximum size of a request's header list, as defined in RFC 9113 6.5.2."""

@@ -13,8 +13,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import encode_header_block
 from kvd.net.http2.request_bodies import END_STREAM_BYTES
-from kvd.net.http2.request_headers import RequestHeaders
-from kvd.net.http2.stream import Http2Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvd.net.http2.header_decoder import FIELD_OVERHEAD_BYTES, Field
-
-if TYPE_CHECKING:
-    from kvd.net.http2.stream import StreamReceiver
+from kvd.net.http2.stream import RequestHeaders
 
 # A valid header field name: a lowercase token (RFC 9113 8.2.1, RFC 9110 5.1).
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
@@ -26,9 +24,6 @@ _CONNECTION_FIELDS: Final = frozenset(
     )
 )
 _LENGTH_DIGITS_MAX: Final = 18
-STREAM_BYTES: Final = 3 << 10
-"""Approximate memory of an open stream and its call, without the request itself."""
-
 
 TIMEOUT: Final = b"grpc-timeout"
 """
@@ -43,44 +38,6 @@ _VALID_TIMEOUT: Final = re.compile(rb"[0-9]{1,8}[HMSmun]")
 
 class MalformedRequestError(Exception):
     """Raised for invalid request headers. Only the affected stream is reset."""
-
-
-class RequestHeaders:
-    """
-    The headers of an HTTP/2 request, shared by a client's identical requests.
-
-    :ivar fields: the regular fields as sent, without pseudo-headers.
-    :ivar authority: the ``:authority`` pseudo-header, or else the ``host`` field.
-    :ivar length: the declared body length, or -1 if there is none.
-    :ivar size: the approximate memory of the fields, in bytes.
-    :ivar is_read_only: true if the request is known not to change anything.
-    :ivar is_frequent: true if the client is likely to repeat these headers, so they
-        should be cached.
-    :ivar receiver: handles the streams that have these headers.
-    :ivar context: whatever the receiver has derived from the fields.
-    """
-
-    receiver: StreamReceiver
-
-    def __init__(
-        self,
-        *,
-        method: bytes,
-        path: bytes,
-        authority: bytes,
-        fields: list[Field],
-        length: int,
-        size: int = 0,
-    ) -> None:
-        self.method = method
-        self.path = path
-        self.authority = authority
-        self.fields = fields
-        self.length = length
-        self.size = size
-        self.is_read_only = method == b"GET"
-        self.is_frequent = False
-        self.context: object = None
 
 
 def find_grpc_timeout(fields: list[Field]) -> bytes:

@@ -8,10 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.http2 import frames
-from kvd.net.http2.request_headers import STREAM_BYTES, RequestHeaders
+from kvd.net.http2.header_decoder import Field
 
 if TYPE_CHECKING:
     from kvd.net.http2.frame_sender import FrameSender
+
+STREAM_BYTES: Final = 3 << 10
+"""Approximate memory of an open stream and its call, without the request itself."""
 
 BLOCKED_BYTES: Final = 16 << 10
 """A stream with at least this many unsent bytes asks its producer to pause."""
@@ -59,6 +62,44 @@ class StreamReceiver:
 
     def on_close(self, stream: Http2Stream) -> None:
         """Clean up after the stream was reset or the connection was lost."""
+
+
+class RequestHeaders:
+    """
+    The headers of an HTTP/2 request, shared by a client's identical requests.
+
+    :ivar fields: the regular fields as sent, without pseudo-headers.
+    :ivar authority: the ``:authority`` pseudo-header, or else the ``host`` field.
+    :ivar length: the declared body length, or -1 if there is none.
+    :ivar size: the approximate memory of the fields, in bytes.
+    :ivar is_read_only: true if the request is known not to change anything.
+    :ivar is_frequent: true if the client is likely to repeat these headers, so they
+        should be cached.
+    :ivar receiver: handles the streams that have these headers.
+    :ivar context: whatever the receiver has derived from the fields.
+    """
+
+    receiver: StreamReceiver
+
+    def __init__(
+        self,
+        *,
+        method: bytes,
+        path: bytes,
+        authority: bytes,
+        fields: list[Field],
+        length: int,
+        size: int = 0,
+    ) -> None:
+        self.method = method
+        self.path = path
+        self.authority = authority
+        self.fields = fields
+        self.length = length
+        self.size = size
+        self.is_read_only = method == b"GET"
+        self.is_frequent = False
+        self.context: object = None
 
 
 class Http2Stream:

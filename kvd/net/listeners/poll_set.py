@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from twisted.internet.interfaces import IReadDescriptor
 from twisted.logger import Logger
@@ -15,8 +15,6 @@ from kvd.base.reactor import Reactor
 if TYPE_CHECKING:
     from select import epoll
 
-    from kvd.net.listeners.tcp import PolledServer
-
 _log: Final = Logger(__name__)
 _EVENTS_MAX: Final = 256  # maximum number of events to fetch in one epoll call
 READ_SECONDS: Final = 0.01
@@ -28,6 +26,16 @@ Without it, 64 simultaneous TLS handshakes would block the reactor ten times as 
 
 _BATCHED_RESPONSES_MAX: Final = 16
 _READABLE: Final = 1  # the value of select.EPOLLIN
+
+
+class PolledConnection(Protocol):
+    """A transport that a poll set drives. ``PolledServer`` implements it."""
+
+    def read_now(self) -> None: ...
+    def write_now(self) -> None: ...
+    def flush_batched_response(self) -> None: ...
+    def abortConnection(self) -> None: ...
+    def connectionLost(self, reason: Failure) -> None: ...
 
 
 class PollSet:
@@ -62,12 +70,12 @@ class PollSet:
         self._poller = poller
         self._read_seconds = read_seconds
         # The connections that are polled for reading, by file descriptor.
-        self._read: dict[int, PolledServer] = {}
-        self._unwritten: list[PolledServer] = []
+        self._read: dict[int, PolledConnection] = {}
+        self._unwritten: list[PolledConnection] = []
         # Poll events that have not been handled yet, in reverse order.
         self._readable: list[tuple[int, int]] = []
         # connections whose responses are waiting to be sent together
-        self._batched: list[PolledServer] = []
+        self._batched: list[PolledConnection] = []
         self._is_reading = False
         self.iteration = 0
 
@@ -78,7 +86,7 @@ class PollSet:
 
     # -- Called by connections ---------------------------------------------------------
 
-    def add_reader(self, connection: PolledServer, descriptor: int) -> None:
+    def add_reader(self, connection: PolledConnection, descriptor: int) -> None:
         # Register the socket with epoll first, so that nothing needs to be undone if
         # that fails.
         self._poller.register(descriptor, _READABLE)
@@ -92,13 +100,13 @@ class PollSet:
         if not self._read:
             self._reactor.removeReader(self)
 
-    def write_later(self, connection: PolledServer) -> None:
+    def write_later(self, connection: PolledConnection) -> None:
         """Flush a connection's write buffer at the end of this reactor iteration."""
         if not self._unwritten:
             self._reactor.callLater(0, self._flush_write_buffers)
         self._unwritten.append(connection)
 
-    def batch_response(self, connection: PolledServer) -> bool:
+    def batch_response(self, connection: PolledConnection) -> bool:
         """
         Delay a connection's response until later in this reactor iteration, to send it
         together with those of other connections.
@@ -135,7 +143,7 @@ class PollSet:
                     connection, "internal error while writing to a connection"
                 )
 
-    def _abort_after_error(self, connection: PolledServer, when: str) -> None:
+    def _abort_after_error(self, connection: PolledConnection, when: str) -> None:
         _log.failure("{when}", when=when)
         connection.abortConnection()
 

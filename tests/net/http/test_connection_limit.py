@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
+from kvd.net.http.base_port import REJECTIONS_MAX
 from kvd.net.http.connection_limit import CANDIDATES_MAX
 from kvd.net.http.exchange import ClientIdentity
-from kvd.net.http.port import REJECTIONS_MAX
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 GET = "GET /version HTTP/1.1\r\nHost: k\r\n\r\n"

@@ -9,7 +9,7 @@ import pytest
 
 from kvd.config.options import OPTIONS
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.net.http.port import REJECTIONS_MAX
+from kvd.net.http.base_port import REJECTIONS_MAX
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"

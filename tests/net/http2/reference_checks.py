@@ -11,8 +11,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import encode_header_block
-from kvd.net.http2.request_headers import RequestHeaders
-from kvd.net.http2.stream import Http2Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 from tests.admission import admission_control
 from tests.net.http2.wire import read_frames
 
