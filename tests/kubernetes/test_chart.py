@@ -40,6 +40,12 @@ def test_chart_passes_helm_lint(values):
         ("backup.url=file:///backups", "backup/url"),
         ("config.force-new-cluster=true", "its own cluster"),
         ("extraEnv[0].name=KVD_FORCE_NEW_CLUSTER", "its own cluster"),
+        ("extraEnv[0].name=ETCD_FORCE_NEW_CLUSTER", "its own cluster"),
+        ("config.initial-cluster-state=new", "an empty cluster"),
+        (
+            "extraEnv[0].name=KVD_INITIAL_CLUSTER_STATE,extraEnv[0].value=new",
+            "an empty cluster",
+        ),
         ("config.cluster-size=1", "remove cluster-size"),
         ("extraEnv[0].name=KVD_LISTEN_PEER_URLS", "remove listen-peer-urls"),
         ("image.digest=latest", "image/digest"),

@@ -123,17 +123,20 @@ restore-from: {{ quote . }}
 {{/* The chart's options, overridden by those under config. */}}
 {{- define "kvd.options" -}}
 {{- $options := include "kvd.chartOptions" . | fromYaml }}
-{{- $given := keys .Values.config }}
+{{- $given := .Values.config | default dict | deepCopy }}
 {{- range .Values.extraEnv }}
-{{- if hasPrefix "KVD_" .name }}
-{{- $given = append $given (trimPrefix "KVD_" .name | lower | replace "_" "-") }}
+{{- if or (hasPrefix "KVD_" .name) (hasPrefix "ETCD_" .name) }}
+{{- $_ := set $given (splitList "_" .name | rest | join "-" | lower) .value }}
 {{- end }}
 {{- end }}
-{{- if has "force-new-cluster" $given }}
+{{- if hasKey $given "force-new-cluster" }}
 {{- fail "remove force-new-cluster, which would make each pod form its own cluster (docs/operations/helm.rst, Recover from a lost quorum)" }}
 {{- end }}
+{{- if eq (get $given "initial-cluster-state" | toString) "new" }}
+{{- fail "remove initial-cluster-state=new, which would let pods that have lost their volumes start an empty cluster without authentication" }}
+{{- end }}
 {{- range list "name" "data-dir" "cluster-size" "read-replica" "listen-peer-urls" "initial-advertise-peer-urls" }}
-{{- if has . $given }}
+{{- if hasKey $given . }}
 {{- fail (printf "remove %s from config and extraEnv, because the chart must control it to keep the quorum" .) }}
 {{- end }}
 {{- end }}
