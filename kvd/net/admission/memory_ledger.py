@@ -282,6 +282,7 @@ class _Pool:
     def __init__(self, scheduler: Scheduler, size: int, request_bytes_max: int) -> None:
         self._scheduler: Final = scheduler
         self.request_bytes_max: Final = request_bytes_max
+        self.size: Final = size
         self._free_bytes = size
         # A larger grant counts as this much, so that it does not block all others.
         self._grant_bytes_max: Final = size // 2
@@ -682,8 +683,10 @@ class MemoryLedger:
         exempt = {owner: max(size - existing, 0) for owner, size in charged.items()}
         for pool in self._pools:
             for grant in pool.held:
+                # Grants that are larger than their pool can exceed a small budget.
+                size = min(grant.size, pool.size)
                 for owner in grant.owners:
-                    exempt[owner] = exempt.get(owner, 0) + grant.size
+                    exempt[owner] = exempt.get(owner, 0) + size
         return exempt
 
     def _memory_usage(

@@ -377,3 +377,12 @@ def test_releasing_a_large_memory_reservation_triggers_garbage_collection(member
     reservation.release()
     member.iterate()
     assert reference() is None
+
+
+@pytest.mark.parametrize("stage", Stage)
+def test_grants_that_exceed_the_budget_do_not_get_small_clients_shed(member, stage):
+    member.reserve(member.flow("watcher"), "watcher", 1000)
+    for address in ("10.0.0.1", "10.0.0.2"):
+        member.reserve(member.flow(address), "huge", stage=stage).acquire(40 * MIB)
+    member.iterate()
+    assert member.canceled == [("huge", True)]
