@@ -42,3 +42,14 @@ def test_tiny_memory_limit_gives_usable_defaults_and_a_warning():
     loaded = load_within(64)
     assert loaded.config.client_memory_bytes == 16 * MIB
     assert "raise it to at least 256 MiB" in loaded.warnings[0]
+
+
+def test_memory_limit_lowers_the_default_connection_and_handshake_limits():
+    loaded = load_within(512)
+    assert loaded.config.connections_max == 2457
+    assert loaded.config.tls_handshakes_max == 2457
+    assert "connections-max: using 2457 to fit" in "".join(loaded.warnings)
+
+
+def test_explicit_connection_limit_beyond_the_memory_limit_is_kept():
+    assert load_within(256, ("connections-max", "5000")).config.connections_max == 5000
