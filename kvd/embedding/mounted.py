@@ -158,7 +158,9 @@ class WebRequestResponseWriter:
         for name in (b"server", b"date", _CONNECTION):
             response_headers.removeHeader(name)
         fields = [
-            it for it in split_header_lines(headers) if it[0].lower() != _CONNECTION
+            (name, value)
+            for name, value in split_header_lines(headers)
+            if name.lower() != _CONNECTION
         ]
         fields += [(b"Date", value) for value in dates] + split_header_lines(late)
         fields += [(_CONNECTION, value) for value in connection]

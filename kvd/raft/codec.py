@@ -56,6 +56,11 @@ from kvd.raft.messages import (
     new_entry,
 )
 
+# Positions in every Raft message.
+_TO: Final = 0
+_SENDER: Final = 1
+_TERM: Final = 2
+
 Data: TypeAlias = bytes | memoryview
 
 _VERSION: Final = 1
@@ -192,7 +197,9 @@ def decode_snapshot_meta(data: Data) -> SnapshotMeta:
 def encode_message(message: Message) -> bytes:
     """Encode a Raft message. Entry payloads are copied unchanged."""
     number, body = _ENCODERS[type(message)]
-    header = _HEADER.pack(_VERSION, number, message[0], message[1], message[2])
+    header = _HEADER.pack(
+        _VERSION, number, message[_TO], message[_SENDER], message[_TERM]
+    )
     return header + body(message)
 
 
@@ -443,6 +450,6 @@ _CODECS: Final[
     (m.ConfigChangeRejected, _encode_change_rejected, _decode_change_rejected),
 )
 _ENCODERS: Final = {
-    layout[0]: (number, layout[1]) for number, layout in enumerate(_CODECS, 1)
+    kind: (number, encode) for number, (kind, encode, _) in enumerate(_CODECS, 1)
 }
-_DECODERS: Final = tuple(layout[2] for layout in _CODECS)
+_DECODERS: Final = tuple(decode for _, _, decode in _CODECS)

@@ -39,7 +39,7 @@ def make_entries(
 
 
 def _entry_term(entry: Entry) -> int:
-    return entry[1]
+    return entry.term
 
 
 class Log:
@@ -93,22 +93,22 @@ class Log:
     @property
     def last_term(self) -> int:
         """The term of the last entry, or of the snapshot if the log is empty."""
-        return self.entries[-1][1] if self.entries else self.offset_term
+        return self.entries[-1].term if self.entries else self.offset_term
 
     def term(self, index: int) -> int:
         """Return an entry's term, or ``UNKNOWN_TERM`` if it is compacted or missing."""
         position = index - self.offset - 1
         if position >= 0:
-            return self.entries[position][1] if index <= self.last else UNKNOWN_TERM
+            return self.entries[position].term if index <= self.last else UNKNOWN_TERM
         return self.offset_term if position == -1 else UNKNOWN_TERM
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return the entries from ``first`` to ``last`` inclusive, which must exist."""
-        sliced = self._cached_slice
-        if sliced[0] == first and sliced[1] == last:
+        cached_first, cached_last, cached = self._cached_slice
+        if cached_first == first and cached_last == last:
             # Return the cached result of the previous call, since the leader often
             # sends the same range of entries to several followers.
-            return sliced[2]
+            return cached
         start = first - self.offset - 1
         invariant(start >= 0, "requested a Raft entry that has been compacted")
         entries = tuple(self.entries[start : last - self.offset])
@@ -182,10 +182,10 @@ class Log:
         end, change = self._bytes_up_to_index(self.last), EntryKind.CHANGE
         for entry in entries:
             self.entries.append(entry)
-            end += len(entry[3]) + ENTRY_OVERHEAD_BYTES
+            end += len(entry.data) + ENTRY_OVERHEAD_BYTES
             self._ends.append(end)
-            if entry[2] is change:
-                self.changes.append(entry[0])
+            if entry.kind is change:
+                self.changes.append(entry.index)
         self.last += len(entries)
 
     def truncate(self, index: int) -> None:
@@ -209,7 +209,7 @@ class Log:
             f"cannot compact the Raft log to index {index}, which is not yet persisted",
         )
         count = index - self.offset
-        self.offset_term = self.entries[count - 1][1]
+        self.offset_term = self.entries[count - 1].term
         self._base = self._ends[count - 1]
         self.offset = index
         del self.entries[:count]
@@ -229,14 +229,15 @@ class Log:
 
 def check_append_is_contiguous(log: Log, first: Entry) -> None:
     """Check that appended entries leave no gap, and that terms do not decrease."""
-    if first[0] != log.last + 1:
+    if first.index != log.last + 1:
         raise InvariantViolated(
-            f"Raft entry {first[0]} does not directly follow the last entry, {log.last}"
+            f"Raft entry {first.index} does not directly follow the last entry, "
+            f"{log.last}"
         )
-    if first[1] < log.last_term:
+    if first.term < log.last_term:
         raise InvariantViolated(
-            f"the term decreases from {log.last_term} to {first[1]} at Raft log index "
-            f"{first[0]}"
+            f"the term decreases from {log.last_term} to {first.term} at Raft log "
+            f"index {first.index}"
         )
 
 
@@ -244,8 +245,8 @@ def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
     """
     Check that two adjacent log entries have consecutive indexes and ordered terms.
     """
-    if after[0] != entry[0] + 1 or after[1] < entry[1]:
+    if after.index != entry.index + 1 or after.term < entry.term:
         raise InvariantViolated(
-            f"the Raft log is out of order: entry {after[0]} (term {after[1]}) "
-            f"follows entry {entry[0]} (term {entry[1]})"
+            f"the Raft log is out of order: entry {after.index} (term {after.term}) "
+            f"follows entry {entry.index} (term {entry.term})"
         )

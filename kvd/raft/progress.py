@@ -20,8 +20,13 @@ from __future__ import annotations
 
 from collections import deque
 from enum import Enum
+from typing import Final
 
 from kvd.errors import InvariantViolated
+
+# Positions in an item of ``Progress.inflight``.
+_LAST_INDEX: Final = 0
+_SIZE: Final = 1
 
 
 class ProgressState(Enum):
@@ -156,8 +161,8 @@ class Progress:
         :returns: True if its match index advanced.
         """
         inflight = self.inflight
-        while inflight and inflight[0][0] <= index:
-            self.inflight_bytes -= inflight.popleft()[1]
+        while inflight and inflight[0][_LAST_INDEX] <= index:
+            self.inflight_bytes -= inflight.popleft()[_SIZE]
         if index <= self.match:
             return False
         check_match_advance(self, index, last)

@@ -10,6 +10,8 @@ share the next round.
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvd.raft.messages import (
     NOBODY,
     ConfirmedRead,
@@ -21,6 +23,9 @@ from kvd.raft.messages import (
 )
 from kvd.raft.quorum import highest_value_on_quorum
 from kvd.raft.state import State
+
+# A position in an item of ``PendingReads.rounds``.
+_ROUND: Final = 0
 
 
 def request_read_index(state: State, context: int) -> bool:
@@ -142,7 +147,7 @@ def confirm_reads(state: State) -> None:
             for voter in voters
         ]
     )
-    while rounds and rounds[0][0] <= acknowledged_round:
+    while rounds and rounds[0][_ROUND] <= acknowledged_round:
         _, index, requesters = rounds.popleft()
         for requester, context in requesters:
             _deliver_read_index(state, requester, context, index)

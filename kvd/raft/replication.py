@@ -331,8 +331,8 @@ def _skip_existing_entries(state: State, message: AppendEntries) -> tuple[Entry,
     """
     log = state.log
     for position, entry in enumerate(message.entries):
-        index = entry[0]
-        if log.term(index) != entry[1]:
+        index = entry.index
+        if log.term(index) != entry.term:
             if index <= log.last:
                 invariants.check_truncation(state, index)
                 log.truncate(index)

@@ -48,7 +48,7 @@ class PendingReads:
         self.ticks = 0
 
     def __len__(self) -> int:
-        in_rounds = sum(len(found[2]) for found in self.rounds)
+        in_rounds = sum(len(requesters) for _, _, requesters in self.rounds)
         return len(self.waiting) + in_rounds + len(self.forwarded) + len(self.older)
 
 

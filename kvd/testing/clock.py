@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar, Final, TypeAlias
 
 import attrs
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface import implementer
+
+# A position in an item of the timer heap.
+_TIME: Final = 0
 
 _Function: TypeAlias = Callable[..., object]
 
@@ -106,7 +109,7 @@ class Timeline:
         Run the next timer that is due by ``until``. Return False if there is none.
         """
         heap = self._heap
-        while heap and heap[0][0] <= until:
+        while heap and heap[0][_TIME] <= until:
             time, sequence, timer = heapq.heappop(heap)
             if timer.state != _PENDING or timer.sequence != sequence:
                 continue

@@ -183,11 +183,13 @@ class Server:
 
     def healthy(self) -> bool:
         """Return True if ``/health`` responds with status 200."""
-        return self.fetch("/health")[0] == 200
+        status, _, _ = self.fetch("/health")
+        return status == 200
 
     def etcd_index(self) -> int:
         """Return the v2 store's index, or -1 if the server does not respond."""
-        return int(self.fetch("/v2/keys/")[1].get("X-Etcd-Index", -1))
+        _, headers, _ = self.fetch("/v2/keys/")
+        return int(headers.get("X-Etcd-Index", -1))
 
     def stop(self) -> int:
         """

@@ -66,7 +66,7 @@ class SimulatedWorker:
     def _schedule_next_job(self) -> None:
         self._running = True
         disk = self._disk
-        disk.job = self._jobs[0][0]
+        disk.job, *_ = self._jobs[0]
         seconds = disk.job_seconds + disk.sync_seconds / 2
         self._process.after(seconds * (0.5 + self._random.random()), self._run)
 

@@ -58,7 +58,8 @@ def parse_first_document(data: bytes, *, depth_max: int) -> object:
 
     :raises BadDocumentError: the first document is invalid.
     """
-    return _parse_with_remainder(data, depth_max)[0]
+    document, _ = _parse_with_remainder(data, depth_max)
+    return document
 
 
 def unmarshal_struct(document: object, struct: Struct) -> Fields:

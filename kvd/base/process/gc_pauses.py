@@ -9,6 +9,8 @@ from typing import Any, Final
 
 from kvd.base.histogram import Histogram, exponential_bounds
 
+_OLDEST: Final = 2  # The garbage collector's oldest generation.
+
 PAUSE_SECONDS = exponential_bounds(0.0005, 13)
 _GENERATIONS = 3
 LONG_SECONDS: Final = 0.008
@@ -70,8 +72,8 @@ class GcPauseMonitor:
             # Python escalates to a full collection only during automatic collections,
             # which these forced ones may preempt. So run a full one here when it is
             # due.
-            is_oldest_due = gc.get_count()[2] > gc.get_threshold()[2]
-            gc.collect(2 if is_oldest_due else 1)
+            is_oldest_due = gc.get_count()[_OLDEST] > gc.get_threshold()[_OLDEST]
+            gc.collect(_OLDEST if is_oldest_due else 1)
             self._collected_at = now
 
     # Any is required by the signature of gc's callbacks.

@@ -142,7 +142,8 @@ def configured_endpoints(context: Context) -> list[Endpoint]:
 
 def are_endpoints_given(context: Context) -> bool:
     """Return whether endpoints or an SRV domain were specified explicitly."""
-    return bool(_srv_domain(context)[0] or _endpoints_setting(context))
+    domain, _ = _srv_domain(context)
+    return bool(domain or _endpoints_setting(context))
 
 
 def _endpoints_setting(context: Context) -> str:

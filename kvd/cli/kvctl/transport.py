@@ -311,7 +311,8 @@ class BlockingTransport:
             idle = self._idle[endpoint.url].pop()
             # Reuse an idle socket only if it is not readable. Otherwise the server has
             # closed it or sent unexpected data.
-            if not select.select([idle.sock], [], [], 0)[0]:
+            readable, _, _ = select.select([idle.sock], [], [], 0)
+            if not readable:
                 return idle
             idle.close()
         return self._new_connection(endpoint)

@@ -9,6 +9,7 @@ import json
 import secrets
 from collections.abc import Callable, Iterator, Mapping
 from itertools import count
+from typing import Final
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
@@ -25,6 +26,9 @@ from kvd.client.renewal import TtlSettings
 from kvd.client.v2.values import Node
 from kvd.client.v2.watch import Change
 from kvd.client.validation import checked
+
+# A position in a (node, parsed registration) pair.
+_NODE: Final = 0
 
 
 def _validate_metadata(found: Mapping[str, str]) -> dict[str, str]:
@@ -156,7 +160,7 @@ class Instances(LiveDirectory):
         before = self._by_key
         self._by_key = {
             key: before[key]
-            if key in before and before[key][0] == node
+            if key in before and before[key][_NODE] == node
             # Parse the registration only if the key is new or has changed.
             else (node, _parse_instance(node))
             for key, node in view.nodes.items()

@@ -200,7 +200,7 @@ class StreamHealthMonitor:
             probing.addErrback(lambda failure: failure.trap(ClientError))
 
     async def _probe_endpoint(self, endpoint: str) -> None:
-        streams = [it for it in self._open.items() if it[0].endpoint == endpoint]
+        streams = [(it, self._open[it]) for it in self._open if it.endpoint == endpoint]
         probe = QuorumProbe(self._failover, self._clock)
         problems = await probe.probe(endpoint)
         known_seconds = probe.last_success_time(endpoint)

@@ -319,7 +319,8 @@ class AuditLog:
         if client not in self._errors and len(self._errors) >= ERROR_CLIENTS_MAX:
             # Too many clients have their own audit rate limit, so all further clients
             # share one.
-            client = ("", "", client[2])
+            _, _, result = client
+            client = ("", "", result)
         if self._summary_call is None and not self._is_closed:
             self._summary_call = self._clock.callLater(
                 SUMMARY_SECONDS, self._log_suppressed_line_counts

@@ -46,7 +46,8 @@ class ProcessDiagnostics:
 
     def file_descriptor_limit(self) -> int:
         """Return the process's limit on open file descriptors."""
-        return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        soft_limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        return soft_limit
 
     def memory_stats(self) -> Mapping[str, int | bool]:
         """

@@ -23,6 +23,7 @@ from kvd.net.http import common_responses
 from kvd.net.http.exchange import Request, Response
 from kvd.net.http.json_text import quoted
 from kvd.net.http.query import query_values_by_name
+from kvd.store.mvcc.machine import NO_SPACE
 
 _NO_LEADER: Final = "there is no leader"
 _READ: Final = "linearizable_read"
@@ -53,7 +54,7 @@ class StatusEndpoints:
         options = query_values_by_name(request.query)
         alarms = {ALARMS.get(kind, "UNKNOWN") for _, kind in self._member.v3.alarms}
         if status.out_of_space:
-            alarms.add(ALARMS[1])
+            alarms.add(ALARMS[NO_SPACE])
         raised = sorted(alarms.difference(options.get("exclude", ())))
         if raised:
             return self._unhealthy_response(f"ALARM {raised[0]}")

@@ -98,14 +98,16 @@ def check_clocks(
                 f"{name}: the member's clock or this machine's jumped during the check",
                 "synchronize the clocks with NTP, which adjusts them gradually",
             )
-    apart = [(b, a, known[b].relative_to(known[a])) for a, b in combinations(known, 2)]
-    worst = max(apart, key=lambda item: item[2].minimum_skew, default=None)
+    apart = {
+        f"{b} and {a}": known[b].relative_to(known[a])
+        for a, b in combinations(known, 2)
+    }
+    worst = max(apart, key=lambda pair: apart[pair].minimum_skew, default=None)
     if worst is not None:
-        yield _skew_finding(
-            "between members", f"{worst[0]} and {worst[1]} are", worst[2], known
-        )
+        yield _skew_finding("between members", f"{worst} are", apart[worst], known)
     if known:
-        name, ours = max(known.items(), key=lambda item: item[1].minimum_skew)
+        name = max(known, key=lambda name: known[name].minimum_skew)
+        ours = known[name]
         yield _skew_finding(
             "between this machine and the members",
             f"{name} and this machine are",

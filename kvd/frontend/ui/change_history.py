@@ -29,6 +29,11 @@ from twisted.python.failure import Failure
 from kvd.base.timers import Timers
 from kvd.frontend.ui.change_rates import DIRECTORIES_MAX, NAME_MAX, ChangeRates
 from kvd.frontend.ui.changes import (
+    CHANGE_FLAGS,
+    CHANGE_INDEX,
+    CHANGE_PATH,
+    CHANGE_SIZE,
+    CHANGE_TIME_MS,
     IS_DIRECTORY,
     LONG_BYTES,
     REFRESHED,
@@ -68,7 +73,7 @@ A callback for new key changes. It receives the store (``v2`` or ``v3``), the ch
 and the number of changes that could not be recorded.
 """
 
-_index: Final = itemgetter(0)
+_index: Final = itemgetter(CHANGE_INDEX)
 
 
 class _DirectoryQueue:
@@ -92,11 +97,11 @@ class _DirectoryQueue:
         """Drop the oldest changes until at least ``wanted_bytes`` have been freed."""
         count = freed = 0
         while count < len(self.changes) and freed < wanted_bytes:
-            freed += self.changes[count][7]
+            freed += self.changes[count][CHANGE_SIZE]
             count += 1
         newest_evicted = self.changes[count - 1]
-        self.since = max(self.since, newest_evicted[1])
-        self.lost = newest_evicted[0]
+        self.since = max(self.since, newest_evicted[CHANGE_TIME_MS])
+        self.lost = newest_evicted[CHANGE_INDEX]
         self.bytes -= freed
         del self.changes[:count]
 
@@ -145,22 +150,22 @@ class StoreHistory:
         :param changes: at least one change. A TTL refresh is always the only one.
         """
         first = changes[0]
-        self.index, time_ms = first[0], first[1]
+        self.index, time_ms = first[CHANGE_INDEX], first[CHANGE_TIME_MS]
         if time_ms >= self._due_ms:
             self._record_timestamp(self.index, time_ms)
-        if first[6] & REFRESHED:
+        if first[CHANGE_FLAGS] & REFRESHED:
             return
         queues, total = self.queues, 0
         counts = self.rates.add(time_ms, len(changes))
         for change in changes:
-            path, size = change[3], change[7]
+            path, size = change[CHANGE_PATH], change[CHANGE_SIZE]
             end = path.find("/", 1, NAME_MAX)
             if end > 0:
                 name = path[:end]
                 end = path.find("/", end + 1, NAME_MAX)
                 directory = path[:end] if end > 0 else name
             else:
-                name = path[:NAME_MAX] if change[6] & IS_DIRECTORY else TOP
+                name = path[:NAME_MAX] if change[CHANGE_FLAGS] & IS_DIRECTORY else TOP
                 directory = name
             if directory in counts:
                 counts[directory] += 1
@@ -357,16 +362,16 @@ class ChangeHistory:
             change
             for queue in self.store_history(root).queues_for_path(path)
             for change in queue.changes
-            if path.startswith(change[3])
+            if path.startswith(change[CHANGE_PATH])
             and (
-                change[3] == path
-                or (removes_directory(change) and path[len(change[3])] == "/")
+                change[CHANGE_PATH] == path
+                or (removes_directory(change) and path[len(change[CHANGE_PATH])] == "/")
             )
         ]
         found.sort(key=_index, reverse=True)
         del found[
             count_names_fitting_in_response(
-                (len(change[3]) for change in found), limit
+                (len(change[CHANGE_PATH]) for change in found), limit
             ) :
         ]
         return [change_json(root, change, text_max=LONG_BYTES) for change in found]
@@ -514,7 +519,8 @@ class PathFilter:
         return [
             change
             for change in changes
-            if change[3] == path or (prefix and change[3].startswith(prefix))
+            if change[CHANGE_PATH] == path
+            or (prefix and change[CHANGE_PATH].startswith(prefix))
         ]
 
 

@@ -51,7 +51,9 @@ class ChangeRates:
     def changes_by_second(self, now: int) -> list[tuple[int, int]]:
         """Return sorted (second, change count) pairs for the last five minutes."""
         return sorted(
-            item for item in self._seconds.items() if item[0] > now - SECONDS_KEPT
+            (second, count)
+            for second, count in self._seconds.items()
+            if second > now - SECONDS_KEPT
         )
 
     def changes_last_second(self, now: int) -> int:

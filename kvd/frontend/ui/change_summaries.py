@@ -15,7 +15,15 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
-from kvd.frontend.ui.changes import Change, Root, change_json, classify_change
+from kvd.frontend.ui.changes import (
+    CHANGE_INDEX,
+    CHANGE_PATH,
+    CHANGE_TIME_MS,
+    Change,
+    Root,
+    change_json,
+    classify_change,
+)
 
 # Maximum number of times that changes are regrouped under the next higher directory to
 # reduce the number of summary lines.
@@ -45,7 +53,11 @@ class ChangeSummary:
             first, last, time_ms = line.first, line.last, line.time_ms
             self.kinds.update(line.kinds)
         else:
-            first, last, time_ms = line[0], line[0], line[1]
+            first, last, time_ms = (
+                line[CHANGE_INDEX],
+                line[CHANGE_INDEX],
+                line[CHANGE_TIME_MS],
+            )
             self.kinds[classify_change(line)] += 1
         self.first = min(self.first or first, first)
         if last >= self.last:
@@ -70,12 +82,12 @@ Line: TypeAlias = Change | ChangeSummary
 
 def last_index_of(line: Line) -> int:
     """Return the highest store index in a change or summary line, for sorting."""
-    return line.last if isinstance(line, ChangeSummary) else line[0]
+    return line.last if isinstance(line, ChangeSummary) else line[CHANGE_INDEX]
 
 
 def first_index_of(line: Line) -> int:
     """Return the lowest store index in a change or summary line."""
-    return line.first if isinstance(line, ChangeSummary) else line[0]
+    return line.first if isinstance(line, ChangeSummary) else line[CHANGE_INDEX]
 
 
 def change_count_of(line: Line) -> int:
@@ -85,7 +97,7 @@ def change_count_of(line: Line) -> int:
 
 def path_of(line: Line) -> str:
     """Return the key or directory that a change or summary line refers to."""
-    return line.path if isinstance(line, ChangeSummary) else line[3]
+    return line.path if isinstance(line, ChangeSummary) else line[CHANGE_PATH]
 
 
 def change_or_summary_json(
@@ -118,7 +130,7 @@ def summarize_changes(
         (
             line.path
             if isinstance(line, ChangeSummary)
-            else parent_directory(root, line[3]),
+            else parent_directory(root, line[CHANGE_PATH]),
             line,
         )
         for line in lines
@@ -149,7 +161,8 @@ def _summarize_busiest_directories(
         groups.setdefault(directory, []).append(line)
     left = len(lines)
     folded: list[tuple[str, Line]] = []
-    for directory, group in sorted(groups.items(), key=lambda item: -len(item[1])):
+    for directory in sorted(groups, key=lambda name: -len(groups[name])):
+        group = groups[directory]
         if left <= lines_max or len(group) == 1:
             folded += [(directory, line) for line in group]
             continue

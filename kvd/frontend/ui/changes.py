@@ -9,17 +9,17 @@ from kvd.frontend.ui.values import as_text
 from kvd.store.mvcc.change_log import RevisionSummary
 from kvd.store.mvcc.records import (
     is_deletion,
-    revisions_and_version,
     value_memoryview,
     value_of,
+    version_of,
 )
 from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.tree import (
     FILE_BYTES_MIN,
     File,
-    decode_file_node,
     file_expiration,
     file_modified_index,
+    file_value,
 )
 
 Root: TypeAlias = Literal["v2", "v3"]
@@ -39,6 +39,15 @@ One key change: (index, time, action, path, new state, old state, flags, size).
 The time is in ms since the epoch, or 0 if unknown. The size is the approximate memory
 use in bytes. It is a plain tuple because the garbage collector does not track those.
 """
+
+# Positions in a Change.
+CHANGE_INDEX: Final = 0
+CHANGE_TIME_MS: Final = 1
+CHANGE_ACTION: Final = 2
+CHANGE_PATH: Final = 3
+CHANGE_OLD: Final = 5
+CHANGE_FLAGS: Final = 6
+CHANGE_SIZE: Final = 7
 
 Kind: TypeAlias = Literal["created", "set", "deleted", "expired"]
 
@@ -147,22 +156,25 @@ def _drop_large_values(change: Change, size_of: Callable[[bytes], int]) -> Chang
         for stored in (now, previous)
     ]
     size += sum([len(stored) for stored in kept if isinstance(stored, bytes)])
-    return index, time_ms, action, path, kept[0], kept[1], flags, size
+    now, previous = kept
+    return index, time_ms, action, path, now, previous, flags, size
 
 
 def removes_directory(change: Change) -> bool:
     """Return whether the change deleted a directory and everything below it."""
-    return bool(change[6] & IS_DIRECTORY) and change[2] in _REMOVALS
+    return (
+        bool(change[CHANGE_FLAGS] & IS_DIRECTORY) and change[CHANGE_ACTION] in _REMOVALS
+    )
 
 
 def classify_change(change: Change) -> Kind:
     """Classify a change as created, set, deleted or expired, based on its effect."""
-    action = change[2]
+    action = change[CHANGE_ACTION]
     if action == "expire":
         return "expired"
     if action in _REMOVALS:
         return "deleted"
-    existed = change[5] is not None or change[6] & WAS_DIRECTORY
+    existed = change[CHANGE_OLD] is not None or change[CHANGE_FLAGS] & WAS_DIRECTORY
     return "set" if existed else "created"
 
 
@@ -192,8 +204,8 @@ def change_json(root: Root, change: Change, *, text_max: int) -> dict[str, objec
             document[f"{name}_size"] = kept
             continue
         if root == "v3" and kept is now:
-            document["version"] = revisions_and_version(kept)[2]
-        value = value_of(kept) if root == "v3" else decode_file_node(kept)[0]
+            document["version"] = version_of(kept)
+        value = value_of(kept) if root == "v3" else file_value(kept)
         document[f"{name}_size"] = len(value)
         text = as_text(value)
         if text is None:

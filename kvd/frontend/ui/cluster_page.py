@@ -28,6 +28,10 @@ from kvd.frontend.ui.overview import ClusterOverview
 from kvd.frontend.ui.series import build_chart_series, choose_sample_window
 from kvd.frontend.ui.timelines import clip_timeline
 
+# Positions in the result of an earlier poll.
+_TIME: Final = 0
+_RESPONSES: Final = 1
+
 HOUR_MS: Final = 3_600_000
 SURVEY_SECONDS: Final = 5.0
 """Maximum interval between polls of the members while the web UI is open."""
@@ -65,7 +69,7 @@ class ClusterPage:
         window = choose_sample_window(begin, end, now=now)
         responses = await self._survey.poll_members(window)
         overview = self._build_overview(responses)
-        if self._member.clock.seconds() - self._before[0] >= BASELINE_AGE_SECONDS:
+        if self._member.clock.seconds() - self._before[_TIME] >= BASELINE_AGE_SECONDS:
             self._before = self._member.clock.seconds(), responses
         verdict = overview.health_summary()
         own = overview.reports[self._member.node.member_id]
@@ -185,7 +189,7 @@ class ClusterPage:
             status=self._member.node.status(),
             records=self._member.cluster.members(),
             responses=responses,
-            before=self._before[1],
+            before=self._before[_RESPONSES],
             known=self._survey.known,
             now=self._member.now_ms,
             former=self._member.cluster.former,

@@ -21,7 +21,15 @@ from kvd.frontend.ui.change_summaries import (
     path_of,
     summarize_changes,
 )
-from kvd.frontend.ui.changes import LONG_BYTES, Change, Root, classify_change
+from kvd.frontend.ui.changes import (
+    CHANGE_INDEX,
+    CHANGE_PATH,
+    CHANGE_TIME_MS,
+    LONG_BYTES,
+    Change,
+    Root,
+    classify_change,
+)
 from kvd.frontend.ui.endpoints import EndpointResult, Query, require_readable_v3_keys
 from kvd.frontend.ui.readable_keys import ReadableKeys
 from kvd.frontend.ui.values import count_names_fitting_in_response
@@ -62,7 +70,7 @@ class ChangeFilter:
         if self.readable_tree is None:
             return changes
         reads = self.readable_tree.can_read
-        return [change for change in changes if reads(change[3])]
+        return [change for change in changes if reads(change[CHANGE_PATH])]
 
     def may_show_change_count(self, directory: str) -> bool:
         """
@@ -174,15 +182,17 @@ class EventsEndpoint:
         for changes in self.history.iter_newest_first(scope.root, below=scope.path):
             counts.update(
                 [
-                    change[1] // 1000
+                    change[CHANGE_TIME_MS] // 1000
                     for change in scope.filter_readable(changes)
-                    if change[1]
+                    if change[CHANGE_TIME_MS]
                 ]
             )
-            if changes and changes[-1][1] < since:
+            if changes and changes[-1][CHANGE_TIME_MS] < since:
                 break
             yield
-        return sorted(item for item in counts.items() if item[0] * 1000 > since)
+        return sorted(
+            (second, count) for second, count in counts.items() if second * 1000 > since
+        )
 
     def _busiest_directories(
         self, scope: ChangeFilter, now: int
@@ -252,11 +262,11 @@ class EventListBuilder:
         for change in changes:
             if self._kinds and classify_change(change) not in self._kinds:
                 continue
-            second = 0 if self._single else change[1] // 1000
+            second = 0 if self._single else change[CHANGE_TIME_MS] // 1000
             # Normally changes are grouped by second. Group by index instead if they
             # have no timestamp, or if the user wants to see each change.
             if not second:
-                second = -change[0]
+                second = -change[CHANGE_INDEX]
             if second != self._second:
                 self._flush_changes_of_current_second()
                 self._second = second

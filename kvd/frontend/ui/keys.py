@@ -14,7 +14,12 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from kvd.errors import Unavailable
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.ui.change_history import ChangeHistory
-from kvd.frontend.ui.changes import LONG_BYTES, change_json, changes_from_v3_history
+from kvd.frontend.ui.changes import (
+    CHANGE_INDEX,
+    LONG_BYTES,
+    change_json,
+    changes_from_v3_history,
+)
 from kvd.frontend.ui.endpoints import (
     LIMIT_MAX,
     Attachment,
@@ -157,9 +162,11 @@ class KeysEndpoints:
         found = {cast(int, change["index"]): change for change in remembered}
         times = self.history.store_history("v3").times
         for change in changes_from_v3_history(path, tree.history(path)):
-            if change[0] not in found:
+            if change[CHANGE_INDEX] not in found:
                 result = change_json("v3", change, text_max=LONG_BYTES)
-                found[change[0]] = result | {"time": times.time_of_index(change[0])}
+                found[change[CHANGE_INDEX]] = result | {
+                    "time": times.time_of_index(change[CHANGE_INDEX])
+                }
         newest = sorted(found, reverse=True)
         # Each change includes the key's path, so fewer changes fit in the response if
         # the path is long.

@@ -21,7 +21,14 @@ from kvd.frontend.ui.values import PREVIEW_CHARACTERS, as_text
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.memory_ledger import Stage
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.records import lease_of, revisions_and_version, value_memoryview
+from kvd.store.mvcc.records import (
+    create_revision_of,
+    lease_of,
+    value_memoryview,
+)
+
+# A position in a (key, record) pair.
+_RECORD: Final = 1
 
 ROWS_MAX: Final = 100
 """Maximum number of leases, and of locks, in a response."""
@@ -142,12 +149,12 @@ def _describe_lock(keys: ReadableKeys, name: bytes) -> Row | None:
     entries = (
         zip(*keys.scan(within, QUEUE_MAX), strict=True) if count <= QUEUE_MAX else ()
     )
-    oldest = sorted(entries, key=lambda entry: revisions_and_version(entry[1])[0])
+    oldest = sorted(entries, key=lambda entry: create_revision_of(entry[_RECORD]))
     queue = [
         {
             "key": decode_key(key[:_KEY_BYTES_MAX]),
             "lease": f"{lease_of(record):x}",
-            "revision": revisions_and_version(record)[0],
+            "revision": create_revision_of(record),
             "value": as_text(
                 value_memoryview(record)[:PREVIEW_CHARACTERS], is_cut=True
             ),

@@ -24,7 +24,14 @@ from kvd.frontend.ui.change_summaries import (
     path_of,
     summarize_changes,
 )
-from kvd.frontend.ui.changes import LONG_BYTES, REFRESHED, Change
+from kvd.frontend.ui.changes import (
+    CHANGE_FLAGS,
+    CHANGE_PATH,
+    CHANGE_TIME_MS,
+    LONG_BYTES,
+    REFRESHED,
+    Change,
+)
 from kvd.frontend.ui.endpoints import encode_sse_event
 from kvd.frontend.ui.events import LINES_PER_SECOND, ChangeFilter
 
@@ -52,7 +59,7 @@ class LiveChanges:
     def select_readable_changes(self, changes: Sequence[Change]) -> list[Change]:
         """Return the readable changes at or below the path, excluding TTL refreshes."""
         selected = self._scope.filter_readable(self._selection.select(changes))
-        return [change for change in selected if not change[6] & REFRESHED]
+        return [change for change in selected if not change[CHANGE_FLAGS] & REFRESHED]
 
     def encode_next_update(
         self, changes: list[Change], *, index: int, missed: int = 0
@@ -82,7 +89,7 @@ class LiveChanges:
         if not changes:
             return []
         root = self._scope.root
-        second = changes[-1][1] // 1000
+        second = changes[-1][CHANGE_TIME_MS] // 1000
         if second != self._second:
             self._second = second
             self._lines_sent = 0
@@ -91,7 +98,7 @@ class LiveChanges:
         grown: dict[str, ChangeSummary] = {}
         rest: list[Change] = []
         for change in reversed(changes):
-            known = summaries.get(parent_directory(root, change[3]))
+            known = summaries.get(parent_directory(root, change[CHANGE_PATH]))
             if known is None:
                 rest.append(change)
             else:

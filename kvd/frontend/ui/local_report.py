@@ -15,6 +15,7 @@ from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.ui.member_report import MemberReport, Metrics
 from kvd.frontend.ui.metric_rings import SampledMetric, SampleWindow
 from kvd.frontend.ui.metric_sampler import MetricSampler
+from kvd.store.mvcc.machine import CORRUPT, NO_SPACE
 
 MEDIAN_WINDOW_SECONDS: Final = 60
 
@@ -71,8 +72,8 @@ class LocalReportBuilder:
             commit=raft.commit,
             applied=raft.applied,
             restoring=self._member.node.driver.is_restoring_snapshot,
-            healthy=bool(status.leader) and ALARMS[2] not in alarms,
-            store_is_full=ALARMS[1] in alarms or status.out_of_space,
+            healthy=bool(status.leader) and ALARMS[CORRUPT] not in alarms,
+            store_is_full=ALARMS[NO_SPACE] in alarms or status.out_of_space,
             version=self._member.config.reported_etcd_version,
             release=version_string(),
             memory=memory,

@@ -115,8 +115,9 @@ class MetricSampler:
         for histogram in self._latencies():
             count += sum(histogram.counts)
             seconds += histogram.total
-        before, self._request_totals = self._request_totals, (count, seconds)
-        count, seconds = count - before[0], max(0.0, seconds - before[1])
+        count_before, seconds_before = self._request_totals
+        self._request_totals = count, seconds
+        count, seconds = count - count_before, max(0.0, seconds - seconds_before)
         return count, _to_milliseconds(seconds / count if count else None)
 
     def _next_sample_second(self) -> int:

@@ -113,7 +113,7 @@ def _write_rates(samples: Sequence[Samples]) -> list[float]:
         )
         for item in samples
     ]
-    return [max(pairs)[1] for pairs in zip(*columns, strict=True)]
+    return [writes for _, writes in map(max, zip(*columns, strict=True))]
 
 
 def _request_rates(samples: Sequence[Samples]) -> list[float]:

@@ -22,7 +22,13 @@ from kvd.frontend.ui.change_summaries import (
     change_or_summary_json,
     first_index_of,
 )
-from kvd.frontend.ui.changes import Change, Root, change_json, removes_directory
+from kvd.frontend.ui.changes import (
+    CHANGE_PATH,
+    Change,
+    Root,
+    change_json,
+    removes_directory,
+)
 from kvd.frontend.ui.cluster_page import ClusterPage
 from kvd.frontend.ui.endpoints import (
     EventStream,
@@ -232,8 +238,9 @@ class LiveUpdateStreams:
             if not self._keys[tab.key]:
                 del self._keys[tab.key]
         if tab.scope in self._groups:
-            self._groups[tab.scope][1].pop(tab, None)
-            if not self._groups[tab.scope][1]:
+            _, tabs = self._groups[tab.scope]
+            tabs.pop(tab, None)
+            if not tabs:
                 del self._groups[tab.scope]
         if not self._tabs:
             self._history.set_listener(None)
@@ -299,7 +306,7 @@ class LiveUpdateStreams:
         # Most subscribed paths have no new changes. The changed paths are joined into
         # one string, so that a single substring search shows whether a subscription is
         # affected.
-        paths = "\n".join(["", *[change[3] for change in changes]])
+        paths = "\n".join(["", *[change[CHANGE_PATH] for change in changes]])
         for scope, (live, tabs) in list(self._groups.items()):
             if scope.root != root:
                 continue
@@ -318,7 +325,7 @@ class LiveUpdateStreams:
     def _notify_tabs_showing_key(self, root: Root, changes: Sequence[Change]) -> None:
         found: dict[str, list[Change]] = {}
         for change in changes:
-            path = change[3]
+            path = change[CHANGE_PATH]
             if (root, path) in self._keys:
                 found.setdefault(path, []).append(change)
             if removes_directory(change):
@@ -369,7 +376,8 @@ class LiveUpdateStreams:
                 pass
         if scope not in self._groups:
             self._groups[scope] = LiveChanges(scope), {}
-        self._groups[scope][1][tab] = None
+        _, tabs = self._groups[scope]
+        tabs[tab] = None
 
     def _send_history(
         self, tab: BrowserTabStream, scope: ChangeFilter, after: int

@@ -177,6 +177,9 @@ def _merge_observed_spans(views: Iterable[_View]) -> list[TimelineSpan]:
         first = min((key for key, count in present.items() if count), default=None)
         if first != shown:
             if shown is not None:
-                timeline.append(TimelineSpan(since, time, _STATES[shown[0]], shown[1]))
+                shown_rank, shown_term = shown
+                timeline.append(
+                    TimelineSpan(since, time, _STATES[shown_rank], shown_term)
+                )
             since, shown = time, first
     return timeline

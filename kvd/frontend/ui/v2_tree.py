@@ -23,7 +23,7 @@ from kvd.frontend.ui.viewer import ReadableTree, is_visible
 from kvd.frontend.v2.key_json import ttl_seconds
 from kvd.store.v2.machine import V2
 from kvd.store.v2.text import Value
-from kvd.store.v2.tree import Directory, Node, decode_file_node
+from kvd.store.v2.tree import Directory, Node, decode_file_node, file_value
 
 _STEP_NAMES: Final = 2048
 """
@@ -110,7 +110,7 @@ class V2Tree:
         node = self._find_node(path)
         if isinstance(node, Directory):
             raise QueryError(400, "bad-request", f"{path} is a directory.")
-        return decode_file_node(node)[0]
+        return file_value(node)
 
     def _find_node(self, path: str) -> Node:
         try:

@@ -230,13 +230,15 @@ class _PageSelector:
         found: Iterable[tuple[bytes, bytes]] = zip(keys, records, strict=True)
         if self._match:
             start, match = self._start, self._match
-            found = [entry for entry in found if match in entry[0][start:].lower()]
+            found = [
+                (key, record) for key, record in found if match in key[start:].lower()
+            ]
             self.count += len(found)
         else:
             self.count += len(keys)
         if len(self.page) < self._limit and keys[-1] > self._after:
             after = self._after
-            self.page += [entry for entry in found if entry[0] > after]
+            self.page += [(key, record) for key, record in found if key > after]
             del self.page[self._limit :]
 
 

@@ -29,7 +29,10 @@ if all are visible.
 
 def is_visible(name: str, seen: VisibleNames) -> bool:
     """Return whether a directory entry is among those that the user may see."""
-    return seen is None or name in seen[0] or name.startswith(seen[1])
+    if seen is None:
+        return True
+    names, prefixes = seen
+    return name in names or name.startswith(prefixes)
 
 
 @attrs.frozen(slots=False)

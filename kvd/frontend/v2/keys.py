@@ -419,7 +419,8 @@ class Keys:
     def _error_response(
         self, method: str, error: RequestError
     ) -> AnyResponse | Deferred[AnyResponse]:
-        self._counts.count_failed(method, ERRORS[error.code][0])
+        status, _ = ERRORS[error.code]
+        self._counts.count_failed(method, status)
         return self._responses.build_error_response(error)
 
     def _raft_headers(self, etcd_index: int) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 from twisted.logger import Logger
@@ -25,6 +25,13 @@ REVISION_CHECK_SECONDS: Final = 300.0
 _SAMPLES_PER_PERIOD: Final = 10
 
 
+class _Sample(NamedTuple):
+    """The store's revision at a point in time."""
+
+    time: float
+    revision: int
+
+
 @attrs.define(eq=False, slots=False)
 class AutoCompaction:
     """Compacts old history periodically while this member is the leader."""
@@ -39,7 +46,7 @@ class AutoCompaction:
         self._period_seconds = self._context.config.compaction_period_seconds
         self._revisions = self._context.config.compaction_revisions
         # Samples of (time, store revision), oldest first.
-        self._revision_samples: deque[tuple[float, int]] = deque()
+        self._revision_samples: deque[_Sample] = deque()
         self._compacted = 0
         self._compacted_at = 0.0
         self._timers = Timers(
@@ -67,13 +74,13 @@ class AutoCompaction:
             self._compact(revision - self._revisions)
             return
         now = self._context.clock.seconds()
-        self._revision_samples.append((now, revision))
+        self._revision_samples.append(_Sample(now, revision))
         due = now >= self._compacted_at + min(self._period_seconds, HOUR)
         samples, cutoff = self._revision_samples, now - self._period_seconds
-        while len(samples) > 1 and samples[1][0] <= cutoff:
+        while len(samples) > 1 and samples[1].time <= cutoff:
             # Of the samples older than the retention period, keep only the newest.
             samples.popleft()
-        old = samples[0][1] if samples[0][0] <= cutoff else 0
+        old = samples[0].revision if samples[0].time <= cutoff else 0
         if due and old:
             self._compacted_at = now
             self._compact(old)

@@ -30,6 +30,9 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.leases import Lease
 
+# A position in the result of ``latest_checkpoint``.
+_REMAINING_TTL: Final = 0
+
 _log: Final = Logger(__name__)
 NOT_FOUND: Final = 0
 """Returned instead of a TTL when renewing a lease that does not exist."""
@@ -246,7 +249,9 @@ class LeaseClock:
             nothing to wait for, which is the usual case.
         """
         cleared = {
-            id_: 0 for id_ in lease_ids if self._unapplied.latest_checkpoint(id_)[0]
+            id_: 0
+            for id_ in lease_ids
+            if self._unapplied.latest_checkpoint(id_)[_REMAINING_TTL]
         }
         if cleared:
             return self._member.propose("v3", _encode_checkpoints(cleared))

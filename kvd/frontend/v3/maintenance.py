@@ -65,7 +65,7 @@ class Maintenance:
             await self._context.member.read_index()
             alarms = self._context.store.alarms
             if request.alarm:
-                alarms = [alarm for alarm in alarms if alarm[1] == request.alarm]
+                alarms = [(id_, kind) for id_, kind in alarms if kind == request.alarm]
             return self._alarm_response(self._context.store.revision, alarms)
         if request.action not in {request.ACTIVATE, request.DEACTIVATE}:
             raise RequestRejected(rpc_errors.UNKNOWN_METHOD)

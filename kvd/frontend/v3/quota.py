@@ -106,8 +106,8 @@ class Quota:
         self.check(LEASE_BYTES)
 
     def _raise_alarm(self) -> None:
-        alarm = self._member.member_id, NO_SPACE
-        if self._is_raising or alarm in self._store.alarms:
+        member_id = self._member.member_id
+        if self._is_raising or (member_id, NO_SPACE) in self._store.alarms:
             return
         self._is_raising = True
         _log.error(
@@ -118,7 +118,7 @@ class Quota:
             quota=self.bytes_max,
         )
         request = AlarmRequest(
-            action=AlarmRequest.ACTIVATE, memberID=alarm[0], alarm=alarm[1]
+            action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=NO_SPACE
         )
         body = encode_internal_request(Request(alarm=request))
         raising = self._member.propose("v3", body)

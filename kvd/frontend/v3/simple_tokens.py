@@ -18,6 +18,9 @@ from kvd.store.membership.feature_level import HASHED_TOKENS
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.messages import IssueTokenRequest
 
+# A position in the (user, time) pair of a token.
+_LAST_USED: Final = 1
+
 TOKENS_MAX: Final = 100_000
 """
 Maximum number of tokens. The least recently used are evicted, and their clients must
@@ -117,7 +120,8 @@ class SimpleTokens:
         for _ in range(2):
             oldest = next(iter(self._tokens.values()), None)
             if oldest is None or (
-                now - oldest[1] <= self._ttl_seconds and len(self._tokens) < TOKENS_MAX
+                now - oldest[_LAST_USED] <= self._ttl_seconds
+                and len(self._tokens) < TOKENS_MAX
             ):
                 break
             self._tokens.popitem(last=False)

@@ -9,6 +9,9 @@ from kvd.replica.node.node import Node
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 
+# A position in a (Raft index, lease ID) pair.
+_INDEX: Final = 0
+
 # The protobuf tags that start a Raft entry for a lease grant, revocation or checkpoint.
 _LEASE_REQUEST_TAGS: Final = b"".join(
     pb.field_tag(pb.Request, kind)
@@ -60,7 +63,7 @@ class UnappliedLeases:
         """Forget the entries that were applied, and scan those that were appended."""
         member, order = self._member, self._order
         applied_index = member.applied_index
-        while order and order[0][0] <= applied_index:
+        while order and order[0][_INDEX] <= applied_index:
             _, lease_id = order.popleft()
             changes = self._changes[lease_id]
             changes.popleft()

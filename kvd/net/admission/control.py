@@ -20,6 +20,9 @@ from kvd.net.admission.principals import FairShareNode, Flow, Principal, client_
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.slow_requests import SlowRequestLog
 
+# A position in the key of a logged warning.
+_PRINCIPAL: Final = 0
+
 _log: Final = Logger(__name__)
 
 SHED: Final = (
@@ -167,7 +170,9 @@ class AdmissionControl:
             for name, principal in self._principals.items()
             if principal.flows or principal.reserved_bytes
         }
-        self._logged = {entry for entry in self._logged if entry[0] in self._principals}
+        self._logged = {
+            entry for entry in self._logged if entry[_PRINCIPAL] in self._principals
+        }
         self._prune_at = len(self._principals) + _IDLE_PRINCIPALS_MAX
 
     def record_event(self, principal: Principal, event: str) -> None:

@@ -63,7 +63,9 @@ class SlowRequestLog:
             self._omitted += 1
             return
         self._logged.add(name)
-        parts = timing.split_duration(seconds, self._scheduler.cpu_seconds_of(flow))
+        queued, replicating, executing = timing.split_duration(
+            seconds, self._scheduler.cpu_seconds_of(flow)
+        )
         _log.warn(
             _FORMAT,
             method=method,
@@ -71,9 +73,9 @@ class SlowRequestLog:
             principal=name,
             address=flow.address or "local",
             total_ms=round(seconds * 1000),
-            queued_ms=round(parts[0] * 1000),
-            replicating_ms=round(parts[1] * 1000),
-            executing_ms=round(parts[2] * 1000),
+            queued_ms=round(queued * 1000),
+            replicating_ms=round(replicating * 1000),
+            executing_ms=round(executing * 1000),
             omitted=self._omitted,
         )
         self._omitted = 0

@@ -390,9 +390,12 @@ class Call:
 def body_bytes_max(server: BasePort, request: CallRequest) -> int:
     """Return the body size limit of a request's route, or 0 if it takes no body."""
     try:
-        return server.route(*_parse_request_line_and_headers(server, request))[2]
+        _, _, bytes_max = server.route(
+            *_parse_request_line_and_headers(server, request)
+        )
     except BadRequestError:
         return 0
+    return bytes_max
 
 
 def split_header_lines(headers: bytes) -> list[tuple[bytes, bytes]]:

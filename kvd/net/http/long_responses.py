@@ -175,7 +175,8 @@ class BodyWriter:
         if call is not None and call.active():
             call.cancel()
         elif call is not None and self._pinned is not None:
-            self._memory.unshare(self._pinned[0])
+            shared, _ = self._pinned
+            self._memory.unshare(shared)
 
     def _abort(self, _is_shed: bool) -> None:
         self.stop()

@@ -21,6 +21,9 @@ from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeaderReader
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.net.http2.stream import Http2Stream, RequestHeaders
 
+# A position in an incomplete header block.
+_STREAM_ID: Final = 0
+
 OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 """Rate limit for frames that carry no request data, such as PING and SETTINGS."""
 
@@ -254,7 +257,7 @@ class FrameLayer(FrameSender):
             self._open_block = stream_id, flags, block
 
     def _read_continuation(self, stream_id: int, flags: int, content: bytes) -> None:
-        if self._open_block is None or self._open_block[0] != stream_id:
+        if self._open_block is None or self._open_block[_STREAM_ID] != stream_id:
             raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "unexpected CONTINUATION frame"
             )

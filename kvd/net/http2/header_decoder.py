@@ -16,6 +16,10 @@ from hpack.table import HeaderTable
 
 from kvd.net.http2.frames import COMPRESSION_ERROR
 
+# Positions in a header field.
+_NAME: Final = 0
+_VALUE: Final = 1
+
 Field: TypeAlias = tuple[bytes, bytes]
 
 TABLE_BYTES: Final = 4096
@@ -98,7 +102,7 @@ class HeaderDecoder:
                 field = (name, value)
                 if first & 0x40:
                     self._add_entry(field)
-            left -= len(field[0]) + len(field[1]) + FIELD_OVERHEAD_BYTES
+            left -= len(field[_NAME]) + len(field[_VALUE]) + FIELD_OVERHEAD_BYTES
             if left >= 0:
                 fields.append(field)
             elif left < -self._list_bytes_max:
@@ -107,13 +111,13 @@ class HeaderDecoder:
 
     def _field_name_at_index(self, index: int) -> bytes:
         if index <= _STATIC_COUNT:
-            return _STATIC[index - 1][0]
+            return _STATIC[index - 1][_NAME]
         if index <= _STATIC_COUNT + len(self._entries):
-            return self._entries[_STATIC_COUNT - index][0]
+            return self._entries[_STATIC_COUNT - index][_NAME]
         raise HeaderBlockError("HPACK table index is out of range")
 
     def _add_entry(self, field: Field) -> None:
-        size = len(field[0]) + len(field[1]) + FIELD_OVERHEAD_BYTES
+        size = len(field[_NAME]) + len(field[_VALUE]) + FIELD_OVERHEAD_BYTES
         self.changes += 1
         self._evict_entries(max(self._table_bytes_max - size, 0))
         if size <= self._table_bytes_max:

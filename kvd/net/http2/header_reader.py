@@ -61,8 +61,8 @@ class HeaderReader:
         changes = self._decoder.changes
         known = self._cache.get(block)
         if known is not None and self._cache_table_version == changes:
-            self.timeout = known[1]
-            return known[0]
+            cached, self.timeout = known
+            return cached
         self.timeout = b""
         fields = self._decoder.decode(block)
         if fields is None or len(fields) > FIELDS_MAX:
@@ -102,7 +102,7 @@ class HeaderReader:
         Return cached headers that match except for ``grpc-timeout``, or else parse
         them.
         """
-        rest = tuple([field for field in fields if field[0] != TIMEOUT])
+        rest = tuple([(name, value) for name, value in fields if name != TIMEOUT])
         known = self._cache_ignoring_timeout.get(rest)
         if known is not None and len(rest) == len(fields) - 1:
             return known

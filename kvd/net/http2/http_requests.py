@@ -210,7 +210,9 @@ class _HttpRequest(StreamReceiver):
     ) -> None:
         lines = split_header_lines(headers + late)
         fields = [(name.lower(), value) for name, value in lines]
-        fields = [field for field in fields if field[0] not in _CONNECTION_FIELDS]
+        fields = [
+            (name, value) for name, value in fields if name not in _CONNECTION_FIELDS
+        ]
         frame = HeaderFrame(encode_header_block(status, fields), ends_stream=last)
         self._stream.layer.send_headers(self._stream, frame, more=more)
 

@@ -169,7 +169,7 @@ class ListenerGroup:
             for scheme in ("http", "https")
         )
         # Port 0 is never shared, because each URL gets a different ephemeral port.
-        return frozenset(address for address in plain & secure if address[1])
+        return frozenset((host, port) for host, port in plain & secure if port)
 
     def _listen(self, url: str, *, is_shared: bool) -> Port:
         if url.startswith(PREFIX):

@@ -172,7 +172,8 @@ class PollSet:
         until = self._reactor.seconds() + self._read_seconds
         self._is_reading = True
         while readable:
-            connection = self._read.get(readable.pop()[0])
+            descriptor, _ = readable.pop()
+            connection = self._read.get(descriptor)
             if connection is None:
                 # The connection was closed while an earlier event was being handled.
                 continue

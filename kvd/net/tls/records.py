@@ -88,10 +88,11 @@ class DirectRecordLayer(RecordLayer):
     ) -> None:
         super().__init__(connection)
         self._functions: Final = functions
-        self._ssl: Final = handles[0]
-        self._input: Final = handles[1]
-        self._output: Final = handles[2]
-        self._raise_error: Final = handles[3]
+        ssl, input_bio, output_bio, raise_error = handles
+        self._ssl: Final = ssl
+        self._input: Final = input_bio
+        self._output: Final = output_bio
+        self._raise_error: Final = raise_error
 
     def decrypt(self, record: bytes) -> bytes:
         openssl = self._functions
@@ -120,7 +121,7 @@ def openssl_functions(module: object) -> OpenSslFunctions | None:
     if bindings is None:
         return None
     try:
-        return OpenSslFunctions(bindings[0], bindings[1])
+        return OpenSslFunctions(*bindings)
     except AttributeError:
         return None
 

@@ -37,6 +37,9 @@ from kvd.store.state_machine import IncrementalApply, run_to_completion
 from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
+# A position in a (sort key, point) pair.
+_POINT: Final = 1
+
 _UNWATCHED_NS_MAX: Final = 600 * 10**9
 _GARBAGE_STEP: Final = 10_000
 
@@ -160,7 +163,7 @@ def _describe_gap(timelines: Sequence[BackupTimeline], target: RecoveryTarget) -
         if (value := getattr(position, target.field)) < target.value
     ]
     return f"the archive does not cover {target}; " + (
-        f"the last point before it is {max(earlier)[1]}"
+        f"the last point before it is {max(earlier)[_POINT]}"
         if earlier
         else "it starts later"
     )

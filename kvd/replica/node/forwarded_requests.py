@@ -108,9 +108,9 @@ class ForwardedRequests:
         for kind, data in message.proposals:
             try:
                 if kind is EntryKind.CHANGE:
-                    request_id = split_request_id_from_change(
+                    request_id, _ = split_request_id_from_change(
                         decode_config_change(data)
-                    )[0]
+                    )
                 else:
                     request_id = peek_request_id(data)
                     # Drop a forwarded corruption check entry whose request ID names a

@@ -14,6 +14,10 @@ from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.timing import RequestTiming
 
+# Positions in the pair that stands for a confirmed read.
+_READ_INDEX: Final = 0
+_WAITER: Final = 1
+
 
 class _PendingRead:
     __slots__ = ("flow", "needs_apply", "result", "started_at", "timing")
@@ -157,7 +161,7 @@ class LinearizableReads:
             _complete_read(waiter.result, index)
         scheduler = self._scheduler
         previous = scheduler.current
-        while self._confirmed and self._confirmed[0][0] <= applied_index:
+        while self._confirmed and self._confirmed[0][_READ_INDEX] <= applied_index:
             _, waiter = self._confirmed.popleft()
             self._count -= 1
             result, flow, timing = waiter.result, waiter.flow, waiter.timing
@@ -193,10 +197,10 @@ class LinearizableReads:
 
         self._queued = filter_unexpired(self._queued)
         self._confirmed = deque(
-            pair for pair in self._confirmed if filter_unexpired([pair[1]])
+            pair for pair in self._confirmed if filter_unexpired([pair[_WAITER]])
         )
         self._releasable = deque(
-            pair for pair in self._releasable if filter_unexpired([pair[1]])
+            pair for pair in self._releasable if filter_unexpired([pair[_WAITER]])
         )
         for context, found in list(self._rounds.items()):
             kept = filter_unexpired(found.waiters)

@@ -18,6 +18,9 @@ from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import AppliedResult, ApplyObserver, ProposalListener
 
+# A position in the (time, data) pair of a queued request.
+_DATA: Final = 1
+
 BATCH_BYTES_MAX: Final = 1 << 20
 
 OBSERVERS_MAX: Final = 50_000
@@ -161,7 +164,7 @@ class ProposalTracker:
         found = self._outbox.pop(sequence, None)
         if found is None:
             return False
-        self._outbox_bytes -= len(found[1])
+        self._outbox_bytes -= len(found[_DATA])
         if sequence in self._reservations:
             self._reservations.pop(sequence).release()
         return True
@@ -234,7 +237,7 @@ class ProposalTracker:
     def _pop_waiter(self, sequence: int) -> ProposalWaiter | None:
         retained = self._retained.pop(sequence, None)
         if retained is not None:
-            self._retained_bytes -= len(retained[1])
+            self._retained_bytes -= len(retained[_DATA])
         return self._waiters.pop(sequence, None)
 
     def peek_batch(self) -> list[bytes]:
@@ -275,7 +278,7 @@ class ProposalTracker:
             if not count:
                 break
             count -= 1
-            size = self._retained_bytes + len(request[1])
+            size = self._retained_bytes + len(request[_DATA])
             if sequence in self._waiters and size <= self._bytes_max:
                 self._retained[sequence] = request
                 self._retained_bytes = size

@@ -129,4 +129,7 @@ class SlowDiskDetector:
                 and latency.current / 1000 * SLOWDOWN_FACTOR <= save_seconds
             ):
                 fast.append((latency.current, progress.member_id))
-        return min(fast)[1] if len(fast) > len(voters) // 2 else NOBODY
+        if len(fast) <= len(voters) // 2:
+            return NOBODY
+        _, fastest = min(fast)
+        return fastest

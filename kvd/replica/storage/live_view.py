@@ -62,7 +62,8 @@ class LiveDataDirView:
         return name in now or name + TEMPORARY in now
 
     def size(self, path: str) -> int:
-        return self._open_file(path)[1]
+        _, size = self._open_file(path)
+        return size
 
     def read(self, path: str, offset: int, size: int) -> bytes:
         file, end = self._open_file(path)

@@ -273,8 +273,8 @@ def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
     That is the case if either of two fields has its expected value: the segment
     header's CRC (``salt``), or the previous record's CRC (``previous``).
     """
-    fields = _RECORD.unpack_from(data)
-    return bool(fields[0] == salt or fields[5] == previous)
+    found_salt, _, _, _, _, found_previous, _ = _RECORD.unpack_from(data)
+    return bool(found_salt == salt or found_previous == previous)
 
 
 def recover_segment_salt(data: bytes) -> int:

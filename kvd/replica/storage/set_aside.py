@@ -35,7 +35,8 @@ def stored_cluster_id(disk: Disk, settings: StorageSettings) -> int | None:
     """Return the cluster ID in a data directory's identity file; None if unreadable."""
     try:
         data = disk.read(DataDir(disk, settings).identity_path, 0, _IDENTITY_BYTES_MAX)
-        return decode_identity(data)[0].cluster_id
+        identity, _ = decode_identity(data)
+        return identity.cluster_id
     except (OSError, ValueError):
         return None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from typing import NamedTuple
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
@@ -23,6 +24,13 @@ from kvd.replica.transport.commands import (
 )
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.settings import PeerSettings
+
+
+class _Transfer(NamedTuple):
+    """A snapshot that is being received, and the connection that carries it."""
+
+    connection: MessageConnection
+    stream: IncomingSnapshot
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
@@ -145,7 +153,7 @@ class IncomingSnapshot:
         if self._waiting:
             chunks, self._waiting = self._waiting, []
             self._busy = True
-            first = chunks[0][1]
+            _, first = chunks[0]
             self._writer.write(b"".join(content for content, _ in chunks)).addCallbacks(
                 self._on_written,
                 self._on_write_failed,
@@ -264,7 +272,7 @@ class SnapshotReceiver:
     _settings: PeerSettings
 
     def __attrs_post_init__(self) -> None:
-        self._current: tuple[MessageConnection, IncomingSnapshot] | None = None
+        self._current: _Transfer | None = None
         self._disk_free: Deferred[None] = succeed(None)
         self._logged_no_space = False
 
@@ -277,10 +285,12 @@ class SnapshotReceiver:
         :raises PeerError: a snapshot from a leader with a higher term is in flight.
         """
         if self._current is not None:
-            if message.term < self._current[1].message.term:
+            if message.term < self._current.stream.message.term:
                 raise PeerError("already receiving a snapshot from a newer leader")
-            self._current[0].drop("superseded by a newer snapshot")
-            self.abort_transfer(self._current[0], "superseded by a newer snapshot")
+            self._current.connection.drop("superseded by a newer snapshot")
+            self.abort_transfer(
+                self._current.connection, "superseded by a newer snapshot"
+            )
         stream = IncomingSnapshot(
             persistence=self._persistence,
             connection=connection,
@@ -292,7 +302,7 @@ class SnapshotReceiver:
             clock=self._clock,
             settings=self._settings,
         )
-        self._current = (connection, stream)
+        self._current = _Transfer(connection, stream)
         self._disk_free = stream.idle
         return stream
 
@@ -300,15 +310,15 @@ class SnapshotReceiver:
         """
         Abort the snapshot transfer on a connection that has closed, if it has one.
         """
-        if self._current is not None and self._current[0] is connection:
-            stream = self._current[1]
+        if self._current is not None and self._current.connection is connection:
+            stream = self._current.stream
             self._current = None
             stream.abort(why)
 
     def stop(self) -> Deferred[None]:
         """Abort the current transfer. Fires once its disk I/O has finished."""
         if self._current is not None:
-            self.abort_transfer(self._current[0], "this member is stopping")
+            self.abort_transfer(self._current.connection, "this member is stopping")
         return completion_of(self._disk_free)
 
     def _on_no_space(

@@ -70,7 +70,8 @@ def replay_membership(cluster: ClusterMachine, entries: Iterable[Entry]) -> None
     """Apply only the log entries that affect the cluster state machine."""
     for index, _, kind, data in entries:
         if kind is EntryKind.CHANGE:
-            cluster.change(split_request_id_from_change(decode_config_change(data))[1])
+            _, change = split_request_id_from_change(decode_config_change(data))
+            cluster.change(change)
         elif kind is EntryKind.NORMAL:
             try:
                 request = decode_request(data)

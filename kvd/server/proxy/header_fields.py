@@ -8,6 +8,9 @@ from typing import Final, TypeAlias
 
 from kvd.base.gocompat import strings
 
+# A position in a header field.
+_NAME: Final = 0
+
 Fields: TypeAlias = tuple[tuple[bytes, bytes], ...]
 
 # Hop-by-hop fields, which are never forwarded (RFC 9110 7.6.1, and etcd's list).
@@ -76,9 +79,9 @@ def response_fields(
     received = [(name.lower(), value) for name, value in fields]
     kept = _end_to_end_fields(received, _CORS_FIELDS)
     if length is not None:
-        kept = [field for field in kept if field[0] != b"Content-Length"]
+        kept = [field for field in kept if field[_NAME] != b"Content-Length"]
         kept.append((b"Content-Length", b"%d" % length))
-    return tuple(sorted(kept, key=lambda field: field[0]))
+    return tuple(sorted(kept, key=lambda field: field[_NAME]))
 
 
 def _end_to_end_fields(

@@ -12,6 +12,9 @@ from typing import Final, TypeAlias
 
 from kvd.store.bbolt import bolt_format as bolt
 
+# A position in an element of a leaf or branch page.
+_KEY: Final = 0
+
 PAGE_BYTES: Final = 4096
 _FREE_LIST_PAGE, _ROOT_BUCKET_PAGE, _FIRST_PAGE = 2, 3, 4
 # The number of key-value pairs to encode (about 1 ms of work) before yielding to the
@@ -95,7 +98,9 @@ class _BucketPageBuilder:
                 size = bolt.LEAF_ELEMENT.size + len(name) + len(value)
                 if elements and size > free_bytes:
                     done.append(
-                        self._add_page(elements[0][0], _encode_leaf(self.end, elements))
+                        self._add_page(
+                            elements[0][_KEY], _encode_leaf(self.end, elements)
+                        )
                     )
                     elements = []
                     free_bytes = PAGE_BYTES - bolt.PAGE_HEADER.size
@@ -105,7 +110,7 @@ class _BucketPageBuilder:
                     yield b"".join(done)
                     done = []
             yield b"".join(done)
-        first = elements[0][0] if elements else b""
+        first = elements[0][_KEY] if elements else b""
         yield self._add_page(first, _encode_leaf(self.end, elements))
         while len(self._child_pages) > 1:
             children, self._child_pages = self._child_pages, []
@@ -118,12 +123,14 @@ class _BucketPageBuilder:
         for name, page in children:
             size = bolt.BRANCH_ELEMENT.size + len(name)
             if len(elements) > 1 and size > free_bytes:
-                yield self._add_page(elements[0][0], _encode_branch(self.end, elements))
+                yield self._add_page(
+                    elements[0][_KEY], _encode_branch(self.end, elements)
+                )
                 elements = []
                 free_bytes = PAGE_BYTES - bolt.PAGE_HEADER.size
             elements.append((name, page))
             free_bytes -= size
-        yield self._add_page(elements[0][0], _encode_branch(self.end, elements))
+        yield self._add_page(elements[0][_KEY], _encode_branch(self.end, elements))
 
     def _add_page(self, first_name: bytes, page: bytes) -> bytes:
         self.root_page = self.end

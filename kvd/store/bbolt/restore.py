@@ -19,6 +19,9 @@ from kvd.store.mvcc.messages import DecodeError
 from kvd.store.mvcc.records import encode_deletion, is_deletion, key_of, lease_of
 from kvd.store.mvcc.snapshot import encode_history
 
+# A position in a decoded revision key, and in a change.
+_REVISION: Final = 0
+
 _DELETED: Final = b"t"
 
 
@@ -74,13 +77,15 @@ def _scan_revisions(
     """
     meta = dict(database.items(b"meta"))
     compactions = [meta[name] for name in COMPACTIONS if name in meta]
-    compacted = max((REVISION_KEY.unpack(key)[0] for key in compactions), default=0)
+    compacted = max(
+        (REVISION_KEY.unpack(key)[_REVISION] for key in compactions), default=0
+    )
     revision = 1
     detached: dict[bytes, int] = {}
     # The keys seen so far in the revision that is being scanned.
     keys: set[bytes] = set()
     for name, record in database.items(b"key"):
-        changed = REVISION_KEY.unpack_from(name)[0]
+        changed = REVISION_KEY.unpack_from(name)[_REVISION]
         # ``etcdutl snapshot restore --bump-revision`` records the new revision as an
         # item without a value in the key bucket.
         if not record:
@@ -142,8 +147,12 @@ def _changes_after_compaction(
     """
     Yield the database's key changes since its last compaction, one list per revision.
     """
-    later = (item for item in _read_changes(database, detached) if item[0] > compacted)
-    for _, group in groupby(later, key=itemgetter(0)):
+    later = (
+        item
+        for item in _read_changes(database, detached)
+        if item[_REVISION] > compacted
+    )
+    for _, group in groupby(later, key=itemgetter(_REVISION)):
         yield [change for *_, change in group]
 
 

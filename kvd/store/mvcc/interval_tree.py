@@ -27,11 +27,11 @@ class _Node:
         self.rank: Final = hash(key_range)
         self.left: _Node | None = None
         self.right: _Node | None = None
-        self.end = key_range[1]
+        _, self.end = key_range
 
     def update_max_end(self) -> None:
         """Recompute the highest interval end in this subtree after a child changed."""
-        end = self.key_range[1]
+        _, end = self.key_range
         for side in (self.left, self.right):
             if side is not None and end is not None:
                 end = None if side.end is None else max(end, side.end)
@@ -69,7 +69,8 @@ def _collect_intervals_containing(
 ) -> None:
     while node is not None and (node.end is None or key < node.end):
         _collect_intervals_containing(node.left, key, found)
-        if key < node.key_range[0]:
+        start, _ = node.key_range
+        if key < start:
             return
         if contains(node.key_range, key):
             found.append(node.key_range)

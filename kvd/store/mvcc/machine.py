@@ -389,7 +389,11 @@ class V3:
 
     def keep_alarms_of(self, member_ids: set[int]) -> None:
         """Clear the alarms of all members but the given ones."""
-        self._alarms = {key: None for key in self._alarms if key[0] in member_ids}
+        self._alarms = {
+            (member_id, kind): None
+            for member_id, kind in self._alarms
+            if member_id in member_ids
+        }
 
     def _discard_history(
         self, revision: int, kvs: list[KeyValue]

@@ -90,7 +90,8 @@ class KeyRanges:
 
 
 def _interval_start(key_range: Interval) -> bytes:
-    return key_range[0]
+    start, _ = key_range
+    return start
 
 
 class UserPermissions:

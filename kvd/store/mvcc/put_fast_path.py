@@ -16,6 +16,7 @@ from kvd.base.value_class import ValueClass
 FastPathPut: TypeAlias = tuple[bytes, bytes, int]
 """A put as (non-empty key, value, lease ID or 0)."""
 
+_KEY_POSITION: Final = 0
 _NO_PUT: Final[FastPathPut] = (b"", b"", 0)
 
 PUTS_MAX: Final = 256
@@ -91,7 +92,7 @@ def parse_put_entry(body: bytes) -> FastPathPuts | None:
     try:
         if body[0] == _PUT_ENTRY:
             put = _parse_put(body, 0, len(body))
-            return FastPathPuts([put], None) if put[0] else None
+            return FastPathPuts([put], None) if put[_KEY_POSITION] else None
         size, at = _read_canonical_varint(body, 1)
         is_txn = body[0] == TXN_ENTRY and at + size == len(body)
         return parse_put_txn(body, at) if is_txn else None
@@ -119,7 +120,7 @@ def parse_put_txn(txn: bytes, at: int = 0) -> FastPathPuts | None:
             if stop > end or txn[at] != _PUT or len(puts) == PUTS_MAX:
                 return None
             put = _parse_put(txn, at, stop)
-            if not put[0]:
+            if not put[_KEY_POSITION]:
                 return None
             puts.append(put)
             at = stop

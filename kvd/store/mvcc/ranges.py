@@ -20,11 +20,13 @@ from kvd.store.mvcc.change_log import ChangeMap, iter_changes
 from kvd.store.mvcc.intervals import Interval, contains, interval
 from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.records import (
+    create_revision_of,
     is_deletion,
     key_of,
     mod_revision_of,
     revisions_and_version,
     value_of,
+    version_of,
 )
 from kvd.store.mvcc.results import ReadView
 from kvd.store.mvcc.revision_pins import RevisionPin
@@ -129,9 +131,8 @@ def evaluate_small_range(store: Store, request: RangeRequest) -> RangeResult | N
     limit = request.limit if 0 < request.limit < count else count
     if limit > SHORT_KEYS:
         return None
-    return RangeResult(
-        store.live.range_items(start, end, limit)[1], count, limit < count
-    )
+    _, records = store.live.range_items(start, end, limit)
+    return RangeResult(records, count, limit < count)
 
 
 def evaluate_range(
@@ -221,7 +222,8 @@ def _count_keys_at(
     Revisions that only changed values are skipped, which keeps the later pages of a
     paginated list cheap.
     """
-    count = store.live.count(key_range[0], key_range[1])
+    start, end = key_range
+    count = store.live.count(start, end)
     newest = store.revision
     examined = 0
     revision = store.log.next_create_or_delete(view.revision + 1)
@@ -244,7 +246,7 @@ def _key_count_delta(change: bytes, key_range: Interval) -> int:
     """Return the effect of a change on an interval's key count: 1, 0 or -1."""
     if is_deletion(change):
         return -1 if contains(key_range, key_of(change)) else 0
-    if revisions_and_version(change)[2] == 1 and contains(key_range, key_of(change)):
+    if version_of(change) == 1 and contains(key_range, key_of(change)):
         return 1
     return 0
 
@@ -370,8 +372,8 @@ def _split_into_batches(records: Iterable[bytes]) -> Iterator[list[bytes]]:
 
 
 _ORDERS: Final[dict[int, Callable[[bytes], bytes | int]]] = {
-    _VERSION: lambda record: revisions_and_version(record)[2],
-    _CREATE: lambda record: revisions_and_version(record)[0],
+    _VERSION: version_of,
+    _CREATE: create_revision_of,
     _MOD: mod_revision_of,
     _VALUE: value_of,
 }

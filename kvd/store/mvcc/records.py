@@ -123,7 +123,7 @@ def key_of(change: bytes) -> bytes:
     """Return the key of a record or tombstone."""
     at = 0
     if change[0] == _DELETION:
-        at = read_varint(change, 3)[1]
+        _, at = read_varint(change, 3)
     size, at = read_varint(change, at + 1)
     return change[at : at + size]
 
@@ -133,24 +133,40 @@ def revisions_and_version(record: bytes) -> tuple[int, int, int]:
     size, at = read_varint(record, 1)
     created, at = read_varint(record, at + size + 1)
     modified, at = read_varint(record, at + 1)
-    return created, modified, read_varint(record, at + 1)[0]
+    version, _ = read_varint(record, at + 1)
+    return created, modified, version
+
+
+def create_revision_of(record: bytes) -> int:
+    """Return the revision at which a record's key was created."""
+    created, _, _ = revisions_and_version(record)
+    return created
+
+
+def version_of(record: bytes) -> int:
+    """Return the number of puts to a record's key since it was created."""
+    _, _, version = revisions_and_version(record)
+    return version
 
 
 def mod_revision_of(change: bytes) -> int:
     """Return the revision at which a record or tombstone was written."""
     if change[0] == _DELETION:
-        size, at = read_varint(change, read_varint(change, 3)[1] + 1)
-        return read_varint(change, at + size + 1)[0]
-    size, at = read_varint(change, 1)
-    at = read_varint(change, at + size + 1)[1]
-    return read_varint(change, at + 1)[0]
+        _, at = read_varint(change, 3)
+        size, at = read_varint(change, at + 1)
+        at += size
+    else:
+        size, at = read_varint(change, 1)
+        _, at = read_varint(change, at + size + 1)
+    revision, _ = read_varint(change, at + 1)
+    return revision
 
 
 def _offset_after_version_field(record: bytes) -> int:
     size, at = read_varint(record, 1)
     at += size
     for _ in range(3):
-        at = read_varint(record, at + 1)[1]
+        _, at = read_varint(record, at + 1)
     return at
 
 
@@ -177,10 +193,10 @@ def value_memoryview(record: bytes) -> memoryview:
 
 def lease_of(record: bytes) -> int:
     """Return the ID of the lease that a record is attached to, or 0."""
-    at = _value_bounds(record)[1]
+    _, at = _value_bounds(record)
     if at == len(record):
         return 0
-    lease = read_varint(record, at + 1)[0]
+    lease, _ = read_varint(record, at + 1)
     return lease - _U64 if lease >> 63 else lease
 
 

@@ -245,7 +245,8 @@ class Store:
         if history is None:
             history = None, bytearray()
             self.histories.put(key, history)
-        history[1].extend(_REVISION.pack(modified))
+        _, revisions = history
+        revisions.extend(_REVISION.pack(modified))
         return history
 
     def record_deletion(self, key: bytes, record: bytes, change: bytes) -> None:
@@ -254,8 +255,8 @@ class Store:
 
         Readers still see the key until the commit removes it from ``live``.
         """
-        history = self.add_to_key_history(key, record)
-        history[1].extend(_REVISION.pack(self.revision + 1))
+        _, revisions = self.add_to_key_history(key, record)
+        revisions.extend(_REVISION.pack(self.revision + 1))
         self.live_size -= len(record) + KEY_BYTES
         self.size += len(change) + KEY_BYTES
 

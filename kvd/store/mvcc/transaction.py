@@ -34,6 +34,7 @@ from kvd.store.mvcc.messages import (
 from kvd.store.mvcc.put_fast_path import Comparison
 from kvd.store.mvcc.ranges import STEP_BYTES, iter_record_batches
 from kvd.store.mvcc.records import (
+    create_revision_of,
     encode_deletion,
     encode_record,
     lease_of,
@@ -41,6 +42,7 @@ from kvd.store.mvcc.records import (
     revisions_and_version,
     value_memoryview,
     value_of,
+    version_of,
 )
 from kvd.store.mvcc.results import (
     DeleteResult,
@@ -62,8 +64,8 @@ _VERSION, _CREATE, _MOD, _VALUE, _LEASE = 0, 1, 2, 3, 4
 # For each numeric compare target: the Compare field, and a function that reads the
 # corresponding value from a record.
 _NUMBERS: Final[dict[int, tuple[str, Callable[[bytes], int]]]] = {
-    _VERSION: ("version", lambda record: revisions_and_version(record)[2]),
-    _CREATE: ("create_revision", lambda record: revisions_and_version(record)[0]),
+    _VERSION: ("version", version_of),
+    _CREATE: ("create_revision", create_revision_of),
     _MOD: ("mod_revision", mod_revision_of),
     _LEASE: ("lease", lease_of),
 }
@@ -412,7 +414,8 @@ def fast_path_compare_succeeds(comparison: Comparison | None, store: Store) -> b
     if comparison is None:
         return True
     record = store.live.get(comparison.key)
-    found = 0 if record is None else _NUMBERS[comparison.target][1](record)
+    _, number_of = _NUMBERS[comparison.target]
+    found = 0 if record is None else number_of(record)
     return _satisfies_compare_operator(comparison.result, found - comparison.number)
 
 

@@ -154,7 +154,7 @@ class _WatcherIndex:
         self.size -= 1
         if not group:
             del self._groups[key_range]
-            start = key_range[0]
+            start, _ = key_range
             prefixes = self._prefixes.get(len(start), {})
             if self._keys.get(start) == key_range:
                 del self._keys[start]

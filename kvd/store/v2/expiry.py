@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from kvd.base.sorted_map import SortedMap
+
+# Positions in the tuple that stands for an expiring node.
+EXPIRATION: Final = 0
+PATH: Final = 1
 
 SECOND_NS = 1_000_000_000
 _TWO_64 = 1 << 64
@@ -108,7 +112,7 @@ class ExpiryIndex:
         Nodes with the same expiration are ordered by path.
         """
         soonest = self._next_expirations.first()
-        return soonest and (soonest[0], soonest[1])
+        return soonest and (soonest[EXPIRATION], soonest[PATH])
 
     def count_expired(self, time_ns: int, *, limit: int) -> int:
         """Count the nodes that expire by ``time_ns``, stopping at ``limit``."""

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 from kvd.errors import Cause, ErrorCode, RequestError
 from kvd.store.v2.commands import Command
 from kvd.store.v2.events import Event, NodeView
-from kvd.store.v2.expiry import expiration_for_new_node
+from kvd.store.v2.expiry import EXPIRATION, PATH, expiration_for_new_node
 from kvd.store.v2.history import HistoryEvent, event_size
 from kvd.store.v2.store import Store, expiration_of, key_node_view, node_view
 from kvd.store.v2.text import Value, as_bytes
@@ -17,6 +17,7 @@ from kvd.store.v2.tree import (
     Node,
     decode_file_node,
     encode_file_node,
+    file_value,
     has_value,
     view_if_long_value,
 )
@@ -42,7 +43,7 @@ def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
     try:
         if command.refresh:
             kept = store.find(path)
-            value = b"" if isinstance(kept, Directory) else decode_file_node(kept)[0]
+            value = b"" if isinstance(kept, Directory) else file_value(kept)
         parent, name = store.get_parent_for_write(path)
     except RequestError as error:
         stats.sets_fail += 1
@@ -242,9 +243,9 @@ def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
     events: list[Event] = []
     while cutoff is not None and (not command.limit or len(events) < command.limit):
         due = store.expiries.first()
-        if due is None or due[0] > cutoff:
+        if due is None or due[EXPIRATION] > cutoff:
             break
-        path = due[1]
+        path = due[PATH]
         store.stats.expirations += 1
         event = _remove_node(store, "expire", path, store.find(path), time_ns)
         events.append(event)

@@ -48,6 +48,9 @@ _EVENT = struct.Struct(">BBq")
 _NODE = struct.Struct(">BII")
 _NODE_METADATA = struct.Struct(">QQq")
 _DIRECTORY = struct.Struct(">QQqI")
+# Positions in those two layouts, after the created and the modified index.
+_EXPIRATION = 2
+_CHILD_COUNT = 3
 _ACTIONS = (
     "set",
     "create",
@@ -329,7 +332,8 @@ class _NodeReader(ChunkReader):
         :raises StorageError: if the body is too short to contain the key's indexes.
         """
         found = self.read_node()
-        if len(found[2]) < FILE_BYTES_MIN:
+        _, _, body = found
+        if len(body) < FILE_BYTES_MIN:
             raise StorageError(
                 "corrupt v2 snapshot: the event history has an invalid event"
             )
@@ -354,7 +358,7 @@ def _read_tree(
     ancestors: list[tuple[Directory, int, int, int, int]] = []
     path = ""
     links = 0
-    left = count = _DIRECTORY.unpack(body)[3]
+    left = count = _DIRECTORY.unpack(body)[_CHILD_COUNT]
     while True:
         while not left:
             if len(directory) != count:
@@ -381,12 +385,14 @@ def _read_tree(
                 "corrupt v2 snapshot: a node has an invalid name or size"
             )
         if flags & _EXPIRES:
-            expiries.add(_NODE_METADATA.unpack_from(body)[2], f"{path}/{name}")
+            expiries.add(
+                _NODE_METADATA.unpack_from(body)[_EXPIRATION], f"{path}/{name}"
+            )
         if flags & _DIR:
             below = _decode_directory(body, epoch)
             directory.put(name, below)
             ancestors.append((directory, len(path), left, count, links))
-            left = count = _DIRECTORY.unpack(body)[3]
+            left = count = _DIRECTORY.unpack(body)[_CHILD_COUNT]
             if count != 1 or below.created != below.modified or flags & _EXPIRES:
                 links = 0
             elif links and below.created == directory.created:

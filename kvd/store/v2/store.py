@@ -28,6 +28,9 @@ from kvd.store.v2.tree import (
 )
 from kvd.store.v2.watchers import WatcherHub
 
+# A position in a (name, node) pair.
+_NAME: Final = 0
+
 # A directory listing yields to the reactor after sorting this many children, or after
 # skipping this many hidden ones.
 STEP_NODES = 512
@@ -308,7 +311,7 @@ def _sorted_children(directory: Directory) -> Iterator[tuple[str, StoredNode]]:
     """
     if len(directory) <= STEP_NODES:
         few = [item for part in directory.child_dicts() for item in part.items()]
-        few.sort(key=lambda item: encode_text(item[0]))
+        few.sort(key=lambda item: encode_text(item[_NAME]))
         yield from few
         return
     names = chain.from_iterable(directory.child_dicts())

@@ -49,7 +49,9 @@ TRANSIENT_EPOCH: Final = -1
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
 
-_FILE: Final = struct.Struct(">QQq")
+_FILE: Final = struct.Struct(">QQq")  # created index, modified index, expiration
+_MODIFIED: Final = 1
+_EXPIRATION: Final = 2
 FILE_BYTES_MIN: Final = _FILE.size
 
 
@@ -80,7 +82,7 @@ def view_if_long_value(node: File, value: Value) -> Value:
 
     The view avoids keeping a second copy of a long value in memory.
     """
-    return value if len(value) < LONG_BYTES else decode_file_node(node)[0]
+    return value if len(value) < LONG_BYTES else file_value(node)
 
 
 def has_value(node: File, value: Value) -> bool:
@@ -92,14 +94,20 @@ def has_value(node: File, value: Value) -> bool:
     return len(node) == FILE_BYTES_MIN + len(value) and node.endswith(value)
 
 
+def file_value(node: File) -> Value:
+    """Return the value of a stored key."""
+    value, _, _, _ = decode_file_node(node)
+    return value
+
+
 def file_modified_index(node: File) -> int:
     """Return the modified index of a stored key."""
-    modified: int = _FILE.unpack_from(node)[1]
+    modified: int = _FILE.unpack_from(node)[_MODIFIED]
     return modified
 
 
 def file_expiration(node: File) -> int | None:
-    return _FILE.unpack_from(node)[2] or None
+    return _FILE.unpack_from(node)[_EXPIRATION] or None
 
 
 class Directory:

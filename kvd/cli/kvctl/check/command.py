@@ -194,7 +194,7 @@ def _resolve_host(host: str) -> list[str]:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except UnicodeError:
         raise OSError(0, "not a valid host name") from None
-    return sorted({str(address[4][0]) for address in found})
+    return sorted({str(host) for *_, (host, *_) in found})
 
 
 def exit_status(findings: Iterable[Finding]) -> int:

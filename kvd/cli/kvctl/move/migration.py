@@ -62,7 +62,8 @@ class Migration:
         :raises CommandError: if the target has keys that this migration did not write.
         """
         for migrator in self.migrators:
-            if (await migrator.source.read_migration_marker())[1]:
+            _, marker = await migrator.source.read_migration_marker()
+            if marker:
                 raise CommandError(
                     "move: the source is itself the target of an unfinished move; "
                     "check that --from and --to are not swapped"
@@ -87,7 +88,8 @@ class Migration:
             # If the marker key just written to the target appears in the source, they
             # are the same cluster. Comparing cluster IDs would not work, because
             # clusters with equal initial configurations have equal IDs.
-            if (await migrator.source.read_migration_marker())[1]:
+            _, marker = await migrator.source.read_migration_marker()
+            if marker:
                 await migrator.target.write_migration_marker("")
                 raise CommandError("move: --from and --to are the same cluster")
         for migrator in self.migrators:
@@ -243,9 +245,7 @@ class Migration:
             for migrator in self.migrators:
                 migrator.is_switching = True
         if self._advance is not None:
-            slowest = max(
-                self.migrators, key=lambda it: it.progress[1] - it.progress[0]
-            )
+            slowest = max(self.migrators, key=lambda it: _remaining(*it.progress))
             self._advance(*slowest.progress, str(slowest))
             return
         status = "; ".join(map(str, self.migrators))
@@ -258,3 +258,7 @@ class Migration:
 
 async def _has_keys(store: Store) -> bool:
     return bool(await store.count()) or await anext(store.records(), None) is not None
+
+
+def _remaining(done: int, total: int) -> int:
+    return total - done

@@ -508,7 +508,8 @@ class StoreMigrator:
                 # than the previous one. Compare only batches that reach the source's
                 # latest known revision, because the size of older batches says nothing
                 # about the remaining lag.
-                is_recent = backlog.position >= self._last_poll[0]
+                polled_position, _ = self._last_poll
+                is_recent = backlog.position >= polled_position
                 self._is_steady |= is_recent and backlog.size >= previous_size
                 previous_size = backlog.size if is_recent else inf
                 await self._write_backlog(backlog)

@@ -176,7 +176,10 @@ class V2Store:
         Read one key, or a directory without its contents. Return None if it is missing.
         """
         found = await self._read(key, is_recursive=False)
-        return None if found is None else _node_to_record(found[0])
+        if found is None:
+            return None
+        node, _ = found
+        return _node_to_record(node)
 
     async def read_keys(self, keys: Sequence[bytes]) -> list[Record]:
         """Read the given keys, skipping missing keys and directories."""

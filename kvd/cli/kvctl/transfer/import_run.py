@@ -16,6 +16,9 @@ from kvd.cli.kvctl.errors import KeysApiError
 from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Record
 
+# A position in a (number, record) pair.
+_RECORD: Final = 1
+
 NOTES_MAX: Final = 20
 # The number of records per thread that are submitted to the thread pool at once.
 _QUEUED_PER_JOB: Final = 4
@@ -64,7 +67,11 @@ class ImportRun:
         group: list[tuple[int, Record]] = []
         for number, record in records:
             created = record.revisions.created
-            if self._ordered and group and group[-1][1].revisions.created != created:
+            if (
+                self._ordered
+                and group
+                and group[-1][_RECORD].revisions.created != created
+            ):
                 self._write_group(group)
                 group = []
             group.append((number, record))

@@ -46,6 +46,9 @@ from kvd.cli.kvctl.transport import FORM, ClientRequest
 from kvd.errors import ErrorCode
 from kvd.net.client_core import ErrorKind, parse_error
 
+# A position in a (node, record) pair.
+_RECORD: Final = 1
+
 LEASES_MAX: Final = 100_000
 """Maximum number of lease TTLs that an export caches to avoid repeated queries."""
 _ATTEMPTS_MAX: Final = 3
@@ -89,7 +92,7 @@ class V2Keyspace:
             if node.key and (node.expiration or not node.nodes):
                 yield record
             children = ((child, _node_to_record(child)) for child in node.nodes or ())
-            stack += sorted(children, key=lambda pair: pair[1].key, reverse=True)
+            stack += sorted(children, key=lambda pair: pair[_RECORD].key, reverse=True)
 
     def find(self, key: bytes) -> Record | None:
         """Read a key, or a directory without its contents. Return None if missing."""

@@ -20,6 +20,10 @@ from kvd.cli.kvctl.node import V2Node
 from kvd.cli.kvctl.other_api import missing_key_hint
 from kvd.cli.kvctl.v3.keys import decode_base64_text
 
+# Positions in the pair that stands for an open directory.
+_PREFIX: Final = 0
+_CHILDREN: Final = 1
+
 DEPTH_MAX: Final = 100
 """Maximum directory depth of a tree. Deeper slashes are treated as part of the name."""
 _KEYS_PER_PAGE: Final = 1000
@@ -114,15 +118,18 @@ def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> V2Node
         if bytes_max < 0:
             raise CommandError("Error: the tree is larger than --response-bytes-max")
         key = decode_base64_text(kv["key"])
-        while not key.startswith(path[-1][0]):
+        while not key.startswith(path[-1][_PREFIX]):
             path.pop()
         while (
-            len(path) < DEPTH_MAX and (child := _direct_child(key, path[-1][0])) != key
+            len(path) < DEPTH_MAX
+            and (child := _direct_child(key, path[-1][_PREFIX])) != key
         ):
             below: list[V2Node] = []
-            path[-1][1].append(V2Node(child[:-1], is_dir=True, value="", nodes=below))
+            path[-1][_CHILDREN].append(
+                V2Node(child[:-1], is_dir=True, value="", nodes=below)
+            )
             path.append((child, below))
-        path[-1][1].append(
+        path[-1][_CHILDREN].append(
             V2Node(key, is_dir=False, value=decode_base64_text(value), nodes=None)
         )
     return V2Node(directory, is_dir=True, value="", nodes=top)
