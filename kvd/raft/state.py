@@ -52,6 +52,31 @@ class PendingReads:
         return len(self.waiting) + in_rounds + len(self.forwarded) + len(self.older)
 
 
+def _recover_commit_index(log: Log, hard_state: HardState) -> int:
+    """
+    Return the commit index to start with, and check that the log fits the hard state.
+
+    Every membership change in the log but the last counts as committed. A leader
+    accepts a change only after applying the previous one, so the last change proves
+    that its predecessor is committed. A torn write can keep an entry but lose the
+    commit index that came with it. Without this rule, the member could then campaign in
+    a configuration that is two changes old.
+    """
+    commit = max(hard_state.commit, log.offset)
+    if len(log.changes) >= 2:
+        commit = max(commit, log.changes[-2])
+    invariant(
+        commit <= log.last,
+        f"index {commit} is committed, but the Raft log ends at {log.last}",
+    )
+    invariant(
+        log.last_term <= hard_state.term,
+        f"the Raft log has entries of term {log.last_term}, but the current "
+        f"term is {hard_state.term}",
+    )
+    return commit
+
+
 class State:
     """
     One member's Raft state. Only the modules of this package modify it.
@@ -103,18 +128,7 @@ class State:
         at = snapshot.index if snapshot is not None else 0
         self.log = Log(at, snapshot.term if snapshot is not None else 0)
         self.log.load_durable_entries(entries)
-        self.commit = max(hard_state.commit, at)
-        self._infer_commit_from_config_changes()
-        invariant(
-            self.commit <= self.log.last,
-            f"index {self.commit} is committed, but the Raft log ends at "
-            f"{self.log.last}",
-        )
-        invariant(
-            self.log.last_term <= self.term,
-            f"the Raft log has entries of term {self.log.last_term}, but the current "
-            f"term is {self.term}",
-        )
+        self.commit = _recover_commit_index(self.log, hard_state)
 
         self.configuration = (
             snapshot.configuration if snapshot is not None else Configuration()
@@ -154,19 +168,6 @@ class State:
         self.send_wanted = False
         self.last_rejected_sender = NOBODY
         self.persisting: PersistRequest | None = None
-
-    def _infer_commit_from_config_changes(self) -> None:
-        """
-        At startup, treat every membership change in the log but the last as committed.
-
-        A leader accepts a change only after applying the previous one, so the last
-        change proves that its predecessor is committed. A torn write can keep an entry
-        but lose the commit index that came with it. Without this rule, the member could
-        then campaign in a configuration that is two changes old.
-        """
-        changes = self.log.changes
-        if len(changes) >= 2:
-            self.commit = max(self.commit, changes[-2])
 
     def randomize_election_timeout(self) -> None:
         """Pick a new random election timeout in [n, 2n) (Raft paper 5.2)."""
