@@ -174,7 +174,8 @@ class PasswordChecks:
         if check in self._waiting:
             _, owner = self._waiting.pop(check)
             self._queue.remove(check, owner)
-            self._update_priority(owner[0])
+            network, _ = owner
+            self._update_priority(network)
 
 
 def _queue_full_error() -> Unavailable:

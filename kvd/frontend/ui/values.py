@@ -31,9 +31,10 @@ def as_text(value: Value, *, is_cut: bool = False) -> str | None:
     if len(data.translate(None, _CONTROLS)) < len(data):
         return None
     try:
-        return utf_8_decode(data, "strict", not is_cut)[0]
+        text, _ = utf_8_decode(data, "strict", not is_cut)
     except UnicodeDecodeError:
         return None
+    return text
 
 
 def _decode_prefix(value: Value, characters: int) -> str | None:

@@ -168,13 +168,15 @@ def _listen_conflict_problems(
         "listen-metrics-urls": ("metrics", config.listen_metrics_urls),
     }
     for other, option in itertools.combinations(urls, 2):
-        shared = {*urls[other][1]} & {*urls[option][1]}
+        other_label, other_urls = urls[other]
+        own_label, own_urls = urls[option]
+        shared = {*other_urls} & {*own_urls}
         for url in () if unreliable & {other, option} else sorted(shared):
             if urlsplit(url).port:
                 yield format_problem(
                     given,
                     option,
-                    f"{urls[other][0]} and {urls[option][0]} cannot both use {url}; "
+                    f"{other_label} and {own_label} cannot both use {url}; "
                     "choose a different address or port",
                 )
 
