@@ -227,7 +227,7 @@ class KvdService(PortService):
         if autopilot is not None and autopilot.needs_bootstrap_or_join(opened):
             if member := await autopilot.bootstrap_or_join(opened):
                 return opened.persistence, *member
-            self._opened = opened = await self._open_storage()  # It was restored.
+            opened = await self._open_storage()  # It was restored.
         identity, log = await self._bootstrap.run(opened, read_seconds=seconds)
         return opened.persistence, identity, log
 

@@ -29,13 +29,6 @@ from twisted.logger import Logger
 from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers
 
-STATUS: Final = int(signal.SIGABRT)
-"""
-The exit status when the watchdog ends a hung process.
-
-With glibc 2.41 or later, the process is killed by SIGABRT instead.
-"""
-
 _RESETS_PER_TIMEOUT: Final = 10
 # Linux's clock ID for the calling thread's user CPU time (CPUCLOCK_PERTHREAD_MASK and
 # CPUCLOCK_VIRT for thread 0). It counts scheduler ticks, so a clock jump during a VM

@@ -96,11 +96,6 @@ Maximum length of the user name and the address remembered for each revision.
 Truncating them keeps the revision-to-client table within 32 MiB.
 """
 
-LINE_BYTES_MAX: Final = 48 << 10
-"""
-Maximum size of an audit line. It matches journald's limit on the length of a line.
-"""
-
 _LINE_BYTES: Final = 49  # memory used by a buffered line beyond its text
 # size of an audit line without its request fields and user
 _OTHER_FIELDS_BYTES: Final = 100

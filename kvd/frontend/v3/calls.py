@@ -335,11 +335,9 @@ class Rpc:
         *,
         unary: UnaryHandler | None = None,
         open_: StreamHandler | None = None,
-        authenticate: _Authenticate | None = None,
-        deny: UnaryHandler | None = None,
     ) -> None:
-        self.authenticate = authenticate
-        self.deny = deny
+        self.authenticate: _Authenticate | None = None
+        self.deny: UnaryHandler | None = None
         self.method: Method = METHODS[path]
         self.unary = unary
         self.open = open_

@@ -6,6 +6,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
 
 from kvd.errors import RequestError, StorageError
+from kvd.store.membership.feature_level import IMPORTS
 from kvd.store.state_machine import (
     ChecksumSteps,
     EmulatedV2Write,
@@ -39,7 +40,6 @@ SYNCS_MAX = 8
 # Freeing this many takes about 0.1 ms.
 FREED_AT_PUBLISH = 1000
 UNAUTHORIZED = 110
-_IMPORT_LEVEL = 5
 _UNCHECKED = V2Identity()
 # Maps the action of an emulated write to its counter in /v2/stats/store. etcd stores
 # member and auth data in its v2 store, so those changes show in the statistics.
@@ -103,7 +103,7 @@ class V2:
         """
         Return the feature level that a v2 command needs: 5 for an import, otherwise 1.
         """
-        return _IMPORT_LEVEL if is_import(body) else self.since_feature_level
+        return IMPORTS if is_import(body) else self.since_feature_level
 
     def set_feature_level(self, feature_level: int) -> None:
         """

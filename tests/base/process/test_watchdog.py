@@ -11,13 +11,13 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
-from kvd.base.process.watchdog import STATUS, Watchdog
+from kvd.base.process.watchdog import Watchdog
 from tests.integration.conftest import require
 
 # With glibc 2.41 or later (Debian 13), SIGABRT bypasses the handler that turns it into
 # an exit status. The process is aborted instead, or crashes if it is PID 1 in a
 # container.
-ENDED = {STATUS, -signal.SIGABRT, -signal.SIGSEGV}
+ENDED = {signal.SIGABRT, -signal.SIGABRT, -signal.SIGSEGV}
 
 PROGRAM = """
 import atexit, re, time

@@ -16,7 +16,6 @@ from kvd.frontend.admin.audit_log import (
     ERROR_BYTES_MAX,
     ERROR_BYTES_PER_SECOND,
     ERROR_CLIENTS_MAX,
-    LINE_BYTES_MAX,
     RETRY_SECONDS,
     SUMMARY_SECONDS,
     TEXT_MAX,
@@ -26,6 +25,8 @@ from kvd.frontend.admin.audit_log import (
     key_list_field,
 )
 from tests.audit_lines import AuditLines, Worker
+
+LINE_BYTES_MAX = 48 << 10  # journald's limit on the length of a line
 
 
 @pytest.fixture
