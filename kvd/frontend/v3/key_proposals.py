@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias, cast
+from typing import Final, TypeAlias
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -192,13 +192,18 @@ class _Proposal(PendingRpc):
         if listener is None:
             return
         result = applied.value
-        if isinstance(result, Rejection):
-            self._fail(listener, RequestRejected(result))
+        if not isinstance(result, ApplyResult):
+            error = (
+                RequestRejected(result)
+                if isinstance(result, Rejection)
+                else TypeError(f"unexpected result: {type(result)}")
+            )
+            self._fail(listener, error)
             return
         try:
-            response = self._respond(cast(ApplyResult, result))
-        except Exception as error:  # noqa: BLE001 -- the listener logs it
-            self._fail(listener, error)
+            response = self._respond(result)
+        except Exception as raised:  # noqa: BLE001 -- the listener logs it
+            self._fail(listener, raised)
             return
         on_response, on_failure = listener
         # Check for an already encoded response first, because it is the common case and

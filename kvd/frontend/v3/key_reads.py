@@ -121,8 +121,9 @@ class KeyReader:
     def _serve_range(
         self, caller: Caller, request: pb.RangeRequest
     ) -> Encoded | Deferred[Encoded]:
-        self._authorization.check(caller, request)
         store = self._store
+        if store.accounts.enabled:
+            self._authorization.check(caller, request)
         found = store.evaluate_small_range(request)
         if found is not None:
             header = self._headers.encode_header_field(store.revision)

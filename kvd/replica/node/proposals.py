@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from math import inf
 from typing import Final
 
@@ -274,10 +275,7 @@ class ProposalTracker:
         :param term: the only term in which they can be appended to the Raft log.
         """
         self._retained_term = term
-        for sequence, request in self._outbox.items():
-            if not count:
-                break
-            count -= 1
+        for sequence, request in islice(self._outbox.items(), count):
             size = self._retained_bytes + len(request[_DATA])
             if sequence in self._waiters and size <= self._bytes_max:
                 self._retained[sequence] = request
