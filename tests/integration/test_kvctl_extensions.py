@@ -130,10 +130,10 @@ def test_ls_tree_draws_the_key_hierarchy(servers):
         run_ok(servers, "set", key, "v")
     run_ok(servers, "mkdir", "/draw/d")
     result = run_ok(
-        servers, "ls", "--tree", "--sort", "/draw", environ={"LANG": "C.UTF-8"}
+        servers, "ls", "--tree", "--sort", "-q", "/draw", environ={"LANG": "C.UTF-8"}
     )
     assert result.out == "/draw/\n├── a/\n│   └── b\n├── c\n└── d/\n"
-    result = run_ok(servers, "ls", "--values", "--sort", "/draw")
+    result = run_ok(servers, "ls", "--values", "--sort", "-q", "/draw")
     assert result.out == "/draw/\n|-- a/\n|   `-- b = v\n|-- c = v\n`-- d/\n"
     remove(servers, "/draw")
 
