@@ -111,7 +111,7 @@ class Bench:
         directory: Path,
     ) -> None:
         self._size = size
-        self._only = only.lower()
+        self._only = only.lower().split("|")
         self._etcds = etcds
         self._subject = subject
         self._directory = directory
@@ -120,7 +120,7 @@ class Bench:
         self.longest_iterations: dict[str, float] = {}
 
     def _wanted(self, name: str) -> bool:
-        return self._only in name.lower()
+        return any(text in name.lower() for text in self._only)
 
     def run(self) -> None:
         for members in NAMES:
@@ -508,7 +508,10 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("--rounds", type=int, help="number of rounds per measurement")
     parser.add_argument(
-        "--only", default="", metavar="TEXT", help="run only rows containing this text"
+        "--only",
+        default="",
+        metavar="TEXT",
+        help="run only rows containing this text; separate alternatives with |",
     )
     parser.add_argument(
         "--json",

@@ -17,7 +17,7 @@ import grpc
 from bench.table import BenchFailed
 from bench.v3_loads import V3Client, key_of
 from kvd.store.mvcc import messages as pb
-from tests.servers import Server
+from tests.servers import Implementation, Server
 
 VALUE_BYTES = 4096
 PUTS_IN_TXN = 16
@@ -32,6 +32,10 @@ def measure(
     keys = round(gigabytes * _GIGABYTE / VALUE_BYTES)
     for member in (first, second):
         member.options["quota-backend-bytes"] = round((1 + 4 * gigabytes) * _GIGABYTE)
+        if member.implementation is Implementation.ETCD:
+            # The default since etcd 3.6. Older releases would never take a snapshot
+            # during this load, and keep the whole log in memory.
+            member.options["snapshot-count"] = 10_000
     first.options["initial-cluster"] = f"{first.name}={_peer_url(first)}"
     second.options["initial-cluster-state"] = "existing"
 
