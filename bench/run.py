@@ -164,7 +164,7 @@ class Bench:
 
     def _requests(self, members: int) -> None:
         rows = [
-            (f"{load}, {count} at a time{NAMES[members]}", load, count)
+            (f"v2 {load}, {count} at a time{NAMES[members]}", load, count)
             for load in LOADS
             for count in self._size.connections
         ]
@@ -198,7 +198,7 @@ class Bench:
         """Measure TLS requests, and handshakes with a new connection per request."""
         count = 64
         rows = [
-            (f"TLS {what}, {count} at a time", unit, method, reconnect)
+            (f"v2 TLS {what}, {count} at a time", unit, method, reconnect)
             for what, unit, method, reconnect in (
                 ("PUT", "requests/s", "PUT", False),
                 ("GET", "requests/s", "GET", False),

@@ -241,20 +241,6 @@ def test_docs_show_the_etcd_version_reported_to_clients(name):
     check(page, current)
 
 
-def test_readme_performance_claims_match_the_benchmark_page():
-    readme = (ROOT / "README.rst").read_text(encoding="utf-8")
-    claims = " ".join(readme.partition("**Performance.**")[2].split("\n\n")[0].split())
-    page = (ROOT / "docs/reference/performance.rst").read_text(encoding="utf-8")
-    # The first comparison on the page is the one with the newest etcd.
-    _, version, section, *_ = re.split(r"compared with etcd (.+)\n-+\n", page)
-    ratio = r"\d\.\d+(?: to \d\.\d+)?"
-    measured = re.findall(rf"^ +- ({ratio})$", section, re.MULTILINE)
-    native, pure_python = measured[::2], measured[1::2]
-
-    assert f"etcd {version}," in claims
-    assert re.findall(ratio, claims.replace(version, "")) == native + pure_python
-
-
 def test_readme_renders_without_sphinx():
     text = (ROOT / "README.rst").read_text(encoding="utf-8")
     done = subprocess.run(

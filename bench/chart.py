@@ -1,0 +1,98 @@
+"""Draws the chart that compares kvd's throughput and failover with etcd's."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from statistics import median
+
+from matplotlib import rc_context
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+
+from bench.report import SECURE, SINGLE, Results
+
+AHEAD, BEHIND, ETCD = "#1f6fb5", "#d9700a", "#9aa0a6"
+STYLE = {
+    "font.size": 9,
+    "font.sans-serif": ["DejaVu Sans", "Verdana", "Arial"],
+    "axes.titlesize": 9,
+    "axes.spines.top": False,
+    "axes.spines.right": False,
+    "axes.spines.left": False,
+    "ytick.left": False,
+    "svg.fonttype": "none",
+    "svg.hashsalt": "kvd",  # The same results then give the same file.
+}
+
+
+def draw(results: Results, file: Path) -> None:
+    """Write the chart, in the format that the file's suffix names."""
+    with rc_context(STYLE):
+        figure = Figure(figsize=(9, 6.6), layout="constrained")
+        top, bottom = figure.subfigures(2, height_ratios=(5, 2))
+        top.suptitle(
+            f"v3 throughput relative to etcd {results.etcd}, on two shared cores "
+            "(higher is better)",
+            weight="bold",
+        )
+        panels = top.subplots(1, 2, sharex=True, sharey=True)
+        for axes, setup in zip(panels, (SECURE, SINGLE), strict=True):
+            _draw_throughput(axes, results, setup)
+        top.legend(
+            *panels[1].get_legend_handles_labels(),
+            loc="outside lower center",
+            ncols=4,
+            frameon=False,
+        )
+        bottom.suptitle(
+            "Pause in writes when the leader of three members fails (lower is better)",
+            weight="bold",
+        )
+        _draw_failover(bottom.subplots(), results)
+        metadata = {"Date": None, "Description": results.describe_chart()}
+        figure.savefig(file, metadata=metadata)
+
+
+def _draw_throughput(axes: Axes, results: Results, setup: str) -> None:
+    names = [name for group, name in results.native if group == SECURE]
+    for row, name in enumerate(names):
+        rounds = results.native[setup, name]["ratios"]
+        ratio = median(rounds)
+        color = AHEAD if ratio >= 1 else BEHIND
+        axes.barh(row, ratio - 1, left=1, height=0.7, color=color)
+        axes.hlines(row, min(rounds), max(rounds), color="black", linewidth=0.7)
+        axes.text(max(*rounds, 1) * 1.07, row, f"{ratio:.2f}", va="center")
+        if pure := results.pure.get((setup, name)):
+            axes.plot(median(pure["ratios"]), row, "ko", markersize=4.5, mfc="white")
+    axes.plot([], "s", color=AHEAD, label="native build, ahead")
+    axes.plot([], "s", color=BEHIND, label="native build, behind")
+    axes.plot([], "k-", linewidth=0.7, label="range of rounds")
+    axes.plot([], "ko", markersize=4.5, mfc="white", label="pure-Python build")
+    axes.axvline(1, color=ETCD, zorder=0)
+    axes.set(title=setup, xscale="log", xmargin=0.12, ylim=(len(names) - 0.4, -0.6))
+    axes.set_xticks([0.5, 1, 2, 4, 8], ["0.5x", "etcd", "2x", "4x", "8x"])
+    axes.set_yticks(range(len(names)), names)
+    axes.minorticks_off()
+
+
+def _draw_failover(axes: Axes, results: Results) -> None:
+    faults = {
+        "crash": "Process crashes",
+        "restart": "Graceful restart",
+        "silence": "Machine goes silent",
+    }
+    for row, fault in enumerate(faults):
+        kvd, etcd = results.failovers[f"3 members, {fault}"]
+        ours = AHEAD if float(kvd[0]) <= float(etcd[0]) else BEHIND
+        for server, (pause, _, failed, _), offset, color in (
+            ("kvd", kvd, -0.21, ours),
+            ("etcd", etcd, 0.21, ETCD),
+        ):
+            bar = axes.barh(row + offset, float(pause), height=0.38, color=color)
+            label = f"{server}: {int(pause):,} ms, failed requests: {failed}"
+            axes.bar_label(bar, [label], padding=4)
+    axes.set_yticks(range(len(faults)), faults.values())
+    axes.invert_yaxis()
+    axes.margins(x=0.5)
+    axes.xaxis.set_visible(False)
+    axes.spines.bottom.set_visible(False)

@@ -1,0 +1,30 @@
+"""
+Write the tables of the performance page and the README's chart.
+
+The input is every result of ``python -m bench run --json`` in ``bench/published``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from bench.report import CHART, PAGE, Results, fill_tables
+
+
+def main() -> int:
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    try:
+        from bench import chart  # Matplotlib is optional.
+
+        results = Results.read()
+    except ImportError as error:
+        print(f"{error}; run pip install -e '.[chart]'", file=sys.stderr)
+        return 2
+    except ValueError as error:
+        print(error, file=sys.stderr)
+        return 2
+    page = fill_tables(PAGE.read_text(encoding="utf-8"), results)
+    PAGE.write_text(page, encoding="utf-8")
+    chart.draw(results, CHART)
+    return 0

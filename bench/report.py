@@ -1,0 +1,149 @@
+"""Turns the results in ``bench/published`` into the performance page's tables."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from statistics import median
+from typing import Any, Self
+
+import attrs
+
+ROOT = Path(__file__).parent.parent
+PUBLISHED = ROOT / "bench" / "published"
+PAGE = ROOT / "docs" / "reference" / "performance.rst"
+CHART = PAGE.with_suffix(".svg")
+SECURE = "Three members, mutual TLS and RBAC"
+SINGLE = "One member, no TLS"
+V2 = "The v2 API"
+_TABLE = re.compile(r"^\.\. table:: (.+)\n\n(?: .*\n)+", re.MULTILINE)
+
+Rows = list[list[str]]
+
+
+@attrs.frozen
+class Results:
+    """
+    The published results.
+
+    :ivar etcd: the version of etcd in all runs.
+    :ivar native: the native build's measurements and ratios by setup and workload.
+    :ivar pure: the same for the pure-Python build.
+    :ivar failovers: the cells of ``failover.summarize``, for kvd and for etcd, by case.
+    :ivar sizes: the table of each store size, smallest first.
+    """
+
+    etcd: str
+    native: dict[tuple[str, str], dict[str, Any]]
+    pure: dict[tuple[str, str], dict[str, Any]]
+    failovers: dict[str, Rows]
+    sizes: list[Rows]
+
+    @classmethod
+    def read(cls, directory: Path = PUBLISHED) -> Self:
+        """
+        Combine the JSON files in a directory, pooling the rounds of each workload.
+
+        :raises ValueError: the runs did not all use the same single etcd release.
+        """
+        native, pure, failovers, sizes, servers = {}, {}, {}, [], set()
+        for file in sorted(directory.glob("*.json")):
+            run = json.loads(file.read_text(encoding="utf-8"))
+            for figure in run["figures"]:
+                build = native if run["build"]["compiled"] else pure
+                rounds = build.setdefault(_workload(figure["name"]), {})
+                for field in ("kvd", "etcd", "ratios"):
+                    rounds.setdefault(field, []).extend(figure[field])
+                servers.add(figure["release"])
+            for headings, *rows in run["tables"]:
+                if headings[0].endswith(" GB"):
+                    sizes.append([headings, *rows])
+                    servers.update(headings[1:])
+                    continue
+                for name, server, *cells in rows:
+                    case = name.removeprefix("failover with ")
+                    failovers.setdefault(case, []).insert(0, cells)
+                    servers.add(server)
+        servers.discard("kvd")
+        if len(servers) != 1:
+            raise ValueError(f"the runs in {directory} must all use one etcd release")
+        sizes.sort(key=lambda rows: float(rows[0][0].removesuffix(" GB")))
+        return cls(servers.pop(), native, pure, failovers, sizes)
+
+    def tables(self) -> dict[str, Rows]:
+        """Return the page's tables by caption. The first row has the headings."""
+        return {
+            SECURE: self._throughput(SECURE),
+            SINGLE: self._throughput(SINGLE),
+            V2: self._throughput(V2),
+            "Failover": self._failover(),
+            "Store size (kvd / etcd)": self._sizing(),
+        }
+
+    def describe_chart(self) -> str:
+        """Return the chart's data as text, which the SVG file includes."""
+        tables = self.tables()
+        rows = (row for name in (SECURE, SINGLE, "Failover") for row in tables[name])
+        return "\n".join("; ".join(row) for row in rows)
+
+    def _throughput(self, setup: str) -> Rows:
+        rows = [["Workload", "kvd", f"etcd {self.etcd}", "Ratio", "Pure-Python ratio"]]
+        for key, figure in self.native.items():
+            if key[0] == setup:
+                rates = (
+                    f"{median(result['value'] for result in figure[server]):,.0f}"
+                    for server in ("kvd", "etcd")
+                )
+                pure = _ratio(self.pure[key]) if key in self.pure else ""
+                rows.append([key[1], *rates, _ratio(figure), pure])
+        has_pure = any(row[-1] for row in rows[1:])
+        return rows if has_pure else [row[:-1] for row in rows]
+
+    def _failover(self) -> Rows:
+        rows = [["Case", "kvd pause", "Failed", f"etcd {self.etcd} pause", "Failed"]]
+        for case, servers in self.failovers.items():
+            rows.append([case])
+            for pause, spread, failed, most in servers:
+                rows[-1].append(f"{pause} ms ({spread.replace('..', 'to')})")
+                rows[-1].append(f"{failed} (at most {most})")
+        return rows
+
+    def _sizing(self) -> Rows:
+        headings, *measurements = zip(*self.sizes, strict=True)
+        rows = [["Measurement", *(size for size, *_ in headings)]]
+        for sizes in measurements:
+            cells = (f"{float(kvd):.1f} / {float(etcd):.1f}" for _, etcd, kvd in sizes)
+            rows.append([sizes[0][0], *cells])
+        return rows
+
+
+def _workload(name: str) -> tuple[str, str]:
+    """Split the name of a benchmark row into its setup and its workload."""
+    if name.startswith(prefix := "mTLS and RBAC "):
+        return SECURE, name.removeprefix(prefix).removesuffix(", three members")
+    if name.startswith("v3 "):
+        return SINGLE, name.removeprefix("v3 ")
+    return V2, name.removeprefix("v2 ")
+
+
+def _ratio(figure: dict[str, Any]) -> str:
+    ratios = figure["ratios"]
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def fill_tables(page: str, results: Results) -> str:
+    """Return the page with new contents for each ``table`` directive."""
+    tables = results.tables()
+
+    def fill(match: re.Match[str]) -> str:
+        rows = tables[match[1]]
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        rule = ["=" * width for width in widths]
+        lines = (
+            f"   {'  '.join(map(str.ljust, row, widths)).rstrip()}\n"
+            for row in (rule, rows[0], rule, *rows[1:], rule)
+        )
+        return f".. table:: {match[1]}\n\n{''.join(lines)}"
+
+    return _TABLE.sub(fill, page)

@@ -1,0 +1,33 @@
+"""The performance page and the README's chart show the published results."""
+
+from __future__ import annotations
+
+import html
+import shutil
+
+import pytest
+
+from bench.report import CHART, PAGE, PUBLISHED, ROOT, Results, fill_tables
+
+OUTDATED = "run python -m bench publish"
+
+
+def test_performance_page_shows_the_published_results():
+    page, results = PAGE.read_text(encoding="utf-8"), Results.read()
+    assert page.count(".. table::") == len(results.tables())
+    assert fill_tables(page, results) == page, OUTDATED
+
+
+def test_readme_chart_was_drawn_from_the_published_results():
+    readme = (ROOT / "README.rst").read_text(encoding="utf-8")
+    assert f".. image:: {CHART.relative_to(ROOT)}" in readme
+    chart = html.unescape(CHART.read_text(encoding="utf-8"))
+    assert Results.read().describe_chart() in chart, OUTDATED
+
+
+def test_results_against_different_etcd_releases_are_rejected(tmp_path):
+    shutil.copytree(PUBLISHED, tmp_path, dirs_exist_ok=True)
+    file = tmp_path / "failover.json"
+    file.write_text(file.read_text().replace(Results.read().etcd, "3.0.0"))
+    with pytest.raises(ValueError, match="one etcd release"):
+        Results.read(tmp_path)
