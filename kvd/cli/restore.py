@@ -37,6 +37,7 @@ def _target(text: str) -> str:
 
 _PARAMETERS: Final = (
     argument("source", PATH, required=False),
+    click.Option(["--from"], hidden=True),
     *SOURCE_OPTIONS,
     option(
         "--to-time", "Restore the state at this time: 2026-12-26T14:02:59Z.", _target
@@ -75,7 +76,7 @@ def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
 
 def run(context: Context) -> None:
     """Create a data directory from the backup that the command line names."""
-    locations = [*filter(None, context.args)]
+    locations = [*filter(None, (*context.args, context.string_flag("from")))]
     if len(locations) != 1:
         raise CommandError("kvd: expected exactly one SOURCE (see kvd restore --help)")
     target, bump = _recovery_target(context), _bump_revision(context)
