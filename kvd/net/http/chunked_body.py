@@ -89,5 +89,6 @@ def _next_possible_end(data: bytes, at: int) -> int:
     """
     if at < 2:
         return at + 1  # The blank line may have started in the previous read.
-    found = data.find(b"\n\r\n", at - 2)
+    # After a blank line that was not the end, at least "0\r\n\r\n" must follow.
+    found = data.find(b"\n\r\n", 0 if at == 2 else at + 2)
     return len(data) if found < 0 else found + 3

@@ -5,7 +5,7 @@ from itertools import combinations
 
 import pytest
 
-from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
+from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody, _next_possible_end
 from kvd.net.http.headers import BadRequestError, HeaderBlockCache
 
 
@@ -93,3 +93,21 @@ def test_repeated_fields_keep_the_first_value_or_form_a_list():
     block = b"Host: a\r\nOrigin: b \r\norigin: c\r\nConnection: x\r\nConnection: Close"
     headers = HeaderBlockCache(count_max=9).parse(block, False)
     assert (headers.origin, headers.keep_alive) == (b"b", False)
+
+
+def test_blank_lines_in_a_chunk_take_at_most_one_parser_call_per_five_bytes():
+    data = b"\r\n" * 500
+    at = calls = 0
+    while at < len(data):
+        at = _next_possible_end(data, at)
+        calls += 1
+    assert calls <= len(data) // 5
+
+
+@pytest.mark.parametrize("content", [b"\n", b"\r\n", b"\n\r\n", b"\r\n" * 4])
+def test_chunked_body_can_end_right_after_blank_lines_in_its_content(content):
+    data = b"%x\r\n%b\r\n0\r\n\r\nnext" % (len(content), content)
+    for cut in range(len(data)):
+        body = ChunkedBody()
+        rest = body.feed(data[:cut], limit=9) + body.feed(data[cut:], limit=9)
+        assert (body.data, rest) == (content, b"next")
