@@ -226,7 +226,8 @@ class RequestParser:
         ):
             raise BadRequestError(HEADERS_TOO_LARGE)
         if found is None:
-            self._scanned = max(0, size - 2)
+            # The last three bytes may be the start of CRLF CRLF.
+            self._scanned = max(0, size - 3)
             return None
         line = self._first_line(line_bytes)
         block = bytes(buffer[at + line_bytes + 1 : found.start()]).removesuffix(b"\r")

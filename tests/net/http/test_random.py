@@ -92,6 +92,14 @@ def test_pipelined_responses_do_not_depend_on_how_the_input_is_split_into_reads(
     assert server_output(make_port, data, cuts) == server_output(make_port, data, [])
 
 
+def test_read_may_end_anywhere_in_the_blank_line_after_the_headers(make_port):
+    head = b"GET /version HTTP/1.1\r\nHost: k\r\nTransfer-Encoding: chunked\r\n\r\n"
+    data = head + chunked(b"a", [])
+    for cut in range(len(head) - 4, len(head) + 1):
+        output, _ = server_output(make_port, data, [cut])
+        assert output.startswith(b"HTTP/1.1 200 "), cut
+
+
 @SETTINGS
 @given(PIPELINES)
 def test_parser_finds_the_same_requests_as_h11(make_port, data):
