@@ -79,6 +79,8 @@ class Housekeeping:
         self._running = False
         self._timers = Timers(self._clock, failed)
         self._raising = False
+        self._is_publishing = False
+        self._has_published = False
         self._is_stuck = False
         self._logged_no_successor = False
         self._next_transfer = 0.0
@@ -115,6 +117,12 @@ class Housekeeping:
             )
 
     def tick(self) -> None:
+        """Keep this member's record and the cluster's feature level up to date."""
+        if not self._is_publishing and self._is_member_record_outdated():
+            self._publish_member_record()
+        self._raise_feature_level()
+
+    def _raise_feature_level(self) -> None:
         """
         On the leader, raise the cluster's feature level once all members support it.
         """
@@ -152,8 +160,24 @@ class Housekeeping:
             for machine, body in self._context.applier.due_requests(now_ns):
                 self._submit(machine, body)
 
+    def _is_member_record_outdated(self) -> bool:
+        """
+        Return whether the member list has other attributes than this process.
+
+        A request that this member forwarded before a restart can reach the leader late,
+        and overwrite the attributes that were published since.
+        """
+        settings = self._settings
+        record = self._cluster.member(settings.member_id)
+        return record is not None and (
+            record.name != settings.name
+            or record.client_urls != settings.client_urls
+            or record.feature_level != self._cluster.feature_level_max
+        )
+
     def _publish_member_record(self) -> None:
         if self._running:
+            self._is_publishing = True
             body = encode_publish_request(
                 self._settings.member_id,
                 self._settings.name,
@@ -168,6 +192,10 @@ class Housekeeping:
             )
 
     def _on_member_published(self, _: AppliedResult) -> None:
+        self._is_publishing = False
+        if self._has_published:
+            return
+        self._has_published = True
         settings = self._settings
         is_replica = self._cluster.is_read_replica(settings.member_id)
         if is_replica != settings.is_read_replica:

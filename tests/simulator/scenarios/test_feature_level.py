@@ -1,10 +1,15 @@
 """Clusters that mix two releases, of which the newer has an extra state machine."""
 
+import attrs
 import pytest
 
 from kvd.errors import ConfigError, Unavailable, UnavailableReason, UpgradeRequired
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
-from kvd.store.membership.codec import encode_feature_level_request, encode_record
+from kvd.store.membership.codec import (
+    encode_feature_level_request,
+    encode_publish_request,
+    encode_record,
+)
 from tests.simulator.ledger import NEW, OLD
 from tests.simulator.simulated_member import record_of
 
@@ -89,6 +94,29 @@ def test_new_state_machine_is_enabled_once_the_last_member_is_upgraded():
     world.settle()
     assert world.level() == {NEW}
     assert len(world.ledgers()) == 1
+
+
+@pytest.mark.parametrize(
+    "outdated",
+    [{"feature_level": OLD}, {"name": "old"}, {"client_urls": ("http://old:2379",)}],
+)
+def test_member_corrects_attributes_that_its_previous_process_published_late(outdated):
+    world = MixedReleaseWorld(NEW, NEW, OLD)
+    leader = world.lead()
+    world.settle()
+    current = leader.cluster.member(2)
+    old = attrs.evolve(current, **outdated)
+    late = encode_publish_request(
+        2, old.name, old.client_urls, old.directory_id, old.feature_level
+    )
+    results = world.submit(leader, lambda run: run.node.propose("cluster", late))
+    world.until(lambda: results)
+    assert results[0].value == old
+    world.until(lambda: leader.cluster.member(2) == current)
+    index = leader.node.applied_index
+    world.run(2.0)
+    applied = world.cluster.invariants.applied
+    assert not [at for at in applied if at > index and b"publish" in applied[at][1]]
 
 
 def test_members_can_be_downgraded_until_all_have_been_upgraded():
