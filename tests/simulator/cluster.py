@@ -11,6 +11,7 @@ from kvd.errors import (
     ConfigError,
     CorruptionError,
     DataLost,
+    EntriesLost,
     StorageError,
     UpgradeRequired,
 )
@@ -295,6 +296,8 @@ class CheckedCluster(SimulatedCluster):
         elif isinstance(error, ConfigError | DataLost) and run.machine.disks > 1:
             self.counts["refused_without_data"] += 1
             self.destroy(run.machine)
+        elif isinstance(error, EntriesLost) and run.machine.lost_disk_while_joining:
+            self.destroy(run.machine)  # only the leader's commit index reveals the loss
         elif isinstance(error, DataLost) and self._has_removed(run.member_id):
             self.left(run, str(error))  # it was removed before its first start
         elif isinstance(error, ConfigError) and not run.machine.initial_members:

@@ -17,6 +17,7 @@ from kvd.raft.messages import (
     SnapshotMeta,
 )
 
+BOOTSTRAP_TERM = 1
 CONFIGURATIONS_KEPT = 4
 """How many recent configurations may supply the quorum for an acknowledged write."""
 
@@ -267,6 +268,29 @@ class Invariants:
 
     def saved(self, member_id: int) -> None:
         self.logs[member_id].done()
+
+    def recovered(
+        self,
+        member_id: int,
+        hard_state: HardState,
+        snapshot: SnapshotMeta | None,
+        entries: Sequence[Entry],
+    ) -> None:
+        """
+        Check what a restart recovered, as :meth:`DurableLog.recovered` does.
+
+        ``force-new-cluster`` writes entries in a term without a leader, before it sends
+        anything. If they reached no disk, its next attempt may write different ones.
+        """
+        log = self.logs[member_id]
+        unsaved = log.pending[1] if log.pending else ()
+        log.recovered(hard_state, snapshot, entries)
+        for index, term, _, _ in unsaved:
+            is_forced = term > BOOTSTRAP_TERM and term not in self.leaders
+            if is_forced and not any(
+                other.volatile_term(index) == term for other in self.logs.values()
+            ):
+                self._entries.pop((index, term), None)
 
     # -- After each reactor iteration --------------------------------------------------
 

@@ -111,6 +111,11 @@ class OperatedMachine(Machine):
         self.removed = False
         self.storage_may_fail = False
 
+    @property
+    def lost_disk_while_joining(self) -> bool:
+        """Whether it was added, and lost a disk before publishing its directory ID."""
+        return self.disks > 1 and not (self.initial_members or self.has_lost_its_data)
+
     def renew_disk(self) -> None:
         """Replace the disk by a new one."""
         self.disks += 1
@@ -207,8 +212,8 @@ class CheckedRun(Run):
     def opened(self, opened: OpenedStorage) -> OpenedStorage:
         found = opened.recovered
         self.has_joined = found.identity is not None
-        self.invariants.logs[self.member_id].recovered(
-            found.hard_state, found.snapshot, found.entries
+        self.invariants.recovered(
+            self.member_id, found.hard_state, found.snapshot, found.entries
         )
         self._read_directory_identity = opened.persistence.directory_identity
         opened = super().opened(opened)

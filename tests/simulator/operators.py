@@ -296,12 +296,24 @@ class Operator:
             if record.stays_learner:
                 seconds = PROMOTION_SECONDS_MAX * self._random.random()
                 self._cluster.timeline.after(seconds, self._promote, member_id)
-            if not machine.addresses.isdisjoint(record.peer_urls):
-                return
+            if machine.addresses.isdisjoint(record.peer_urls):
+                correct_url()
+
+        def correct_url() -> None:
             right = ConfigChange(
                 ConfigChangeKind.UPDATE, member_id, encode_record(record_of(member_id))
             )
-            self._retry_until_applied(f"put right {member_id}", right, lambda _: None)
+            self._retry_until_applied(f"put right {member_id}", right, corrected)
+
+        def corrected(outcome: AppliedResult) -> None:
+            if isinstance(outcome.value, RejectedChange):
+                # A delayed request may still add the member with the wrong URL.
+                self._cluster.timeline.after(TIMEOUT_SECONDS, check_url)
+
+        def check_url() -> None:
+            listed = (run.cluster.member(member_id) for run in self._cluster.serving())
+            if any(found and found.peer_urls == record.peer_urls for found in listed):
+                correct_url()
 
         def rejected(_: object) -> None:
             self._cluster.destroy(machine)  # the member was not added

@@ -47,6 +47,22 @@ def test_two_leaders_in_one_term_are_detected(invariants):
         finish_iteration(invariants, 3, 2, role=RaftRole.LEADER)
 
 
+def test_lost_entry_of_a_forced_start_may_be_written_differently(invariants):
+    save(invariants, 1, [entry(1, 1)])
+    invariants.saving(1, None, [entry(2, 2)], None)
+    invariants.recovered(1, HardState(), None, [entry(1, 1)])
+    save(invariants, 1, [entry(2, 2, b"other")])
+
+
+def test_lost_entry_of_a_leader_may_not_be_written_differently(invariants):
+    save(invariants, 1, [entry(1, 1)])
+    finish_iteration(invariants, 1, 2, role=RaftRole.LEADER)
+    invariants.saving(1, None, [entry(2, 2)], None)
+    invariants.recovered(1, HardState(), None, [entry(1, 1)])
+    with pytest.raises(Violated, match="log matching"):
+        save(invariants, 1, [entry(2, 2, b"other")])
+
+
 def test_different_entries_with_same_index_and_term_are_detected(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 1)])
     save(invariants, 2, [entry(1, 1), entry(2, 1)])

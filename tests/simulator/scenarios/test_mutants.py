@@ -658,6 +658,7 @@ def test_simulator_finds_bootstrap_that_proceeds_without_hearing_from_all_peers(
     expect(
         "leader completeness|others committed|have been lost|liveness",
         faults=("lost_disk", "kill"),
+        cloned=False,  # with this bug, the image would already contain a Raft log
     )
 
 
