@@ -656,7 +656,7 @@ def test_simulator_finds_bootstrap_that_proceeds_without_hearing_from_all_peers(
         PeerListener, "_is_directory_id_known", lambda self, hello: True
     )
     expect(
-        "leader completeness|others committed|have been lost|liveness",
+        "election safety|leader completeness|others committed|have been lost|liveness",
         faults=("lost_disk", "kill"),
         cloned=False,  # with this bug, the image would already contain a Raft log
     )
