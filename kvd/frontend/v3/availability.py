@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 from twisted.internet.defer import Deferred
@@ -41,10 +42,11 @@ class Availability:
     """
     Enforces the ``hasleader`` metadata and the restrictions on learners.
 
-    Calls with ``hasleader: true`` are rejected while this member has no leader, and
-    their streams are closed after three election timeouts without one. The client then
-    fails over to another member, which may be on the majority side of a network
-    partition.
+    Calls with ``hasleader: true`` are rejected after one election timeout without a
+    leader, and their streams are closed after three. The client then fails over to
+    another member, which may be on the majority side of a network partition. Rejecting
+    calls at once would fail the clients of a crashed leader, because they reconnect
+    during the election.
 
     A permanent learner serves only status requests, snapshots and serializable ranges.
 
@@ -57,10 +59,9 @@ class Availability:
         self._member = context.member
         self._stays_learner = stays_learner
         self._clock = context.clock
-        self._seconds = (
-            NO_LEADER_ELECTION_TIMEOUTS * context.config.election_timeout / 1000
-        )
+        self._election_seconds = context.config.election_timeout / 1000
         self._has_leader = False
+        self._leader_lost_at = -inf
         self._call: IDelayedCall | None = None
         self._streams: dict[_RequireLeaderStream, None] = {}
 
@@ -96,7 +97,11 @@ class Availability:
             and not (isinstance(request, RangeRequest) and request.serializable)
         ):
             raise RequestRejected(NOT_SUPPORTED_FOR_LEARNER)
-        if not self._has_leader and _requires_leader(caller):
+        if (
+            not self._has_leader
+            and _requires_leader(caller)
+            and self._clock.seconds() >= self._leader_lost_at + self._election_seconds
+        ):
             raise RequestRejected(NO_LEADER)
 
     def _intercept_unary(
@@ -124,11 +129,14 @@ class Availability:
         return stream
 
     def _on_leader_changed(self, leader: int) -> None:
+        if self._has_leader and not leader:
+            self._leader_lost_at = self._clock.seconds()
         self._has_leader = leader != 0
         if self._has_leader:
             self.stop()
         elif self._call is None:
-            self._call = self._clock.callLater(self._seconds, self._close_streams)
+            seconds = NO_LEADER_ELECTION_TIMEOUTS * self._election_seconds
+            self._call = self._clock.callLater(seconds, self._close_streams)
 
     def _close_streams(self) -> None:
         """

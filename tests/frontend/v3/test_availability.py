@@ -93,6 +93,9 @@ def test_calls_that_require_a_leader_succeed_while_there_is_one(availability):
 
 def test_without_a_leader_only_calls_that_require_one_are_rejected(availability):
     availability._member.changed(0)
+    availability._clock.advance(0.5)
+    availability._member.changed(0)  # A repeated report does not extend the wait.
+    availability._clock.advance(0.5)
     for call in (
         lambda caller: availability.rpcs[UNARY].unary(caller, b"a"),
         lambda caller: availability.rpcs[STREAM].open(caller, Outlet()),
@@ -102,6 +105,30 @@ def test_without_a_leader_only_calls_that_require_one_are_rejected(availability)
         assert rejected.value.rejection is NO_LEADER
         call(INDIFFERENT)
         call(Caller())
+
+
+@pytest.mark.parametrize(("next_leader", "ends"), [(2, []), (0, [NO_LEADER])])
+def test_calls_that_require_a_leader_are_accepted_during_a_failover(
+    availability, next_leader, ends
+):
+    outlet = Outlet()
+    availability._member.changed(0)
+    availability._clock.advance(0.9)
+    assert availability.rpcs[UNARY].unary(REQUIRES_LEADER, b"a") == b"aa"
+    availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
+    availability._member.changed(next_leader)
+    availability._clock.advance(2.2)
+    assert outlet.ends == ends
+
+
+def test_member_that_never_had_a_leader_rejects_calls_that_require_one_at_once():
+    member = Member()
+    member.leader = 0
+    availability = Availability(service_context(member, None, Clock()), lambda: False)
+    availability.start()
+    rpcs = availability.wrap_rpcs({UNARY: echo_path_rpc(UNARY)})
+    with pytest.raises(RequestRejected, match="no leader"):
+        rpcs[UNARY].unary(REQUIRES_LEADER, b"a")
 
 
 def test_require_leader_stream_closes_after_three_election_timeouts_without_leader(
