@@ -78,7 +78,8 @@ async def serve_write(
     """
     if cost is None:
         cost = entry_cost(request)
-    quota.check(cost)
+    if (rejection := quota.check(cost)) is not None:
+        return await rejection
     quota.reserve(cost)
     try:
         done = await propose(context.member, caller, request)

@@ -61,7 +61,7 @@ class KeyProposer:
         cost: int = 0,
         audit_record: AuditRecord | None = None,
         permit: ProposalPermit | None = None,
-    ) -> PendingRpc:
+    ) -> PendingRpc | Deferred[Encoded]:
         """
         Submit a write to Raft, and call ``respond`` with its result once it is applied.
 
@@ -74,7 +74,10 @@ class KeyProposer:
             be proposed.
         """
         body = entry + caller.encode_user_field()
-        self._quota.check(cost)
+        if (rejection := self._quota.check(cost)) is not None:
+            if permit is not None:
+                permit.release()
+            return rejection
         if len(body) > self._request_bytes_max:
             raise RequestRejected(rpc_errors.REQUEST_TOO_LARGE)
         proposal = _Proposal(self._quota, cost, respond, permit, audit_record)
@@ -122,7 +125,7 @@ class KeyProposer:
                 raise
             finally:
                 scheduler.timing = previous
-            return pending.as_deferred()
+            return pending.as_deferred() if isinstance(pending, PendingRpc) else pending
 
         acquiring = context.long_responses.reserve_memory_until(
             size, context.admission.apply_budget.acquire(seconds)

@@ -113,7 +113,8 @@ class Leases:
     async def lease_grant(
         self, caller: Caller, request: pb.LeaseGrantRequest
     ) -> Encoded:
-        self._quota.check_lease()
+        if (rejection := self._quota.check_lease()) is not None:
+            return await rejection
         if request.TTL > TTL_MAX:
             raise RequestRejected(rpc_errors.LEASE_TTL_TOO_LARGE)
         lease_id = request.ID

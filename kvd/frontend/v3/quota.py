@@ -5,9 +5,11 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvd.config import DEFAULT_QUOTA_BYTES
+from kvd.frontend.v3.calls import Encoded
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import translate_failure
 from kvd.store.mvcc import rpc_errors
@@ -47,7 +49,8 @@ class Quota:
     Rejects requests that would grow this member's store beyond its quota.
 
     The first such request raises the NOSPACE alarm through the Raft log. All members
-    then reject puts until an operator disarms the alarm.
+    then reject puts until an operator disarms the alarm. As in etcd, a request fails
+    only after that proposal has completed, so its client can list and disarm the alarm.
 
     :ivar bytes_max: the effective quota, or a negative number if there is none.
     """
@@ -60,6 +63,7 @@ class Quota:
         )
         self._reserved = 0  # bytes of proposed requests that are not applied yet
         self._is_raising = False
+        self._awaiting_alarm: Final[dict[Deferred[Encoded], None]] = {}
 
     @property
     def free_bytes(self) -> float:
@@ -68,20 +72,27 @@ class Quota:
             return inf
         return float(self.bytes_max - self._store.size - self._reserved)
 
-    def check(self, cost: int) -> None:
+    def check(self, cost: int) -> Deferred[Encoded] | None:
         """
         Check that a write fits in the storage quota.
 
-        :raises RequestRejected: another ``cost`` bytes would exceed the quota.
+        :returns: None if another ``cost`` bytes fit. If they do not and the alarm must
+            be raised first, the response, which then fails with ``RequestRejected``.
+        :raises RequestRejected: they do not fit, and there is no alarm to wait for.
         """
         if not cost or self.bytes_max < 0:
-            return
+            return None
         if self._store.size + self._reserved + cost >= self.bytes_max:
-            if self._store.size + cost >= self.bytes_max:
+            is_raised = (self._member.member_id, NO_SPACE) in self._store.alarms
+            if self._store.size + cost >= self.bytes_max and not is_raised:
                 # Raise the NOSPACE alarm only if the quota is exceeded without counting
                 # other requests in flight, because those may still fail.
+                response: Deferred[Encoded] = Deferred(self._awaiting_alarm.pop)
+                self._awaiting_alarm[response] = None
                 self._raise_alarm()
+                return response
             raise RequestRejected(rpc_errors.NO_SPACE)
+        return None
 
     def reserve(self, cost: int) -> None:
         """Count a proposed request's bytes against the quota until :meth:`release`."""
@@ -91,9 +102,9 @@ class Quota:
         """Stop counting the bytes of a request that was applied, or has failed."""
         self._reserved -= cost
 
-    def check_lease(self) -> None:
+    def check_lease(self) -> Deferred[Encoded] | None:
         """
-        Check that the quota allows another lease.
+        Check that the quota allows another lease, and return what :meth:`check` does.
 
         Any user may grant leases, so they have their own share of the quota. Exceeding
         that share raises no alarm, which would block everyone's puts.
@@ -103,11 +114,11 @@ class Quota:
         leases = self._store.lease_size + LEASE_BYTES
         if 0 <= self.bytes_max < leases * _LEASES_SHARE:
             raise RequestRejected(rpc_errors.NO_SPACE)
-        self.check(LEASE_BYTES)
+        return self.check(LEASE_BYTES)
 
     def _raise_alarm(self) -> None:
         member_id = self._member.member_id
-        if self._is_raising or (member_id, NO_SPACE) in self._store.alarms:
+        if self._is_raising:
             return
         self._is_raising = True
         _log.error(
@@ -128,10 +139,14 @@ class Quota:
 
     def _on_alarm_proposed(self, _: object) -> None:
         """
-        Let a later request propose the NOSPACE alarm again, in case this proposal
-        failed.
+        Reject the waiting requests. If this proposal failed, a later request proposes
+        the NOSPACE alarm again.
         """
         self._is_raising = False
+        for response in list(self._awaiting_alarm):
+            if not response.called:  # An earlier callback may have canceled it.
+                del self._awaiting_alarm[response]
+                response.errback(RequestRejected(rpc_errors.NO_SPACE))
 
 
 def entry_cost(request: Message) -> int:

@@ -66,7 +66,8 @@ class LeaseHarness:
 
     def check_lease(self):
         if self.is_full:
-            raise RequestRejected(rpc_errors.NO_SPACE)
+            return fail(RequestRejected(rpc_errors.NO_SPACE))
+        return None
 
     def authorize(self, caller, _request):
         if self.rejection is not None:

@@ -5,6 +5,7 @@ from twisted.internet.defer import CancelledError
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.calls import Caller, build_rpc_table
+from kvd.frontend.v3.coroutine_calls import with_default_handlers
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota, put_cost, txn_cost, watcher_history_bytes_max
 from kvd.store.mvcc import messages as pb
@@ -22,6 +23,7 @@ def make_harness(quota_bytes):
     harness.rpcs = build_rpc_table(
         "etcdserverpb.KV", Keys(harness.context, quota, harness.authorization)
     )
+    harness.rpcs = with_default_handlers(harness.rpcs, harness.context, quota)
     harness.check_lease = quota.check_lease
     return harness
 
@@ -35,9 +37,51 @@ def call_or_error(harness, method, request):
 
 def test_nospace_alarm_is_proposed_as_an_internal_request():
     harness = make_harness(100)
-    assert call_or_error(harness, "Put", PUT) == rpc_errors.NO_SPACE
+    harness.start("Put", PUT)
     ((_, _, body),) = harness.member.proposals
     assert pb.Request.FromString(body).requester.is_member
+
+
+@pytest.mark.parametrize("has_quorum", [True, False])
+@pytest.mark.parametrize(
+    ("method", "request_"),
+    [
+        ("Put", PUT),
+        ("Put", pb.PutRequest(key=b"a", ignore_value=True)),
+        ("Txn", pb.TxnRequest(success=[pb.RequestOp(request_put=PUT)])),
+        ("LeaseGrant", pb.LeaseGrantRequest(ID=1, TTL=60)),
+    ],
+    ids=["put", "slow put", "txn", "default handler"],
+)
+def test_write_over_the_quota_fails_only_after_the_alarm_proposal_completes(
+    method, request_, has_quorum
+):
+    harness = make_harness(100)
+    responses = [harness.start(method, request_) for _ in range(3)]
+    assert responses == [[], [], []]
+    assert len(harness.member.proposals) == 1
+    if has_quorum:
+        harness.member.iterate()
+    else:
+        harness.member.fail(
+            Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
+        )
+    assert responses == [[rpc_errors.NO_SPACE]] * 3
+    assert bool(harness.v3.alarms) == has_quorum
+
+
+def test_canceling_a_write_that_waits_for_the_alarm_does_not_affect_the_others():
+    harness = make_harness(100)
+    put = harness.rpcs["/etcdserverpb.KV/Put"]
+    first, second, third = (put.invoke(Caller(), PUT) for _ in range(3))
+    last = harness.start("Put", PUT)
+    for canceled in (first, third):
+        canceled.addErrback(lambda failure: failure.trap(CancelledError))
+    first.cancel()
+    second.addErrback(lambda _: third.cancel())
+    harness.member.iterate()
+    assert last == [rpc_errors.NO_SPACE]
+    assert harness.v3.alarms
 
 
 def test_full_store_rejects_puts_until_the_alarm_is_disarmed():
@@ -69,7 +113,7 @@ def test_full_store_rejects_puts_until_the_alarm_is_disarmed():
     harness.member.propose("v3", pb.Request(alarm=disarm).SerializeToString())
     harness.member.iterate()
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
-    harness.check_lease()
+    assert harness.check_lease() is None
 
 
 def change(harness, **request):
@@ -96,7 +140,7 @@ def test_leases_are_limited_to_a_quarter_of_the_quota_without_an_alarm():
     assert harness.v3.alarms == []
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
     change(harness, lease_revoke=pb.LeaseRevokeRequest(ID=7))
-    harness.check_lease()
+    assert harness.check_lease() is None
 
 
 def test_lease_grant_is_rejected_when_keys_fill_the_quota():
