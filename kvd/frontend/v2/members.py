@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from klein import Klein
 from twisted.internet.defer import Deferred
@@ -24,7 +24,8 @@ from kvd.frontend.v2.authorization import Authorization
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import Request, Response, RouteResult
-from kvd.net.http.json_text import encode, quoted
+from kvd.net.http.json_text import encode, join_into_chunks, quoted
+from kvd.net.http.long_responses import whole_or_incremental_response
 from kvd.net.http.resources import (
     ResponseResource,
     endpoint,
@@ -65,10 +66,14 @@ class MembersApi:
 
     @app.route("/", methods=["GET"])
     @endpoint
-    def list_members(self, _request: server.Request) -> Response:
+    def list_members(self, _request: server.Request) -> RouteResult:
         """List all members."""
-        shown = ",".join(map(_member_json, self._member.cluster.members()))
-        return self._json_response(200, f'{{"members":[{shown}]}}\n')
+        return whole_or_incremental_response(
+            self._member.admission,
+            200,
+            common_responses.JSON + self._member.cluster_id_header,
+            join_into_chunks(_member_list_json(self._member.cluster.members())),
+        )
 
     @app.route("/<path:name>", methods=["GET"])
     @endpoint
@@ -188,6 +193,13 @@ def _describe_failure(error: BaseException) -> str:
     may_be_done = isinstance(error, Unavailable) and error.may_take_effect
     effect = "it may still take effect" if may_be_done else "nothing was changed"
     return f"{error}; {effect}"
+
+
+def _member_list_json(members: Iterable[MemberRecord]) -> Iterator[str]:
+    yield '{"members":['
+    for position, member in enumerate(members):
+        yield ("," if position else "") + _member_json(member)
+    yield "]}\n"
 
 
 def _member_json(member: MemberRecord) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from kvd.store.membership.members import MemberRecord
@@ -84,6 +86,24 @@ def test_listing_huge_member_records_does_not_block_the_reactor(make_port):
         assert (
             longest_request_iteration_ms(make_port, get(target), add) < ITERATION_MAX_MS
         )
+
+
+def test_huge_member_list_is_rendered_over_several_iterations(make_port):
+    port = make_port()
+    port.cost_seconds = step_clock()
+    urls = ("http://" + "<" * 8000,) * 8
+    port.cluster.records = tuple(
+        MemberRecord(number, "m", urls, urls) for number in range(1, 8)
+    )
+    client = port.connect()
+    client.send(b"GET /v2/members HTTP/1.0\r\n\r\n")
+    output = client.output
+    assert output.count(b'"id"') < 7
+    while port.is_due:
+        port.run_next_call()
+    output += client.output
+    members = json.loads(output.partition(b"\r\n\r\n")[2])["members"]
+    assert [tuple(member["peerURLs"]) for member in members] == [urls] * 7
 
 
 def test_listing_huge_users_and_roles_does_not_block_the_reactor(make_port):
