@@ -100,6 +100,14 @@ def test_read_may_end_anywhere_in_the_blank_line_after_the_headers(make_port):
         assert output.startswith(b"HTTP/1.1 200 "), cut
 
 
+def test_read_may_end_at_any_byte_of_a_pipelined_put(make_port):
+    head = b"PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n%bContent-Length: 7\r\n\r\n" % FORM
+    put = head + b"value=x"
+    for cut in range(len(put)):
+        output, end = server_output(make_port, put * 2, [cut])
+        assert (output.count(b"X-Etcd-Index: "), end) == (2, "open"), cut
+
+
 @SETTINGS
 @given(PIPELINES)
 def test_parser_finds_the_same_requests_as_h11(make_port, data):
