@@ -345,7 +345,7 @@ def test_every_etcd_flag_is_known_and_differing_defaults_are_documented():
         name
         for name, default in found.items()
         if name in BY_NAME
-        and not BY_NAME[name].default  # unless derived from the name
+        and "${name}" not in BY_NAME[name].default_text  # unless derived from the name
         and BY_NAME[name].default_text != default
         and "tcd" not in BY_NAME[name].difference
     ]

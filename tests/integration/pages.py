@@ -120,8 +120,16 @@ NOT_TYPED: dict[tuple[str, str], str] = {
     ("docs/reference/performance.rst", ".venv/bin/python -m bench run --quick"): _LONG,
     (
         "docs/reference/performance.rst",
-        '.venv/bin/python -m bench run --only "put, 64" --rounds 5',
+        '.venv/bin/python -m bench run --only "put, 64|failover" --rounds 5',
     ): _LONG,
+    (
+        "docs/reference/performance.rst",
+        ".venv/bin/pip install -e '.[chart]'",
+    ): "needs the network",
+    (
+        "docs/reference/performance.rst",
+        ".venv/bin/python -m bench publish",
+    ): "rewrites the manual; tests/bench/test_report.py checks the result",
     (
         "docs/reference/performance.rst",
         ".venv/bin/python -m bench run --subject etcd",
