@@ -227,6 +227,7 @@ class _Grant:
 
         waiting --> held --> lapsed     still charged, but no longer part of the pool
 
+    :param is_huge: whether two grants of this size could exceed the whole budget.
     :ivar notify: the requester's callback, until it is called or no longer wanted.
     :ivar owners: the nodes of the fair-share tree whose shares it uses while held.
     :ivar is_transferring: False for a request that has arrived in full. It may block
@@ -235,7 +236,10 @@ class _Grant:
     :ivar stalled_seconds: the time since the connection had transferred ``mark_bytes``.
     """
 
-    def __init__(self, reservation: MemoryReservation, pool: _Pool, size: int) -> None:
+    def __init__(
+        self, reservation: MemoryReservation, pool: _Pool, size: int, *, is_huge: bool
+    ) -> None:
+        self.is_huge: Final = is_huge
         self.reservation: Final = reservation
         self.pool: Final = pool
         self.size: Final = size
@@ -311,6 +315,8 @@ class _Pool:
         return False
 
     def _counted_bytes(self, grant: _Grant) -> int:
+        if grant.is_huge:
+            return self._grant_bytes_max + 1  # leaves no space for a second one
         return min(grant.size, self._grant_bytes_max)
 
     def _is_within_share(self, grant: _Grant) -> bool:
@@ -566,7 +572,8 @@ class MemoryLedger:
             reservation.grant.pool.withdraw(reservation.grant)
         pools = self._by_stage[reservation.stage]
         fitting = [pool for pool in pools if size <= pool.request_bytes_max]
-        return _Grant(reservation, fitting[0], size)
+        is_huge = size > self.budget_bytes // 3
+        return _Grant(reservation, fitting[0], size, is_huge=is_huge)
 
     # -- Stalled clients ---------------------------------------------------------------
 

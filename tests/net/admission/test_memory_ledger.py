@@ -380,9 +380,24 @@ def test_releasing_a_large_memory_reservation_triggers_garbage_collection(member
 
 
 @pytest.mark.parametrize("stage", Stage)
-def test_grants_that_exceed_the_budget_do_not_get_small_clients_shed(member, stage):
+def test_requests_that_fit_the_budget_only_one_at_a_time_take_turns(member, stage):
+    first, second, small = (
+        member.reserve(member.flow(f"10.0.0.{n}"), n, stage=stage) for n in range(3)
+    )
+    assert first.acquire(40 * MIB).called
+    assert small.acquire(2 * MIB).called
+    granted = second.acquire(40 * MIB)
+    member.iterate()
+    assert not granted.called
+    first.release()
+    member.iterate()
+    assert granted.called
+    assert member.canceled == []
+
+
+def test_grants_that_exceed_the_budget_do_not_get_small_clients_shed(member):
     member.reserve(member.flow("watcher"), "watcher", 1000)
-    for address in ("10.0.0.1", "10.0.0.2"):
+    for address, stage in zip(("10.0.0.1", "10.0.0.2"), Stage, strict=True):
         member.reserve(member.flow(address), "huge", stage=stage).acquire(40 * MIB)
     member.iterate()
     assert member.canceled == [("huge", True)]
