@@ -96,7 +96,10 @@ def run(context: Context) -> None:
     try:
         # Check this before loading the backup, which may take minutes.
         if os.path.exists(data_dir) and os.listdir(data_dir):
-            raise CommandError(f"kvd: {data_dir}: the directory is not empty")
+            raise CommandError(
+                f"kvd: {data_dir}: the directory is not empty; use a new one, or stop "
+                "its member and move it out of the way"
+            )
         source = source_from_flags(context, locations[0])
         timeline = context.string_flag("timeline")
         backup = load(context, attrs.evolve(source, target=target, timeline=timeline))

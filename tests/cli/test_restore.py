@@ -327,7 +327,10 @@ def test_restore_creates_a_usable_data_directory(shell):
     assert contents.snapshot.meta.index == 1
     contents.close()
     assert shell.run(shell.file, "--data-dir", target) == 1
-    assert shell.err == f"kvd: {target}: the directory is not empty\n"
+    assert shell.err == (
+        f"kvd: {target}: the directory is not empty; use a new one, or stop its "
+        "member and move it out of the way\n"
+    )
 
 
 def test_database_of_stopped_etcd_is_accepted(shell):

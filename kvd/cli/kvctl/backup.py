@@ -178,7 +178,7 @@ def list_timelines(context: Context) -> None:
 
 def _read_timelines(store: ObjectStore) -> list[BackupTimeline]:
     if not (found := read_timelines(store)):
-        raise ArchiveError("the archive has no timeline")
+        raise ArchiveError("the archive holds no backup; check its URL")
     return found
 
 

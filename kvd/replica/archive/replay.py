@@ -136,10 +136,13 @@ def restore(
     :raises ArchiveError: the target is ambiguous, or cannot be reached. The message
         names the last point that can.
     """
-    everything = read_timelines(store)
+    if not (everything := read_timelines(store)):
+        raise ArchiveError("the archive holds no backup; check its URL")
     found = [it for it in everything if timeline in {"", it.name}]
     if not found:
-        raise ArchiveError(f"the archive has no timeline {timeline}".strip())
+        raise ArchiveError(
+            f"the archive has no timeline {timeline}; see kvctl backup list"
+        )
     highest = max(
         it.end._replace(revision=max(it.last.revision, it.last.v2_index))
         for it in everything

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 _URL: Final = re.compile(r"file://(/.+)|s3://([a-z0-9][-a-z0-9._]+)((?:/[-\w.=]+)*)/?")
 _ERROR_BODY: Final = re.compile("[<{\n]")
 _ERROR_CODE: Final = re.compile(r"<Code>(\w++)</Code>")
+# The S3 client falls back to the EC2 metadata service if it has no other credentials.
+_METADATA_PATHS: Final = ("/latest/api/token", "/latest/meta-data/")
 
 
 class ArchiveError(KvdError):
@@ -192,6 +194,11 @@ class BucketStore:
                 summary += (
                     "; check that AWS_ENDPOINT_URL is a complete URL, and that no AWS "
                     "variable contains a newline"
+                )
+            elif any(path in summary for path in _METADATA_PATHS):
+                summary += (
+                    "; found no credentials, so set AWS_ACCESS_KEY_ID and "
+                    "AWS_SECRET_ACCESS_KEY, or check the host's IAM role"
                 )
             codes = _ERROR_CODE.findall(str(error))
             raise ArchiveError(": ".join([summary, *codes[:1]])) from None

@@ -109,7 +109,7 @@ def test_incompletely_downloaded_snapshot_is_not_saved(live, store, tmp_path, dr
         (f"{URL} --to-revision 0", "does not cover revision 0"),
         (f"{URL} --to-revision x", "expected a positive number"),
         (f"{URL} --to-revision 2 --to-time x", "cannot be combined"),
-        (f"{URL} --timeline x", "has no timeline x"),
+        (f"{URL} --timeline x", "has no timeline x; see kvctl backup list"),
         (f"{URL} --bump-revision x", "or auto"),
         (f"{URL} snapshot.db", "unexpected extra argument"),
         ("snapshot.db --to-revision 2", "need an archive"),
@@ -129,7 +129,20 @@ def test_restore_rejects_a_data_directory_in_use_before_it_reads_the_archive(tmp
     (tmp_path / "member").mkdir()
     arguments = [URL, "--data-dir", str(tmp_path)]
     result = capture(lambda streams: restore.main(arguments, streams))
-    assert result == (1, f"kvd: {tmp_path}: the directory is not empty\n")
+    remedy = "use a new one, or stop its member and move it out of the way"
+    assert result == (1, f"kvd: {tmp_path}: the directory is not empty; {remedy}\n")
+
+
+def test_commands_suggest_checking_a_url_that_holds_no_backup(tmp_path):
+    url = f"file://{tmp_path}/mistyped"
+    arguments = [url, "--data-dir", str(tmp_path / "data")]
+    for status, output in (
+        capture(lambda streams: restore.main(arguments, streams)),
+        kvctl("list", url),
+        kvctl("verify", "--offline", url),
+    ):
+        assert status == 1
+        assert "holds no backup; check its URL" in output
 
 
 def test_saving_a_backup_into_a_missing_directory_reports_the_file_path(live):

@@ -1,5 +1,7 @@
 """Archive URLs, the directory store, and the handling of S3 credentials."""
 
+import os
+
 import pytest
 
 from kvd.replica.archive.stores import ArchiveError, open_store, write_atomically
@@ -74,3 +76,20 @@ def test_invalid_aws_environment_variable_gives_an_error_that_omits_credentials(
     with pytest.raises(ArchiveError, match=message) as caught:
         open_store("s3://bucket").put("directory", "name", b"")
     assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+def test_s3_error_names_the_credential_variables_only_if_none_were_found(
+    monkeypatch, has_key
+):
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", os.devnull)
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
+    monkeypatch.setenv("AWS_METADATA_ENDPOINT", "http://127.0.0.1:9")
+    if has_key:
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
+    with pytest.raises(ArchiveError, match=r"127\.0\.0\.1:9") as caught:
+        open_store("s3://bucket").list_directories()
+    assert ("set AWS_ACCESS_KEY_ID" in str(caught.value)) != has_key
