@@ -26,6 +26,7 @@ FOREIGN = {
     "kvd.service", "MemoryMax", "net.core.somaxconn", "proxy_ssl_certificate",
     "Resource.putChild", "ResourceExhausted", "serverAuth", "snake_case", "uPlot",
     "v3election.proto", "v3lock.proto",
+    "CrashLoopBackOff", "ErrImagePull", "ImagePullBackOff",
 }  # fmt: skip
 
 
