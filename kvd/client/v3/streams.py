@@ -63,11 +63,16 @@ class ResponseStream(Protocol):
         self.silent_probes = 0
         self._received = received
         self._bytes_max = bytes_max
-        self._partial_line = b""
+        self._partial_line = bytearray()
 
     def dataReceived(self, data: bytes) -> None:
         self.silent_probes = 0
-        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        # Search only the new data, because a large value arrives in many chunks.
+        *lines, rest = data.split(b"\n")
+        if lines:
+            lines[0] = bytes(self._partial_line) + lines[0]
+            self._partial_line.clear()
+        self._partial_line += rest
         seconds = None if self.silence is None else self.silence.record_data()
         for line in lines:
             if line:

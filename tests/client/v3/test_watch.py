@@ -1,5 +1,7 @@
 """A v3 watch delivers each revision once and complete, across failures."""
 
+import tracemalloc
+
 import pytest
 from twisted.internet.error import ConnectionLost
 
@@ -102,6 +104,24 @@ def test_response_lines_may_be_split_across_chunks(gateway):
     assert [change.called for change in changes] == [True, True, False]
     response.send_chunk(lines[-20:])
     assert [summarize(change)[0] for change in changes] == [5, 6, 7]
+
+
+def test_long_response_line_is_not_copied_for_every_chunk(gateway):
+    change = gateway.client().watch(KEYS, after=4).next()
+    response = open_stream(gateway)
+    chunk, count, allocated_bytes = b" " * 4096, 256, 0
+    tracemalloc.start()
+    try:
+        for _ in range(count):
+            tracemalloc.reset_peak()
+            before, _ = tracemalloc.get_traced_memory()
+            response.send_chunk(chunk)
+            allocated_bytes += tracemalloc.get_traced_memory()[1] - before
+    finally:
+        tracemalloc.stop()
+    assert allocated_bytes < 16 * count * len(chunk)
+    response.send_chunk(line(5, put("/d/a", 5)))
+    assert summarize(change) == (5, "/d/a")
 
 
 def test_watch_resumes_at_the_revision_whose_response_line_was_cut_off(gateway):
