@@ -248,5 +248,5 @@ class Failover:
 
 
 def _describe_response(response: RawResponse) -> str:
-    body = response.body[:200].decode(errors="replace").strip()
+    body = " ".join(response.body[:200].decode(errors="replace").split())
     return f"status {response.status}: {body}"

@@ -22,6 +22,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.error import (
     ConnectError,
     ConnectingCancelledError,
+    ConnectionDone,
+    ConnectionLost,
     DNSLookupError,
 )
 from twisted.internet.interfaces import (
@@ -267,7 +269,13 @@ def was_not_sent(failure: Failure) -> bool:
 
 def describe_failure(failure: Failure) -> str:
     """Return a failure's error message, unwrapping any nested Twisted failures."""
-    return "; ".join(map(_describe_reason, _nested_failures(failure)))
+    reasons = _nested_failures(failure)
+    if reasons[0].check(ResponseDone):
+        return "the server closed the stream"
+    if reasons[0].check(ConnectionDone, ConnectionLost):
+        # Any further reason only gives the state of the HTTP parser.
+        return "the connection was closed"
+    return "; ".join(map(_describe_reason, reasons))
 
 
 def _nested_failures(failure: Failure) -> list[Failure]:

@@ -3,9 +3,9 @@
 import pytest
 from OpenSSL.SSL import Error as OpenSslError
 from twisted.internet.defer import CancelledError, DeferredList
-from twisted.internet.error import ConnectionLost
+from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.python.failure import Failure
-from twisted.web.client import ResponseNeverReceived
+from twisted.web.client import ResponseDone, ResponseFailed, ResponseNeverReceived
 
 import kvd.client
 from kvd.client import (
@@ -20,6 +20,7 @@ from kvd.client import (
     v3,
 )
 from kvd.client.v2 import KeyNotFound
+from kvd.net.http_client import describe_failure
 from tests.client.cluster import A, B, C, error_body, event, is_pending, result
 
 WRITES = {
@@ -72,6 +73,31 @@ def test_write_with_truncated_response_has_unknown_outcome(cluster):
     with pytest.raises(OutcomeUnknown):
         result(written)
     assert cluster.endpoints == [A]
+
+
+@pytest.mark.parametrize(
+    ("error", "description"),
+    [
+        (ResponseDone("Response body fully received"), "the server closed the stream"),
+        (
+            ResponseNeverReceived([Failure(ConnectionDone())]),
+            "the connection was closed",
+        ),
+        (
+            ResponseFailed([Failure(ConnectionLost()), Failure(ValueError("decoder"))]),
+            "the connection was closed",
+        ),
+    ],
+)
+def test_closed_connection_is_described_without_parser_details(error, description):
+    assert describe_failure(Failure(error)) == description
+
+
+def test_error_page_of_a_proxy_is_reported_on_one_line(cluster):
+    written = cluster.client().set("/k", "v")
+    cluster.last.reply_with(502, b"<html>\r\nBad Gateway\r\n</html>\r\n")
+    with pytest.raises(OutcomeUnknown, match="502: <html> Bad Gateway </html>"):
+        result(written)
 
 
 def test_a_read_is_tried_once_at_each_endpoint(cluster):

@@ -329,7 +329,7 @@ def test_truncated_body_from_the_member_aborts_the_forwarded_response(
     assert taken.chunks == [b"a"]
     assert taken.end_seen == "broken"
     assert log_lines[-1].startswith(
-        "info a member's response was interrupted: Connection was closed"
+        "info a member's response was interrupted: the connection was closed"
     )
 
 
