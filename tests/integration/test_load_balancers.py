@@ -9,6 +9,7 @@ import json
 import signal
 import threading
 from base64 import b64encode
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPException
 
 import pytest
@@ -132,6 +133,42 @@ def test_clients_behind_load_balancers_survive_member_failure(reader):
 
     reader.start(members[0].line.command)
     haproxy.wait_for_output("members/etcd-1 is UP")
+
+    # A reload stops the old process with SIGUSR1, which must spare idle connections.
+    port = int(reader.ports[HAPROXY])
+    with closing(HTTPConnection(HOST, port, timeout=WAIT_TIMEOUT_SECONDS)) as idle:
+        idle.request("GET", "/version")
+        idle.getresponse().read()
+        haproxy.process.send_signal(signal.SIGUSR1)
+        haproxy.wait_for_output("Proxy clients stopped")
+        idle.request("PUT", "/v2/keys/seen", "value=reloaded", FORM)
+        assert idle.getresponse().status == 200
+
+
+def test_nginx_holds_many_watches_and_keeps_a_connection_on_one_member(reader):
+    for step in steps(PAGE):
+        if isinstance(step, File):
+            reader.do(step)
+    reader.three()
+    reader.run(Line("nginx -p . -e stderr -c nginx.conf -g 'daemon off; pid n.pid;'"))
+    port = reader.ports[NGINX]
+    until(lambda: send_request(port, "GET", "/health")[0] == 200, lambda: "no nginx")
+
+    def member_name(connection: HTTPConnection) -> str:
+        connection.request("GET", "/v2/stats/self")
+        return json.load(connection.getresponse())["name"]
+
+    names = set()
+    with ExitStack() as stack:
+        for _ in range(300):  # nginx's default limit allows 254 watches.
+            connection = HTTPConnection(HOST, int(port), timeout=WAIT_TIMEOUT_SECONDS)
+            stack.enter_context(closing(connection))
+            name = member_name(connection)
+            assert member_name(connection) == name
+            names.add(name)
+            connection.request("GET", "/v2/keys/seen?wait=true")
+            assert connection.getresponse().status == 200
+    assert len(names) == 3
 
 
 def in_order(words: list[str]) -> bool:
