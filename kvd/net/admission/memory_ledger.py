@@ -453,6 +453,7 @@ class MemoryLedger:
         self._clock: Final = clock
         self._root: Final = scheduler.root
         self.budget_bytes: Final = budget_bytes
+        self._huge_bytes: Final = budget_bytes // 3
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
         self._by_flow: dict[Flow, dict[MemoryReservation, None]] = {}
@@ -572,8 +573,7 @@ class MemoryLedger:
             reservation.grant.pool.withdraw(reservation.grant)
         pools = self._by_stage[reservation.stage]
         fitting = [pool for pool in pools if size <= pool.request_bytes_max]
-        is_huge = size > self.budget_bytes // 3
-        return _Grant(reservation, fitting[0], size, is_huge=is_huge)
+        return _Grant(reservation, fitting[0], size, is_huge=size > self._huge_bytes)
 
     # -- Stalled clients ---------------------------------------------------------------
 
@@ -691,7 +691,7 @@ class MemoryLedger:
         for pool in self._pools:
             for grant in pool.held:
                 # Grants that are larger than their pool can exceed a small budget.
-                size = min(grant.size, pool.size)
+                size = self._huge_bytes if grant.is_huge else min(grant.size, pool.size)
                 for owner in grant.owners:
                     exempt[owner] = exempt.get(owner, 0) + size
         return exempt

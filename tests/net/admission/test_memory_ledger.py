@@ -395,6 +395,14 @@ def test_requests_that_fit_the_budget_only_one_at_a_time_take_turns(member, stag
     assert member.canceled == []
 
 
+def test_hoarder_is_shed_before_a_granted_request_of_most_of_the_budget(member):
+    request(member, member.flow("10.0.0.1"), "upload", BUDGET * 5 // 8)
+    for _ in range(25):
+        member.reserve(member.flow("10.0.0.2"), "hoarder", MIB)
+    member.iterate()
+    assert set(member.canceled) == {("hoarder", True)}
+
+
 def test_grants_that_exceed_the_budget_do_not_get_small_clients_shed(member):
     member.reserve(member.flow("watcher"), "watcher", 1000)
     for address, stage in zip(("10.0.0.1", "10.0.0.2"), Stage, strict=True):
