@@ -244,6 +244,8 @@ def test_dockerfile_commands_produce_a_healthy_server_on_a_fresh_debian_system(
     reader.type(
         [Line("rm -rf /opt/kvd /var/lib/kvd; userdel kvd 2> /dev/null; mkdir /source")]
     )
+    # The image's base has no systemd, whose group takes the ID that kvd needs.
+    reader.type([Line("groupmod --gid 899 systemd-journal")])
     for line in text.splitlines():
         word, _, step = line.partition(" ")
         if word == "COPY" and not step.startswith("--from"):
