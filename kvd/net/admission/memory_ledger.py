@@ -130,6 +130,9 @@ class MemoryReservation:
         """
         Request that this reservation grow to ``size`` bytes, before using the memory.
 
+        The owner must still :meth:`resize` it as data arrives, because a huge request
+        is charged only in part in advance.
+
         :param granted: called when the memory is granted after a wait. The owner must
             not hold anything that other clients need until then.
         :returns: True if the memory may be used now.
@@ -137,6 +140,8 @@ class MemoryReservation:
         if self.grant is not None and self.is_waiting:
             self.grant.notify = granted
             return False
+        if self.grant is not None and self.grant.is_huge and size <= self.grant.size:
+            return True
         if size <= self.size or size <= SMALL_BYTES:
             self.resize(max(size, self.size))
             return True
@@ -334,7 +339,10 @@ class _Pool:
         reservation.grant, grant.owners = grant, _owners(grant.flow)
         self.held[grant] = None
         self._count(grant, self._counted_bytes(grant))
-        reservation.resize(max(grant.size, reservation.size))
+        # A huge size is usually just the limit for a body of unknown length.
+        is_estimate = grant.is_huge and grant.is_transferring
+        size = self.size if is_estimate else grant.size
+        reservation.resize(max(size, reservation.size))
 
     def _count(self, grant: _Grant, size: int) -> None:
         self._free_bytes -= size
@@ -453,7 +461,6 @@ class MemoryLedger:
         self._clock: Final = clock
         self._root: Final = scheduler.root
         self.budget_bytes: Final = budget_bytes
-        self._huge_bytes: Final = budget_bytes // 3
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
         self._by_flow: dict[Flow, dict[MemoryReservation, None]] = {}
@@ -573,7 +580,8 @@ class MemoryLedger:
             reservation.grant.pool.withdraw(reservation.grant)
         pools = self._by_stage[reservation.stage]
         fitting = [pool for pool in pools if size <= pool.request_bytes_max]
-        return _Grant(reservation, fitting[0], size, is_huge=size > self._huge_bytes)
+        is_huge = size > self.budget_bytes // 3
+        return _Grant(reservation, fitting[0], size, is_huge=is_huge)
 
     # -- Stalled clients ---------------------------------------------------------------
 
@@ -691,7 +699,7 @@ class MemoryLedger:
         for pool in self._pools:
             for grant in pool.held:
                 # Grants that are larger than their pool can exceed a small budget.
-                size = self._huge_bytes if grant.is_huge else min(grant.size, pool.size)
+                size = min(grant.size, pool.size)
                 for owner in grant.owners:
                     exempt[owner] = exempt.get(owner, 0) + size
         return exempt

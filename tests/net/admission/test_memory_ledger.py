@@ -395,17 +395,21 @@ def test_requests_that_fit_the_budget_only_one_at_a_time_take_turns(member, stag
     assert member.canceled == []
 
 
-def test_hoarder_is_shed_before_a_granted_request_of_most_of_the_budget(member):
-    request(member, member.flow("10.0.0.1"), "upload", BUDGET * 5 // 8)
-    for _ in range(25):
-        member.reserve(member.flow("10.0.0.2"), "hoarder", MIB)
+def test_unused_part_of_a_huge_grant_gets_nobody_shed(member):
+    upload = request(member, member.flow("10.0.0.1"), "upload", 40 * MIB)
+    member.reserve(member.flow("10.0.0.2"), "other", 25 * MIB)
+    request(member, member.flow("10.0.0.3"), "waiting", 40 * MIB)
     member.iterate()
-    assert set(member.canceled) == {("hoarder", True)}
+    assert member.canceled == []
+    assert upload.request(40 * MIB, member.task("again", 0))
+    upload.resize(40 * MIB)
+    member.iterate()
+    assert member.canceled == [("upload", True)]
 
 
 def test_grants_that_exceed_the_budget_do_not_get_small_clients_shed(member):
     member.reserve(member.flow("watcher"), "watcher", 1000)
     for address, stage in zip(("10.0.0.1", "10.0.0.2"), Stage, strict=True):
-        member.reserve(member.flow(address), "huge", stage=stage).acquire(40 * MIB)
+        member.reserve(member.flow(address), "huge", stage=stage).take(40 * MIB)
     member.iterate()
     assert member.canceled == [("huge", True)]
