@@ -320,12 +320,12 @@ class _Pool:
         return False
 
     def _counted_bytes(self, grant: _Grant) -> int:
-        if grant.is_huge:
-            return self._grant_bytes_max + 1  # leaves no space for a second one
         return min(grant.size, self._grant_bytes_max)
 
     def _is_within_share(self, grant: _Grant) -> bool:
         """Return False if a further grant would give a client more than it leaves."""
+        if grant.is_huge and any(held.is_huge for held in self.held):
+            return False  # All clients share one huge grant.
         size = self._counted_bytes(grant)
         for owner in _owners(grant.flow):
             owned = self.owned_bytes.get(owner, 0)
@@ -421,7 +421,7 @@ class _Pool:
         return spare_bytes
 
     def _is_awaited(self, grant: _Grant) -> bool:
-        if self._is_exhausted or len(grant.owners) > 1:
+        if self._is_exhausted or grant.is_huge or len(grant.owners) > 1:
             return bool(self.waiting)
         return grant.owners[0] in self.waiting or grant.queued_as in self.waiting
 

@@ -395,6 +395,20 @@ def test_requests_that_fit_the_budget_only_one_at_a_time_take_turns(member, stag
     assert member.canceled == []
 
 
+def test_huge_requests_do_not_block_the_rest_of_their_size_class(member):
+    for number in range(2):
+        request(member, member.flow(f"10.0.0.{number}"), number, 40 * MIB)
+    request(member, member.flow("other"), "other", 6 * MIB)
+    assert member.ran == [0, "other"]
+
+
+def test_stalled_huge_request_gives_way_to_the_next_one(member):
+    for number in range(2):
+        request(member, member.flow(f"10.0.0.{number}"), number, 40 * MIB)
+    member.wait(int(STALL_SECONDS) + 1)
+    assert member.ran == [0, 1]
+
+
 def test_unused_part_of_a_huge_grant_gets_nobody_shed(member):
     upload = request(member, member.flow("10.0.0.1"), "upload", 40 * MIB)
     member.reserve(member.flow("10.0.0.2"), "other", 25 * MIB)
