@@ -118,8 +118,8 @@ class Soak:
 
     :ivar longest_iteration: an upper bound in seconds on any member's longest
         event-loop iteration.
-    :ivar memory: (time, resident bytes) samples of the first member, which is never
-        killed.
+    :ivar memory: (seconds, bytes) samples of the anonymous memory of the first member,
+        which is never killed.
     """
 
     def __init__(self, directory: Path, *, minutes: float, seed: int) -> None:
@@ -144,6 +144,7 @@ class Soak:
                 make: ControlPlane(servers, self._seed)
                 for make, servers in self.servers.items()
             }
+            await self.loads[Implementation.KVD].warm_up()
             for load in self.loads.values():
                 await load.begin(tasks)
             for number in range(self._rounds):
@@ -157,7 +158,7 @@ class Soak:
         for make, load in loads.items():
             seconds = PARTS[make] / sum(map(PARTS.get, loads)) * self._round_seconds
             await load.run(self._inject_fault(make, number, seconds))
-            memory = f"{self.servers[make][0].resident_bytes() / 2**20:.0f} MiB"
+            memory = f"{self.servers[make][0].anonymous_bytes() / 2**20:.0f} MiB"
             log(f"round {number + 1} of {self._rounds}: {make.value}: {memory}, {load}")
             if load.broken:
                 log(f"{make.value} is excluded from further rounds: {load.broken}")
@@ -183,7 +184,7 @@ class Soak:
     async def _watch_members(self) -> None:
         servers = self.servers[Implementation.KVD]
         while True:
-            self.memory.append((time.monotonic(), servers[0].resident_bytes()))
+            self.memory.append((time.monotonic(), servers[0].anonymous_bytes()))
             for server in servers:
                 with suppress(ServerFailed):  # it was killed
                     if server.pid and not server.running:
@@ -203,18 +204,6 @@ class Soak:
                 f"an event-loop iteration of {server.name} used more than "
                 f"{ITERATION_MAX_SECONDS} s of CPU time: up to {longest} s"
             )
-
-    def growth(self) -> str:
-        """Describe the first member's memory trend, raising ``Violation`` on a leak."""
-        times, sizes = zip(*self.memory[len(self.memory) // 3 :], strict=True)
-        if times[-1] - self.memory[0][0] < LEAK_CHECK_MINUTES * 60:
-            return "not checked, because the run was too short"
-        growth = statistics.linear_regression(times, sizes).slope * 3600
-        mean = statistics.fmean(sizes)
-        text = f"{mean / 2**20:.0f} MiB, {growth / 2**20:+.1f} MiB per hour"
-        if growth > GROWTH_MAX * mean:
-            raise Violation(f"the first member leaks memory: {text}")
-        return text
 
     def table(self) -> str:
         """Format the latency of each call type, separately for periods with faults."""
@@ -240,6 +229,25 @@ class Soak:
             for name, disturbed in sorted(kinds, key=lambda kind: (kind[1], kind[0]))
         ]
         return "\n".join(align_columns([headings, *rows]))
+
+
+def check_memory(samples: Sequence[tuple[float, int]], minutes: float) -> str:
+    """
+    Describe the trend of a member's memory.
+
+    :param samples: (seconds, bytes) pairs at regular intervals.
+    :param minutes: the requested duration of the run, which can end slightly earlier.
+    :raises Violation: if memory grows by more than ``GROWTH_MAX`` per hour.
+    """
+    if minutes < LEAK_CHECK_MINUTES:
+        return f"not checked in runs of less than {LEAK_CHECK_MINUTES} minutes"
+    times, sizes = zip(*samples[len(samples) // 3 :], strict=True)
+    growth = statistics.linear_regression(times, sizes).slope * 3600
+    mean = statistics.fmean(sizes)
+    text = f"{mean / 2**20:.0f} MiB, {growth / 2**20:+.1f} MiB per hour"
+    if growth > GROWTH_MAX * mean:
+        raise Violation(f"the first member leaks memory: {text}")
+    return text
 
 
 def _latency_cells(ordered: Sequence[float]) -> list[str]:
@@ -275,7 +283,8 @@ def main() -> int:
     status = 0
     try:
         asyncio.run(soak.run())
-        log(f"memory of the first member: {soak.growth()}")
+        trend = check_memory(soak.memory, arguments.minutes)
+        log(f"memory of the first member: {trend}")
     except* (Violation, ServerFailed) as broken:
         status = 1
         for error in broken.exceptions:

@@ -26,6 +26,7 @@ from bench.soak_checker import (
     check_range_result,
     record_of,
 )
+from kvd.replica.node.forwarded_requests import SEEN_MAX
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
 from tests.servers import HOST, Implementation, Server
@@ -322,6 +323,19 @@ class ControlPlane:
                 self._streams.append(stream)
 
     # -- Orchestration -----------------------------------------------------------------
+
+    async def warm_up(self) -> None:
+        """
+        Fill the first member's table of forwarded request IDs, without changing a key.
+
+        The table is bounded, but the workload would take over half an hour of
+        leadership to fill it. Until then, it grows like a leak.
+        """
+        await self.transfer_leadership(0)
+        follower = self._members[1]
+        write = partial(self._call_with_retries, follower, "KV/DeleteRange", key=b"0")
+        for _ in range(0, SEEN_MAX, WRITES):
+            await asyncio.gather(*(write() for _ in range(WRITES)))
 
     async def begin(self, tasks: asyncio.TaskGroup) -> None:
         """Grant the leases, start the watchers, and create the keys."""

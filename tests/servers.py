@@ -134,8 +134,15 @@ class Server(servers.Server):
 
     def peak_resident_bytes(self) -> int:
         """Return the largest resident set size that the process has had."""
+        return self._status_bytes("VmHWM")
+
+    def anonymous_bytes(self) -> int:
+        """Return the resident size without file pages, which the kernel can reclaim."""
+        return self._status_bytes("RssAnon")
+
+    def _status_bytes(self, field: str) -> int:
         status = Path(f"/proc/{self.pid}/status").read_text(encoding="ascii")
-        return int(status.partition("VmHWM:")[2].split()[0]) << 10
+        return int(status.partition(f"{field}:")[2].split()[0]) << 10
 
 
 def single_member(make: Implementation, directory: Path, **options: object) -> Server:
