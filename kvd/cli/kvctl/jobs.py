@@ -5,11 +5,9 @@ Runs blocking calls in threads, so that an unresponsive member cannot delay Ctrl
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from multiprocessing.pool import ThreadPool
-from typing import TYPE_CHECKING, Final, TypeVar
-
-if TYPE_CHECKING:
-    from kvd.cli.kvctl.command import Context
+from concurrent.futures import Future, wait
+from threading import Semaphore, Thread
+from typing import Final, TypeVar
 
 JOBS_MAX: Final = 16
 _WAKE_SECONDS: Final = 0.2
@@ -19,30 +17,38 @@ Out = TypeVar("Out")
 
 class JobPool:
     """
-    A thread pool whose unfinished jobs are abandoned when the command exits.
+    Runs up to ``JOBS_MAX`` jobs at a time, and abandons them when the process exits.
 
-    :param max_concurrent: number of jobs that run at the same time. Others are queued.
+    The standard pools do not fit. ``ThreadPoolExecutor`` waits for its threads at exit,
+    and ``multiprocessing`` needs a writable ``/dev/shm``, which some sandboxes lack.
     """
 
-    def __init__(self, context: Context, max_concurrent: int = JOBS_MAX) -> None:
-        self._threads = ThreadPool(max_concurrent)
-        context.closing.callback(self._threads.terminate)
+    def __init__(self) -> None:
+        self._slots = Semaphore(JOBS_MAX)
 
     def submit(self, job: Callable[..., Out], *args: object) -> Callable[[], Out]:
         """
         Start a job, and return a function that waits for its result or raises its
         error.
         """
-        pending = self._threads.apply_async(job, args)
+        pending: Future[Out] = Future()
+
+        def run() -> None:
+            with self._slots:
+                try:
+                    pending.set_result(job(*args))
+                except BaseException as error:  # noqa: BLE001 -- result() raises it
+                    pending.set_exception(error)
 
         def result() -> Out:
             # Poll with a short timeout, so that Ctrl-C is handled promptly. Python can
             # miss a signal that arrives just as a blocking wait starts, until that wait
             # returns.
-            while not pending.ready():
-                pending.wait(_WAKE_SECONDS)
-            return pending.get()
+            while not pending.done():
+                wait([pending], _WAKE_SECONDS)
+            return pending.result()
 
+        Thread(target=run, daemon=True).start()
         return result
 
     def map(self, job: Callable[[In], Out], items: Iterable[In]) -> list[Out]:

@@ -18,7 +18,7 @@ from kvd.frontend.checks.quorum import check_quorum
 
 def run(context: Context) -> int:
     """Query every member once, print the status, and return the exit status."""
-    collector = MemberStatusCollector(context.connect(sync=False), JobPool(context))
+    collector = MemberStatusCollector(context.connect(sync=False), JobPool())
     try:
         found = collector.discover_members()
     except MemberListUnavailable as error:

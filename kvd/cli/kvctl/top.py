@@ -212,7 +212,7 @@ def run(context: Context) -> None:
     sort = context.string_flag("sort")
     if sort not in SORT_KEYS:
         raise CommandError(f"--sort must be one of {', '.join(SORT_KEYS)}")
-    cluster, jobs = context.connect(sync=False), JobPool(context)
+    cluster, jobs = context.connect(sync=False), JobPool()
     tables = _poll_tables(
         MemberStatusCollector(cluster, jobs),
         ClientUsageCollector(cluster, jobs, sort).table_lines,

@@ -45,7 +45,7 @@ def run(context: Context) -> int:
     """
     findings = list(_check_local_host(context))
     if are_endpoints_given(context) or not context.string_flag("config"):
-        findings += _check_cluster(context, JobPool(context))
+        findings += _check_cluster(context, JobPool())
     if context.output == "json":
         context.print_lines(format_json(findings))
     else:

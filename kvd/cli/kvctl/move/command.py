@@ -77,7 +77,7 @@ def run(context: Context) -> int:
             # timeout and would make the main thread miss Ctrl-C. The result is typed as
             # Any because Twisted's annotations omit coroutine results.
             move = partial(_run_migration, context, reactor, source, target, shown)
-            jobs = JobPool(context, 1)
+            jobs = JobPool()
             migration: Any = jobs.submit(blockingCallFromThread, reactor, move)()
     except ClientError as problem:
         raise etcdctl_error(problem) from None

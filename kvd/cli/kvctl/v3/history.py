@@ -52,9 +52,7 @@ def run(context: Context) -> None:
     changes: dict[int, Message] = {}
     problems = []
     urls = cluster.endpoints
-    for url, document in zip(
-        urls, JobPool(context).map(fetch_history, urls), strict=True
-    ):
+    for url, document in zip(urls, JobPool().map(fetch_history, urls), strict=True):
         if "changes" not in document:
             problems.append(f"{url}: {text_field(document, 'error')}")
         for change in list_field(document, "changes", dict):
