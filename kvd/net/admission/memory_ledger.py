@@ -411,9 +411,12 @@ class _Pool:
             if grant.has_progressed:
                 grant.mark_bytes = grant.flow.transferred_bytes
                 grant.stalled_seconds = 0.0
+        # The part of a huge grant that is not charged yet is not spare.
+        huge = (grant for grant in self.held if grant.is_huge)
+        promised = sum(max(grant.size - grant.reservation.size, 0) for grant in huge)
         for grant in list(self.held):
             is_stalled = grant.stalled_seconds >= STALL_SECONDS
-            can_spare = grant.is_slow and grant.size <= spare_bytes
+            can_spare = grant.is_slow and grant.size <= spare_bytes - promised
             if (is_stalled or can_spare) and self._is_awaited(grant):
                 self._take_back(grant)
                 self.lapsed[grant] = None

@@ -409,6 +409,29 @@ def test_stalled_huge_request_gives_way_to_the_next_one(member):
     assert member.ran == [0, 1]
 
 
+def test_large_request_waits_for_memory_that_a_huge_upload_has_yet_to_fill(member):
+    sizes = 40 * MIB, 8 * MIB, 20 * MIB
+    uploads = [
+        request(member, member.flow(f"10.0.0.{number}"), number, size)
+        for number, size in enumerate(sizes)
+    ]
+    trickle(member, uploads[:2], 3)
+    uploads[0].complete(sizes[0])
+    member.iterate()
+    assert member.canceled == []
+    uploads[0].release()
+    member.iterate()
+    assert member.ran == [0, 1, 2]
+
+
+def test_huge_upload_does_not_make_smaller_size_classes_wait_for_slow_clients(member):
+    huge = request(member, member.flow("huge"), "huge", 40 * MIB)
+    slow = [request(member, member.flow(f"10.0.0.{n}"), n, MIB) for n in range(6)]
+    request(member, member.flow("other"), "other", MIB)
+    trickle(member, [huge, *slow], 3)
+    assert member.ran[-1] == "other"
+
+
 def test_unused_part_of_a_huge_grant_gets_nobody_shed(member):
     upload = request(member, member.flow("10.0.0.1"), "upload", 40 * MIB)
     member.reserve(member.flow("10.0.0.2"), "other", 25 * MIB)
