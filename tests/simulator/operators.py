@@ -242,6 +242,10 @@ class Operator:
             return []
         voters = leader.raft.status().configuration.voters
         runs = [run for run in self._cluster.serving() if run.member_id in voters]
+        # Until a follower has applied the third voter's promotion, the leader's disk
+        # holds the only record that it is committed.
+        if sum(len(run.raft.status().configuration.voters) >= 3 for run in runs) < 2:
+            return []
         return runs if len(runs) == len(voters) >= 3 else []
 
     def _replace_dead(self, dead: OperatedMachine) -> None:
