@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Final, Protocol, TypeVar
@@ -21,9 +21,10 @@ Maximum number of gRPC calls that are expired in one reactor iteration.
 The limit is low because expiring a ``Lock`` call costs a transaction.
 """
 
-# The longest delay of a timer (one hour), in units of TICK_SECONDS. A call with a later
-# deadline is rescheduled when its timer fires.
-_TICKS_MAX: Final = 36_000
+# The longest delay of a timer (one minute), in units of TICK_SECONDS. A call with a
+# later deadline is rescheduled when its timer fires. Until then, the tick's dictionary
+# keeps the space of all the calls that it has held, which no client is charged for.
+_TICKS_MAX: Final = 600
 
 
 class ExpiringCall(Protocol):
@@ -70,12 +71,13 @@ class Deadlines:
         self._ticks: list[int] = []  # the timer ticks that have deadlines, as a heap
         self._tick_call: IDelayedCall | None = None
         self._next = 0  # the tick at which the pending timer fires
-        # Calls whose deadlines have passed but that have not been ended yet. Any that
-        # complete in the meantime are skipped.
-        self._overdue: deque[ExpiringCall] = deque()
+        # Calls whose deadlines have passed but that have not been ended yet. Calls can
+        # arrive faster than they expire, so one that ends otherwise must leave at once.
+        self._overdue: OrderedDict[ExpiringCall, None] = OrderedDict()
+        self._is_batch_scheduled = False
 
     def add(self, call: ExpiringCall, seconds: float) -> None:
-        """Expire a call after ``seconds``, unless it is removed first."""
+        """Expire a call without a deadline after ``seconds``, unless it is removed."""
         now = self._clock.seconds()
         self._add_deadline(call, now, now + seconds)
 
@@ -116,6 +118,8 @@ class Deadlines:
             due = self._due.get(tick)
             if due is not None:
                 due.pop(call, None)
+            if self._overdue:
+                self._overdue.pop(call, None)
 
     def _schedule_timer(self) -> None:
         """
@@ -131,10 +135,9 @@ class Deadlines:
 
     def _on_timer(self) -> None:
         self._tick_call = None
-        is_expiring = bool(self._overdue)
         while self._ticks and self._ticks[0] <= self._next:
-            self._overdue += self._due.pop(heappop(self._ticks))
-        if not is_expiring:
+            self._overdue.update(self._due.pop(heappop(self._ticks)))
+        if not self._is_batch_scheduled:
             self._expire_batch()
         # Skip timer ticks whose gRPC calls have all completed, to avoid needless
         # wakeups.
@@ -148,15 +151,16 @@ class Deadlines:
         Expire one batch of overdue calls, and schedule the rest for later iterations.
         """
         now = self._clock.seconds()
-        for _ in range(min(len(self._overdue), EXPIRE_BATCH_MAX)):
-            call = self._overdue.popleft()
-            known = self._calls.pop(call, None)
-            if known is None:
-                continue  # the call's deadline was already removed
-            _, deadline = known
+        self._is_batch_scheduled = False
+        for _ in range(EXPIRE_BATCH_MAX):
+            if not self._overdue:
+                return
+            call = self._overdue.popitem(last=False)[0]
+            _, deadline = self._calls.pop(call)
             if deadline > now:
                 self._add_deadline(call, now, deadline)
             else:
                 call.on_deadline_exceeded()
         if self._overdue:
+            self._is_batch_scheduled = True
             self._clock.callLater(0, self._expire_batch)

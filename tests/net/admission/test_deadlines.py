@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import tracemalloc
+import weakref
+
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
@@ -94,3 +97,37 @@ def test_expiring_call_may_remove_the_deadline_of_another_call():
     deadlines.add(victim, 1.0)
     clock.advance(2)
     assert victim.expired_at is None
+
+
+def test_overdue_call_is_freed_as_soon_as_it_ends(monkeypatch):
+    clock = Clock()
+    deadlines = Deadlines(clock)
+    calls = [Call(clock) for _ in range(3 * EXPIRE_BATCH_MAX)]
+    for call in calls:
+        deadlines.add(call, 1.0)
+    monkeypatch.setattr(clock, "callLater", Clock().callLater)  # only one batch runs
+    clock.advance(2)
+    assert call.expired_at is None
+    deadlines.remove(call)
+    reference = weakref.ref(call)
+    del call, calls
+    assert reference() is None
+
+
+def test_distant_deadlines_of_ended_calls_use_no_memory_after_a_minute():
+    clock = Clock()
+    deadlines = Deadlines(clock)
+    calls = [Call(clock) for _ in range(2000)]
+    tracemalloc.start()
+    try:
+        for _ in range(30):
+            for call in (*calls, Call(clock)):
+                deadlines.add(call, 3000)
+            for call in calls:
+                deadlines.remove(call)
+            advance_clock(clock, 1)
+        advance_clock(clock, 61)
+        used_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert used_bytes < 1 << 20
