@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import re
 import socket
 import ssl
 import threading
@@ -106,7 +107,9 @@ class Release:
 
     def kvctl(self, *words):
         command = ["kvctl", "--total-timeout=30s", "--timeout=30s", *words]
-        return self.kubectl("exec", "kvd-0", "--", *command, check=False)
+        output = self.kubectl("exec", "kvd-0", "--", *command, check=False)
+        # kubectl adds its own log lines, which name a Go source file.
+        return re.sub(r"(?m)^[IWE]\d{4} .* \w+\.go:\d+\] .*\n", "", output)
 
     def log(self, name):
         return (self.api.request("GET", f"{self.path}/pods/{name}/log") or b"").decode()
