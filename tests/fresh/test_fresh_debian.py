@@ -306,6 +306,8 @@ def test_live_etcd_is_migrated_to_kvd_and_back(newcomer, root):
     newcomer("root").type([Line(install, "...\n")])
     reader = newcomer("reader")
     reader.type([Line("make .venv/server.stamp", "...\n")])
+    # The guide says to delete the data of a cluster that was started earlier.
+    reader.type([Line("rm -rf etcd-?.kvd")])
     linked = "ln -sf /home/reader/kvd/.venv/bin/{kvd,kvctl} /usr/bin"
     newcomer("root").type([Line(linked)])
     follow_migration_guide(reader, 100_000)
