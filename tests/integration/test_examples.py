@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -32,10 +33,8 @@ from tests.servers import (
 )
 
 EXAMPLES = ROOT / "docs/python/examples"
-# The leadership TTL and the part reserved for stopping. Both allow for a one-second
-# scheduling delay on a loaded machine.
+# The leadership TTL, which allows for a one-second delay on a loaded machine.
 TTL = 6
-MARGIN = 2
 
 
 class Programs:
@@ -270,129 +269,79 @@ def leader_of(programs):
 
 
 @pytest.fixture
-def reporters(programs, alone):
-    def start(name, *what):
+def candidate(programs, alone):
+    """Start a candidate, and wait until it takes part in the election."""
+    election = f"/elections/{programs.directory.name}"
+
+    def start(name, program=EXAMPLES / "when_leader.py"):
         programs.start(
             name,
-            "-c",
-            "from twisted.scripts.twistd import run; run()",
-            "-n",
-            "--pidfile=",
-            "kvd-when-leader",
+            str(program),
             f"--endpoints={alone.url}",
-            f"--election=/elections/{programs.directory.name}",
+            f"--election={election}",
             f"--name={name}",
             f"--ttl={TTL}",
-            f"--margin={MARGIN}",
-            *what,
-            REPORT=str(programs.directory / "report"),
+            PYTHONPATH=str(EXAMPLES),
         )
+        with Client([alone.url]) as client:
+            until(
+                lambda: (
+                    name.encode()
+                    in [item.value for item in client.range(prefix(election))]
+                ),
+                programs.all_said,
+            )
 
     return start
 
 
-def report(programs):
-    """Return the (token, PID, event) fields of each line in the report file."""
-    file = programs.directory / "report"
-    lines = file.read_text().splitlines() if file.exists() else []
-    return [line.split() for line in lines]
-
-
-def service_starts(programs):
-    return [line for line in report(programs) if line[2] == "begins"]
-
-
-def wait_for_leader(programs, count):
-    """Wait for ``count`` service starts, and return the name of the latest leader."""
+def token_of(programs, name):
+    """Wait until a candidate starts its service, and return its fencing token."""
     found = until(
-        lambda: (lines := service_starts(programs)) and len(lines) >= count and lines,
-        programs.all_said,
+        lambda: re.search(r"(\d+) starts", programs.output(name)), programs.all_said
     )
-    pids = {str(item.pid): name for name, item in programs.running.items()}
-    return pids[found[-1][1]]
+    return int(found[1])
 
 
-def test_service_fails_over_when_leader_stops_or_dies(programs, reporters):
-    tac = str(EXAMPLES / "reporter.tac")
-    reporters("a", "--", tac)
-    assert wait_for_leader(programs, 1) == "a"
-    reporters("b", "--", tac)
-    until(lambda: "current leader: a" in programs.output("b"), programs.all_said)
-    # After SIGTERM, the next leader starts once this one has stopped.
-    assert programs.end("a") in {0, -signal.SIGTERM}
-    assert wait_for_leader(programs, 2) == "b"
-    lines = [line[2] for line in report(programs) if line[2] != "works"]
-    assert lines == ["begins", "ends", "begins"]
+def test_service_fails_over_when_leader_stops_or_dies(programs, candidate):
+    candidate("a")
+    candidate("b")
+    first = token_of(programs, "a")
+    assert "starts" not in programs.output("b")
+    assert programs.end("a") == 0
+    assert f"{first} stops" in programs.output("a")
+    second = token_of(programs, "b")
     # After SIGKILL, the next leader starts once the leadership has expired.
-    reporters("c", "--", tac)
-    until(lambda: "current leader: b" in programs.output("c"), programs.all_said)
+    candidate("c")
     programs.kill("b")
-    assert wait_for_leader(programs, 3) == "c"
-    tokens = [int(line[0]) for line in report(programs)]
-    assert tokens == sorted(tokens)
-    assert len(set(tokens)) == 3
+    assert first < second < token_of(programs, "c")
     # After a long SIGSTOP, the watchdog kills the process before it does more work.
     process = programs.running["c"]
     process.send_signal(signal.SIGSTOP)
-    time.sleep(MARGIN)
-    written = report(programs)
+    time.sleep(TTL / 3)
+    written = programs.output("c")
     process.send_signal(signal.SIGCONT)
     assert process.wait(WAIT_TIMEOUT_SECONDS) == -signal.SIGALRM
-    assert report(programs) == written
+    assert programs.output("c") == written
 
 
 STUCK = """
-import sys, time
-from twisted.application.service import Application, Service
-from twisted.internet import reactor
+import time
+from when_leader import Reporter, main
 
-class Stuck(Service):
+class Stuck(Reporter):
     def startService(self):
-        print("begins", flush=True)
-        reactor.callLater(0.2, self.stand_still)
+        super().startService()
+        time.sleep(600)
 
-    def stand_still(self):
-        while True:
-            time.sleep(1)
-
-application = Application("stuck")
-Stuck().setServiceParent(application)
+main(Stuck)
 """
 
 
-def test_blocked_leader_is_killed_before_another_is_elected(programs, reporters):
-    stuck = programs.directory / "stuck.tac"
+def test_blocked_leader_is_killed_before_another_is_elected(programs, candidate):
+    stuck = programs.directory / "stuck.py"
     stuck.write_text(STUCK)
-    reporters("a", "--", str(stuck))
-    until(lambda: "begins" in programs.output("a"), programs.all_said)
-    reporters("b", "--", str(EXAMPLES / "reporter.tac"))
-    process = programs.running["a"]
-    until(
-        lambda: process.poll() is not None or service_starts(programs),
-        programs.all_said,
-    )
-    assert not service_starts(programs), "a successor started before the process exited"
-    assert process.returncode == -signal.SIGALRM
-    assert wait_for_leader(programs, 1) == "b"
-
-
-def test_twistd_plugin_runs_on_the_leader(programs, reporters):
-    (port,) = free_ports(1)
-    (programs.directory / "index.html").write_text("here")
-    web = (
-        "--",
-        "web",
-        f"--listen=tcp:{port}:interface={HOST}",
-        f"--path={programs.directory}",
-    )
-    reporters("a", *web)
-    until(lambda: _is_listening(port), programs.all_said)
-    assert http_get(port)[0] == 200
-    reporters("b", *web)
-    until(lambda: "current leader: a" in programs.output("b"), programs.all_said)
-    programs.end("a")
-    until(
-        lambda: "elected leader with fencing token" in programs.output("b"),
-        programs.all_said,
-    )
-    until(lambda: _is_listening(port), programs.all_said)
+    candidate("a", stuck)
+    candidate("b")
+    assert token_of(programs, "a") < token_of(programs, "b")
+    assert programs.running["a"].poll() == -signal.SIGALRM

@@ -1,4 +1,4 @@
-"""Registers the ``kvd`` and ``kvd-when-leader`` plugins with twistd."""
+"""Registers the ``kvd`` plugin with twistd."""
 
 from twisted.application.service import ServiceMaker
 
@@ -7,11 +7,4 @@ kvd = ServiceMaker(
     "kvd.cli.tap",
     "A distributed, etcd-compatible key-value store.",
     "kvd",
-)
-
-when_leader = ServiceMaker(
-    "kvd-when-leader",
-    "kvd.cli.when_leader.tap",
-    "Runs another service on the elected leader of several processes.",
-    "kvd-when-leader",
 )

@@ -86,7 +86,6 @@ COMPONENTS: Final = {
     "kvd.net.tls": "tls",
     "kvd.base.after_reading": "turn",
     "kvd.frontend.ui": "web",
-    "kvd.cli.when_leader": "whenleader",
 }
 # Maps etcd's package names to the kvd components that log the same events.
 _ETCD_PACKAGES: Final = {

@@ -16,7 +16,7 @@ PACKAGES["server"] = "kvd.server"
 # The packages that logged in kvd 1.0.
 NAMES = """
     api_v2 api_v3 bootstrap discovery grpc http http2 node operations peer ports process
-    proxy server tls turn web whenleader
+    proxy server tls turn web
 """
 each_name = pytest.mark.parametrize("name", NAMES.split())
 

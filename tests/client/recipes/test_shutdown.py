@@ -1,15 +1,11 @@
 """An application stops within one release deadline while the cluster is unreachable."""
 
 import pytest
-from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.cli.when_leader.program import ServiceFactory
-from kvd.cli.when_leader.service import ElectionSettings, WhenLeaderService
 from kvd.client import Limits
 from kvd.client.recipes import DoubleBarrier, Election, Lock, Queue, ServiceRegistry
 from kvd.testing import InMemoryCluster
-from tests.cli.when_leader.test_service import NullWatchdog
 
 DEADLINE = Limits().release_seconds
 
@@ -120,29 +116,3 @@ def test_lock_release_that_timed_out_completes_once_the_cluster_is_back(
     for member in cluster.members:
         member.restart()
     assert seconds_for(cluster, Lock(client, "/other").acquire()) < 30
-
-
-@pytest.mark.parametrize("is_leader", [True, False])
-def test_leader_only_service_stops_in_time_while_the_cluster_is_unreachable(
-    cluster, client, cut_off, is_leader
-):
-    if not is_leader:
-        cluster.result_of(Election(client, "/election").campaign("other"))
-    service = WhenLeaderService(
-        reactor=cluster.reactor,
-        client=client,
-        settings=ElectionSettings(
-            endpoints=cluster.endpoints,
-            election="/election",
-            name="me",
-            ttl=30,
-            margin_seconds=4.0,
-        ),
-        program=ServiceFactory("work", Service),
-        guard=NullWatchdog(),
-    )
-    service.startService()
-    cluster.advance(1)
-    assert bool(service.services) == is_leader
-    cut_off()
-    assert seconds_for(cluster, service.stopService()) < DEADLINE + 0.1
