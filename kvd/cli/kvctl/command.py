@@ -85,6 +85,7 @@ class _BaseCommand(click.Command):
             self.get_params(ctx),
             is_group=isinstance(self, Group),
             allows_dashes=is_v2 and takes_text,
+            runs_program=any(param.type is click.UNPROCESSED for param in self.params),
         )
         return super().parse_args(ctx, words)
 
@@ -96,7 +97,7 @@ class _BaseCommand(click.Command):
         loaded: CommandHandler = getattr(import_module(f".{module}", __package__), name)
         return loaded
 
-    def _collect(self, **given: str | tuple[str, ...] | None) -> ParsedCommand | None:
+    def _collect(self, **given: object) -> ParsedCommand | None:
         """Return the parsed command line, or None if a subcommand will do that."""
         ctx = click.get_current_context()
         if ctx.invoked_subcommand:
@@ -107,7 +108,7 @@ class _BaseCommand(click.Command):
         for param in self.params:
             value = given[param.name]
             if isinstance(param, click.Argument) and value is not None:
-                args += [value] if isinstance(value, str) else value
+                args += value if isinstance(value, tuple) else [str(value)]
         path = tuple(ctx.command_path.split())
         return ParsedCommand(self.load_handler(), path, (*args,), option_values(ctx))
 
@@ -210,6 +211,10 @@ class Context:
     def is_set(self, flag: str) -> bool:
         """Return the value of a boolean flag."""
         return self._flag_value(flag, bool)
+
+    def is_given(self, flag: str) -> bool:
+        """Return whether a flag that has no default was given."""
+        return self._values[flag] is not None
 
     def is_empty(self, flag: str) -> bool:
         """Return whether a string flag was given with an empty value."""

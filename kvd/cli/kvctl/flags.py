@@ -48,6 +48,25 @@ def duration(text: str) -> float:
         raise click.BadParameter(problem) from None
 
 
+def whole_seconds(text: str) -> int:
+    """Parse a number of seconds, or a duration such as ``5m`` without a fraction."""
+    with suppress(click.BadParameter):
+        return integer(text)
+    with suppress(ValueError):
+        if (seconds := parse_duration_seconds(text)).is_integer():
+            return int(seconds)
+    raise click.BadParameter(
+        f"{text!r} is not a whole number of seconds, such as 90, 90s or 1m30s."
+    )
+
+
+def ttl(text: str) -> int:
+    """Like :func:`whole_seconds`, but require at least one second."""
+    if (seconds := whole_seconds(text)) < 1:
+        raise click.BadParameter("the TTL must be at least 1 second.")
+    return seconds
+
+
 def flag(names: str, help: str) -> click.Option:
     """Declare a boolean option. See :func:`option`."""
     return click.Option(names.split(), is_flag=True, help=help)
@@ -126,6 +145,7 @@ def translate_go_flags(
     *,
     is_group: bool,
     allows_dashes: bool,
+    runs_program: bool = False,
 ) -> list[str]:
     """
     Rewrite the spellings that etcdctl accepts and click does not.
@@ -135,6 +155,7 @@ def translate_go_flags(
 
     :param is_group: True to stop at the first argument, which names a subcommand.
     :param allows_dashes: True if later arguments may start with a dash: ``set /a -1``.
+    :param runs_program: True to stop at the second argument, which names a program.
     :raises click.BadParameter: if a boolean option has an invalid value.
     """
     known = {
@@ -155,7 +176,8 @@ def translate_go_flags(
         elif param is None and is_dashed and not (allows_dashes and arguments):
             options.append(word)
         elif param is None:
-            arguments += [word, *rest] if is_group else [word]
+            is_last = is_group or (runs_program and arguments)
+            arguments += [word, *rest] if is_last else [word]
         elif not param.is_flag:
             given = value if equals else next(rest, None)
             if given is None:

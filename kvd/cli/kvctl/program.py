@@ -39,7 +39,7 @@ NO_SUCH_COMMAND = 3
 INTERRUPTED = 128 + signal.SIGINT
 PIPE_CLOSED = 128 + signal.SIGPIPE
 _ONLY_ETCDCTL: Final = (
-    "defrag elect endpoint lock make-mirror migrate move-leader snapshot txn"
+    "defrag elect endpoint make-mirror migrate move-leader snapshot txn"
 )
 _NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
 _COMMANDS: Final = {"2": v2_table.COMMANDS, "3": v3_table.COMMANDS}

@@ -7,11 +7,22 @@ from typing import Final
 import click
 
 from kvd.cli.kvctl.command import CliCommand, Group
-from kvd.cli.kvctl.flags import KEY, PATH, argument, duration, flag, integer, option
+from kvd.cli.kvctl.flags import (
+    KEY,
+    PATH,
+    argument,
+    duration,
+    flag,
+    integer,
+    option,
+    whole_seconds,
+)
 from kvd.cli.kvctl.table import TREE_OPTIONS, VALUE_HELP
 
 _KEY: Final = argument("key", KEY)
-_TTL: Final = option("--ttl", "TTL in seconds. 0 means no expiration.", integer)
+_TTL: Final = option(
+    "--ttl", "TTL, such as 90 or 5m. 0 means no expiration.", whole_seconds
+)
 _WRITE: Final = (_KEY, argument("value", required=False), _TTL)
 _READ: Final = (
     flag("--sort", "Sort the listed keys by name."),

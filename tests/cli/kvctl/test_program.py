@@ -170,7 +170,7 @@ def test_every_command_of_the_other_api_says_what_to_add(kvctl, api, other):
         ("set /a 1", "the v3 equivalent is put"),
         ("ls --recursive", "--recursive needs the v2 API"),
         ("get -q /a", "-q needs the v2 API"),
-        ("put /a 1 --ttl 5", "No such option"),
+        ("put /a 1 --prev-kv", "No such option"),
         ("get /a --prefix --sort-by KEY", "No such option"),
         ("-o extended get /a", "add --api 2"),
         ("txn", "use: etcdctl txn"),

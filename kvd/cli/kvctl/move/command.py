@@ -16,6 +16,7 @@ from twisted.internet.threads import blockingCallFromThread
 from kvd.base.reactor import Reactor
 from kvd.cli.kvctl.cluster_access import (
     build_settings,
+    client_options,
     configured_endpoints,
     read_credentials,
 )
@@ -33,7 +34,6 @@ from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from kvd.cli.kvctl.transfer.records import MARKER
 from kvd.client import (
-    TLS,
     ClientError,
     Limits,
     NoResponse,
@@ -144,14 +144,8 @@ def make_clients(
 
     :raises CommandError: if the flags are invalid.
     """
-    files.check()
-    options: dict[str, Any] = {"auth": auth, "limits": LIMITS}
     try:
-        tls = TLS.from_files(
-            ca_file=files.ca, cert_file=files.certificate, key_file=files.key
-        )
-        if tls != TLS() and not all(url.startswith("http://") for url in urls):
-            options["tls"] = tls
+        options = client_options(urls, files, auth) | {"limits": LIMITS}
         v2, v3 = Client(reactor, urls, **options), V3Client(reactor, urls, **options)
     except (OSError, ValueError) as problem:
         raise CommandError(f"move: invalid {name} options: {problem}") from None

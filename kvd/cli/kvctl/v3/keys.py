@@ -12,6 +12,7 @@ from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
 from kvd.cli.kvctl.gateway import (
+    BlockingGatewayClient,
     Message,
     as_bytes,
     connect_gateway,
@@ -25,26 +26,35 @@ _BAD_LEASE: Final = "bad lease ID ({}), expecting ID in Hex"
 
 def put(context: Context) -> None:
     """Write a key."""
-    missing = "put command needs 1 argument and input from stdin or 2 arguments"
+    lease = parse_int64(context.string_flag("lease"), _BAD_LEASE)
+    if lease and context.int_flag("ttl"):
+        raise usage_error("--ttl creates a lease, so it cannot be used with --lease")
     if revision := context.int_flag("from-revision"):
-        _put_from_revision(context, revision)
+        _put_from_revision(context, revision, lease)
         return
-    message = {
-        "key": as_bytes(context.args[0]),
-        "value": as_bytes(value_argument(context, usage_error(missing))),
-        "lease": parse_int64(context.string_flag("lease"), _BAD_LEASE),
-    }
-    print_response(context, connect_gateway(context).call("kv/put", message), ["OK"])
+    missing = "put command needs 1 argument and input from stdin or 2 arguments"
+    value = as_bytes(value_argument(context, usage_error(missing)))
+    gateway = connect_gateway(context)
+    lease = lease or _grant_lease_for_ttl(context, gateway)
+    message = {"key": as_bytes(context.args[0]), "value": value, "lease": lease}
+    print_response(context, gateway.call("kv/put", message), ["OK"])
 
 
-def _put_from_revision(context: Context, revision: int) -> None:
+def _grant_lease_for_ttl(context: Context, gateway: BlockingGatewayClient) -> int:
+    """Return the ID of a new lease for ``--ttl``, or 0 without that flag."""
+    if ttl := context.int_flag("ttl"):
+        # The request may be repeated, because a lease without keys just expires.
+        return int(gateway.call("lease/grant", {"TTL": ttl}, reads=True)["ID"])
+    return 0
+
+
+def _put_from_revision(context: Context, revision: int, lease: int) -> None:
     """
     Restore a key's value from an earlier revision, unless it is modified concurrently.
     """
     if len(context.args) > 1:
         raise usage_error("put command does not accept a value with `--from-revision`")
     key = {"key": as_bytes(context.args[0])}
-    lease = parse_int64(context.string_flag("lease"), _BAD_LEASE)
     gateway = connect_gateway(context)
     old = gateway.call("kv/range", {**key, "revision": revision}, reads=True)
     if not old.get("kvs"):
@@ -52,6 +62,7 @@ def _put_from_revision(context: Context, revision: int) -> None:
     newest = old["header"]["revision"]
     same = {**key, "target": "MOD", "result": "LESS", "mod_revision": newest + 1}
     value = b64decode(old["kvs"][0].get("value", ""))
+    lease = lease or _grant_lease_for_ttl(context, gateway)
     put = {"request_put": {**key, "value": value, "lease": lease}}
     response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
     if not response.get("succeeded"):

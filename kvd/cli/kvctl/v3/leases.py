@@ -19,7 +19,7 @@ _BAD_ID: Final = "bad lease ID arg ({}), expecting ID in Hex"
 
 
 def grant(context: Context) -> None:
-    ttl = parse_int64(context.args[0], "bad TTL ({})", 10)
+    ttl = int(context.args[0])
     response = connect_gateway(context).call("lease/grant", {"TTL": ttl})
     lease, ttl = response["ID"], response["TTL"]
     line = f"lease {lease:016x} granted with TTL({ttl}s)"

@@ -7,7 +7,17 @@ from typing import Final
 import click
 
 from kvd.cli.kvctl.command import CliCommand, Group
-from kvd.cli.kvctl.flags import KEY, PATH, argument, flag, integer, option
+from kvd.cli.kvctl.flags import (
+    KEY,
+    PATH,
+    argument,
+    duration,
+    flag,
+    integer,
+    option,
+    ttl,
+    whole_seconds,
+)
 from kvd.cli.kvctl.table import TREE_OPTIONS, VALUE_HELP
 
 _KEY: Final = argument("key", KEY)
@@ -29,6 +39,7 @@ COMMANDS: Final = (
         _KEY,
         argument("value", required=False),
         option("--lease", "Hexadecimal ID of the key's lease.", default="0"),
+        option("--ttl", "Delete the key after this time, such as 90 or 5m.", ttl),
         option("--from-revision", "Restore the key's value at this revision.", integer),
         epilog=VALUE_HELP,
     ),
@@ -64,6 +75,19 @@ COMMANDS: Final = (
         option("--rev", "Start at this revision. 0 means now.", integer),
     ),
     CliCommand(
+        "lock",
+        "v3.lock:run",
+        "Run a command while holding the lock NAME.",
+        argument("name", KEY),
+        click.Argument(["command"], nargs=-1, type=click.UNPROCESSED),
+        option("--ttl", "Time until a crashed holder's lock is free.", ttl, "30"),
+        option("--wait", "Give up after this time. 0 tries only once.", duration),
+        epilog="Options must precede COMMAND, which gets the fencing token in "
+        "ETCD_LOCK_REV. kvctl exits with the status of COMMAND, with 75 if --wait "
+        "expires, or with 76 if the lock is lost, which also stops COMMAND. Without "
+        "COMMAND, kvctl holds the lock until it is interrupted.",
+    ),
+    CliCommand(
         "export",
         "transfer.export_command:run",
         "Export keys to a file, or - for standard output.",
@@ -90,8 +114,8 @@ COMMANDS: Final = (
         CliCommand(
             "grant",
             "v3.leases:grant",
-            "Create a lease of TTL seconds.",
-            argument("ttl"),
+            "Create a lease with a TTL, such as 90 or 5m.",
+            argument("ttl", whole_seconds),
         ),
         CliCommand(
             "revoke", "v3.leases:revoke", "Delete a lease and its keys.", _LEASE
