@@ -244,12 +244,9 @@ class Result:
 
 
 def _metrics(server: Server) -> bytes:
-    # A member can serve metrics only after it has finished its late imports.
-    for _ in range(100):
-        status, _, body = server.fetch("/metrics")
-        if status == 200:
-            return body
-        time.sleep(0.1)
+    status, _, body = server.fetch("/metrics")
+    if status == 200:
+        return body
     raise SystemExit(f"{server.name} does not serve metrics:\n{server.log_tail()}")
 
 

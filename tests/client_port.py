@@ -14,7 +14,6 @@ from twisted.python.failure import Failure
 from zope.interface import directlyProvides
 
 from kvd.base.after_reading import AfterReading
-from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
 from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.frontend.admin.member_context import MemberContext
@@ -23,6 +22,7 @@ from kvd.frontend.client_port import ClientPort
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpcs
 from kvd.net.admission.control import AdmissionControl
+from kvd.net.http.bridge import ResourceBridge
 from kvd.raft.messages import ConfigChange, Configuration, RaftRole
 from kvd.raft.status import ProgressStatus, RaftStatus
 from kvd.replica.node.interfaces import AppliedResult, MemberStatus
@@ -248,20 +248,6 @@ class FakeDiagnostics:
         return {"Sys": 5, "EnableGC": True}
 
 
-class FakeImports:
-    """Late imports whose background job runs only when the test finishes it."""
-
-    def __init__(self, modules: tuple[str, ...] = ("klein",)) -> None:
-        self.jobs: list[Callable[[], None]] = []
-        self.late_imports = LateImports(
-            lambda do: do(), modules, lambda _: None, self.jobs.append
-        )
-
-    def finish(self) -> None:
-        (job,) = self.jobs
-        job()
-
-
 class Wire:
     """A fake TCP transport that pauses its producer when the client stops reading."""
 
@@ -383,7 +369,6 @@ class Port:
         rpcs: Rpcs | None = None,
         clock: IReactorTime | None = None,
         audit: Audit | None = None,
-        imports: FakeImports | None = None,
         **options: object,
     ) -> None:
         self.clock = clock or Clock()
@@ -411,7 +396,6 @@ class Port:
                 auth=self.auth,
                 cluster=self.cluster,
                 diagnostics=self.diagnostics,
-                late_imports=(imports or FakeImports(())).late_imports,
                 admission=self.admission,
                 clock=self.clock,
                 wall_time_ns=self.wall_time_ns,
@@ -422,7 +406,7 @@ class Port:
                 waiting_max=config.auth_checks_waiting_max,
             ),
             secret=b"secret of this process",
-            make_root=self.make_root,
+            make_routes=self.make_routes,
             rpcs=rpcs or self.make_rpcs(config),
             certificate_names_of=lambda _transport: (),
             audit=audit,
@@ -437,10 +421,9 @@ class Port:
         """Return the v3 methods. A subclass may use everything but ``site`` for it."""
         return {}
 
-    def make_root(self, site: ClientPort):
-        return HttpApi(
-            site, self.ui, self.randbelow, backup_source=None, uploader=None
-        ).app.resource()
+    def make_routes(self, site: ClientPort):
+        api = HttpApi(site, self.ui, self.randbelow, backup_source=None, uploader=None)
+        return ResourceBridge(api.app, self.clock)
 
     def randbelow(self, limit: int) -> int:
         self.tokens += 1

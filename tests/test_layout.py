@@ -2,6 +2,8 @@
 
 import ast
 import re
+import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
@@ -41,3 +43,12 @@ def test_init_modules_of_internal_packages_contain_only_a_docstring():
         and len(ast.parse(path.read_text()).body) > 1
     ]
     assert with_code == []
+
+
+def test_importing_the_public_api_installs_no_reactor():
+    """An application may still want to install another reactor than the default."""
+    program = (
+        "import sys, kvd.api, kvd.embedding, kvd.testing, kvd.client.sync\n"
+        "sys.exit('twisted.internet.reactor' in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -40,7 +40,6 @@ from kvd.net.http2.connection import Http2Connection
 
 if TYPE_CHECKING:
     from twisted.web import server
-    from twisted.web.resource import IResource
 
     from kvd.net.http.bridge import ResourceBridge
 
@@ -83,7 +82,7 @@ class ClientPort(HttpPort):
     :ivar v3_authentication: checks the passwords of v3 users, for the web UI.
     :ivar keys: the handler for ``/v2/keys``, including auditing.
     :ivar gateway: the JSON gateway, or None if it is disabled.
-    :param make_root: builds the root resource, once Klein has been imported.
+    :param make_routes: builds the Klein application for this port.
     :param checks: the queue for password checks.
     :param secret: a per-process random key for hashing cached passwords.
     :param rpcs: the v3 RPC table. Calls to other methods are rejected.
@@ -96,7 +95,7 @@ class ClientPort(HttpPort):
         self,
         member: MemberContext,
         *,
-        make_root: Callable[[ClientPort], IResource],
+        make_routes: Callable[[ClientPort], ResourceBridge],
         checks: PasswordChecks,
         secret: bytes,
         rpcs: Rpcs,
@@ -114,7 +113,7 @@ class ClientPort(HttpPort):
         self._certificate_names_of = certificate_names_of
         self._has_v2 = config.enable_v2
         self._request_bytes_max = config.max_v2_request_bytes
-        self._make_root = make_root
+        self._make_routes = make_routes
         self.started_ns: Final = wall_time_ns()
         self.services = Services(rpcs, self)
         heartbeats = Heartbeats(clock, self.scheduler, member.node.read_index)
@@ -273,17 +272,15 @@ class ClientPort(HttpPort):
             # werkzeug would strip the leading slashes, and then match a path that
             # route() has not checked.
             return NOT_FOUND
-        await self.member.late_imports.wait()
         size = len(request.path) + len(request.body)
         if not self.scheduler.has_time_left(size):
             await self.scheduler.wait_to_start_request()
-        return await self._klein_bridge.render(request, web_request)
+        return await self.routes.render(request, web_request)
 
     @cached_property
-    def _klein_bridge(self) -> ResourceBridge:
-        from kvd.net.http.bridge import ResourceBridge  # noqa: PLC0415 -- a late import
-
-        return ResourceBridge(self._make_root(self), self.clock)
+    def routes(self) -> ResourceBridge:
+        """The Klein application that serves this port."""
+        return self._make_routes(self)
 
     def _is_cross_origin_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """

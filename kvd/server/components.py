@@ -10,7 +10,6 @@ import attrs
 
 from kvd.base.after_reading import AfterReading
 from kvd.base.process.host import Process, StallWatchdog
-from kvd.base.process.late_imports import LateImports
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.config.options import WRITE_BYTES_MAX
@@ -22,6 +21,8 @@ from kvd.frontend.admin.password_checks import LowPriorityThreads, PasswordCheck
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.frontend.admin.versions import version_json
 from kvd.frontend.client_port import ClientPort
+from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources
+from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
 from kvd.frontend.ui.member_report import METRICS
 from kvd.frontend.v2.audit import Audit as AuditOfV2
 from kvd.frontend.v3.audit import Audit as AuditOfV3
@@ -58,9 +59,7 @@ from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
 if TYPE_CHECKING:
-    from twisted.web.resource import IResource
-
-    from kvd.frontend.metrics.exposition import MetricsPage
+    from kvd.net.http.bridge import ResourceBridge
 
 # The base request timeout. As in etcd, two election timeouts are added to it.
 _REQUEST_SECONDS = 5.0
@@ -189,7 +188,6 @@ class Components:
     storage: Storage
     process: Process
     watchdog: StallWatchdog
-    late_imports: LateImports
     environment: Environment
     fatal: Callable[[BaseException], None]
     removed: Callable[[str], None]
@@ -202,6 +200,7 @@ class Components:
         # Accessing these cached properties creates all other components too, as
         # their dependencies.
         _ = self.node, self.password_threads, self.metrics_port, self.uploader
+        _ = self.site.routes
         # The recovered entries can be half the size of the store. Leave them to the
         # Raft log, which frees them after the next snapshot.
         self.log = attrs.evolve(self.log, entries=())
@@ -453,7 +452,6 @@ class Components:
                 stuck_seconds=self.settings.request_timeout_seconds,
                 pauses=self.process.gc_pauses,
             ),
-            late_imports=self.late_imports,
             admission=self.admission,
             clock=self.environment.reactor,
             wall_time_ns=self.environment.wall_time_ns,
@@ -469,7 +467,7 @@ class Components:
         site = self.environment.client_port(
             member=self.member_context,
             checks=self.password_checks,
-            make_root=self._make_root_resource,
+            make_routes=self._make_routes,
             secret=self.environment.secret,
             rpcs=self.v3_api.rpcs,
             certificate_names_of=self.environment.certificate_names_of,
@@ -480,8 +478,11 @@ class Components:
             site.early += EARLY_REQUEST_PREFIXES
         return site
 
-    def _make_root_resource(self, port: ClientPort) -> IResource:
-        from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- lazy import
+    def _make_routes(self, port: ClientPort) -> ResourceBridge:
+        # Importing Klein installs the default reactor. Importing kvd must not, because
+        # an application may still want to install another one.
+        from kvd.net.http.bridge import ResourceBridge  # noqa: PLC0415
+        from kvd.server.http_api import HttpApi  # noqa: PLC0415
 
         api = HttpApi(
             port,
@@ -490,7 +491,7 @@ class Components:
             self.backup_source,
             self.uploader,
         )
-        return api.app.resource()
+        return ResourceBridge(api.app, self.environment.reactor)
 
     @cached_property
     def web_ui(self) -> WebUi | None:
@@ -524,10 +525,7 @@ class Components:
 
     @cached_property
     def metrics_page(self) -> MetricsPage:
-        """The Prometheus metrics exporter, imported lazily to keep startup fast."""
-        from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources  # noqa: PLC0415
-        from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector  # noqa: PLC0415
-
+        """The Prometheus metrics exporter."""
         exposition = MetricsPage(self.environment.reactor)
         exposition.add(
             MemberCollector(

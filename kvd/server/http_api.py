@@ -4,8 +4,6 @@ The HTTP API of a member: the root Klein application, which mounts all the other
 kvd's listener renders it through :mod:`kvd.net.http.bridge`, and an application's own
 ``Site`` through :func:`kvd.embedding.resource`. Before a request gets here, the client
 port has checked its host, path and origin, and limited the size of its body.
-
-Importing this module imports Klein, so a starting member does that in a thread.
 """
 
 from __future__ import annotations
@@ -69,6 +67,7 @@ class HttpApi:
     ) -> None:
         self._port = port
         self._ui = ui
+        self._ui_api = None if ui is None else ui.api
         self._backup = BackupApi(port, backup_source, uploader)
         self._member = member = port.member
         self._status = StatusEndpoints(member, port.counts)
@@ -267,9 +266,9 @@ class HttpApi:
     @app.route("/ui/api/", branch=True)
     def ui_api(self, _request: Request) -> IResource:
         """Serve the private API of the web UI."""
-        if self._ui is None:
+        if self._ui_api is None:
             raise NotFound
-        return self._ui.api.app.resource()
+        return self._ui_api.app.resource()
 
     app.handle_errors(render_routing_error)
 

@@ -14,7 +14,6 @@ from twisted.python.failure import Failure
 from kvd.base.after_reading import AfterReading
 from kvd.base.completion import completion_of
 from kvd.base.process.host import Process
-from kvd.base.process.late_imports import LateImports
 from kvd.base.process.logs import EMBEDDING
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.reactor import Reactor
@@ -150,7 +149,6 @@ class KvdService(PortService):
             wall_time_ns=lambda: self._environment().wall_time_ns(),
             on_waiting=process.waiting,
         )
-        self._late_imports = LateImports(reactor.callFromThread)
         self._failed = False
 
     # -- start ----------------------------------------------------------------------
@@ -286,7 +284,6 @@ class KvdService(PortService):
             storage=storage,
             process=self._process,
             watchdog=self._watchdog,
-            late_imports=self._late_imports,
             environment=self._environment(),
             fatal=self._on_component_failed,
             removed=self._on_removed,
@@ -363,7 +360,6 @@ class KvdService(PortService):
         if self._stopping:
             return
         components.site.start_serving()
-        self._late_imports.start()
         self._announce_ready()
 
     def _start_failed(self, failure: Failure) -> None:
@@ -431,7 +427,6 @@ class KvdService(PortService):
         """
         Transfer leadership, finish in-flight requests, and close ports and storage.
         """
-        self._late_imports.stop()
         self._bootstrap.cancel()
         if self._autopilot is not None:
             await self._autopilot.stop(is_graceful=not self._failed)

@@ -13,7 +13,9 @@ from kvd.base.histogram import Histogram, Peak
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.change_history import ChangeHistory
+from kvd.frontend.ui.cluster_page import ClusterPage
 from kvd.frontend.ui.cluster_survey import ClusterSurvey
+from kvd.frontend.ui.key_count import KeyCounter
 from kvd.frontend.ui.local_report import LocalReportBuilder
 from kvd.frontend.ui.member_history import Incident
 from kvd.frontend.ui.member_report import Metrics
@@ -21,7 +23,6 @@ from kvd.frontend.ui.metric_sampler import MetricSampler
 from kvd.frontend.ui.static_files import StaticFiles
 
 if TYPE_CHECKING:
-    from kvd.frontend.ui.cluster_page import ClusterPage
     from kvd.frontend.ui.site import UiApi
 
 EARLY_REQUEST_PREFIXES: Final = (b"GET /ui", b"GET / ")
@@ -36,8 +37,6 @@ The web UI is most useful when a member cannot reach its peers.
 class WebUi:
     """
     A member's web UI, which records key changes and cluster metrics for display.
-
-    The UI's API is created on first use, so that startup need not import its modules.
 
     :ivar port: returns the client port, which serves the UI and authenticates users.
     :ivar lease_seconds: returns the remaining TTL of a lease.
@@ -86,9 +85,6 @@ class WebUi:
     @cached_property
     def cluster(self) -> ClusterPage:
         """The handler for the UI's cluster overview."""
-        from kvd.frontend.ui.cluster_page import ClusterPage  # noqa: PLC0415
-        from kvd.frontend.ui.key_count import KeyCounter  # noqa: PLC0415
-
         keys = KeyCounter(self.member)
         return ClusterPage(
             self.member, keys, self._local_report_builder, self._cluster_status_poller
@@ -97,6 +93,7 @@ class WebUi:
     @cached_property
     def api(self) -> UiApi:
         """The Klein application behind ``/ui/api/``."""
+        # Importing Klein installs the default reactor, which importing kvd must not.
         from kvd.frontend.ui.site import UiApi  # noqa: PLC0415
 
         return UiApi(

@@ -62,7 +62,6 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing.disk import SimulatedDisk
-from tests.client_port import FakeImports
 
 CONFIG = Config(
     data_dir="/data",
@@ -221,7 +220,6 @@ class MemberHarness:
             worker=self.worker,
             **others,
         )
-        self.service._late_imports = FakeImports(()).late_imports
         self.service.startService()
         return self.service
 

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.net.admission.control import AdmissionControl
@@ -24,7 +23,6 @@ class MemberContext:
     The components of a member that request handlers use: node, stores and clocks.
 
     :ivar diagnostics: process metrics and log level control.
-    :ivar late_imports: the deferred imports that every Klein route waits for.
     :ivar wall_time_ns: returns the wall-clock time, for dates and remaining TTLs.
     """
 
@@ -35,7 +33,6 @@ class MemberContext:
     auth: AuthStore
     cluster: ClusterMachine
     diagnostics: ProcessDiagnostics
-    late_imports: LateImports
     admission: AdmissionControl
     clock: IReactorTime
     wall_time_ns: Callable[[], int]

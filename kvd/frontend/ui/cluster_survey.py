@@ -183,10 +183,7 @@ class ClusterSurvey:
     # -- Serving requests from peers ---------------------------------------------------
 
     def _serve_status_report(self, _body: bytes) -> Deferred[bytes]:
-        # Wait for the metrics modules, which are imported after startup, because the
-        # status report includes metrics.
-        imported = self._member.late_imports.wait()
-        return imported.addCallback(lambda _: encode_report(self._own()))
+        return succeed(encode_report(self._own()))
 
     def _serve_metric_samples(self, body: bytes) -> Deferred[bytes]:
         """

@@ -58,6 +58,7 @@ from kvd.net.http.long_responses import (
     whole_or_incremental_response,
 )
 from kvd.net.http.port import HttpPort
+from kvd.net.http.websocket import WebSocket
 from kvd.store.mvcc.messages import METHODS, Message, Method
 from kvd.store.mvcc.rpc_errors import (
     Rejection,
@@ -151,8 +152,6 @@ class Gateway:
         """
         Open a WebSocket, and treat its first message as the request body of the call.
         """
-        from kvd.net.http.websocket import WebSocket  # noqa: PLC0415 -- a late import
-
         # Check the origin even for read-only methods, because browsers do not apply
         # CORS to WebSockets.
         block = request.headers

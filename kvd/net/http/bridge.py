@@ -10,13 +10,13 @@ from io import BytesIO
 from typing import Any, Final, cast
 from urllib.parse import quote
 
+from klein import Klein
 from klein.interfaces import IKleinRequest
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IReactorTime
 from twisted.python.failure import Failure
 from twisted.web.http_headers import Headers
-from twisted.web.resource import IResource
 from twisted.web.server import Request, Site
 
 from kvd.net.http import exchange
@@ -34,11 +34,11 @@ _SHOWN_PATH_MAX: Final = 1024
 
 class ResourceBridge:
     """
-    Serves a ``twisted.web`` resource to kvd's HTTP/1, HTTP/2 and in-process clients.
+    Serves a Klein application to kvd's HTTP/1, HTTP/2 and in-process clients.
     """
 
-    def __init__(self, root: IResource, clock: IReactorTime) -> None:
-        self._site = Site(root, reactor=clock)
+    def __init__(self, app: Klein, clock: IReactorTime) -> None:
+        self._site = Site(app.resource(), reactor=clock)
 
     def render(
         self, parsed: exchange.Request, request: Request | None = None

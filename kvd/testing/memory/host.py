@@ -12,7 +12,6 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from kvd.base.process.host import Embedded, StallWatchdog
-from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
 from kvd.frontend.admin.password_checks import LowPriorityThreads
 from kvd.server.components import Components, Environment
@@ -56,7 +55,6 @@ class MemoryService(KvdService):
             disk=host.disk,
             worker=SimulatedWorker(reactor, host.disk, host.random),
         )
-        self._late_imports = LateImports(reactor.callFromThread, ())
         # Disable the watchdog for reactor stalls, because computation takes no virtual
         # time.
         self._watchdog = StallWatchdog(

@@ -12,7 +12,6 @@ from kvd.server.web_ui import WebUi
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.admission import admission_control
-from tests.client_port import FakeImports
 from tests.replica.node.fakes import World
 
 START_SECONDS = 1_700_000_000
@@ -49,7 +48,6 @@ class UiCluster:
             auth=None,
             cluster=one.cluster,
             diagnostics=None,
-            late_imports=FakeImports(()).late_imports,
             admission=admission_control(self.world.clock),
             clock=self.world.clock,
             wall_time_ns=lambda: self.now_ns(member_id),

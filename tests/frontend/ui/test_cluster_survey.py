@@ -13,7 +13,6 @@ from kvd.frontend.ui.metric_rings import (
     MetricRingBuffers,
     SampledMetric,
 )
-from tests.client_port import FakeImports
 from tests.frontend.ui.reports import NOW, report
 from tests.replica.node.fakes import World
 
@@ -21,7 +20,7 @@ from tests.replica.node.fakes import World
 class Surveys:
     """Three members that poll each other. Every sample holds the member's ID."""
 
-    def __init__(self, imports=None):
+    def __init__(self):
         self.world = World(3).start()
         self.surveys = {}
         for one in self.world.all():
@@ -33,7 +32,6 @@ class Surveys:
                 cluster=one.cluster,
                 clock=self.world.clock,
                 now_ms=NOW,
-                late_imports=(imports or FakeImports(())).late_imports,
             )
             survey = ClusterSurvey(member, report, rings)
             survey.start()
@@ -49,16 +47,6 @@ def test_long_ranges_of_metric_samples_are_fetched_from_peers_in_chunks():
     for member_id in (1, 2, 3):
         syncs = responses[member_id].samples.values_of(SampledMetric.SYNC_MS)
         assert list(syncs) == [member_id] * (CHUNK_SAMPLES_MAX + 50)
-
-
-def test_member_delays_its_status_report_until_its_lazy_imports_have_finished():
-    imports = FakeImports()
-    surveys = Surveys(imports)
-    polling = Deferred.fromCoroutine(surveys.surveys[1].poll_members(SampleWindow()))
-    surveys.world.run(1)
-    assert not polling.called
-    imports.finish()
-    assert all(item.report for item in surveys.world.result(polling).values())
 
 
 def test_concurrent_polls_share_one_round_of_peer_queries():

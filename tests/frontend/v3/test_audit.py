@@ -58,7 +58,7 @@ class AuditedPort:
             port.site.member,
             checks=api.checks,
             secret=b"secret",
-            make_root=port.make_root,
+            make_routes=port.make_routes,
             rpcs=api.rpcs,
             certificate_names_of=lambda _transport: (),
             audit=None,

@@ -10,6 +10,7 @@ from twisted.web.server import Request
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpc, build_rpc_table
 from kvd.frontend.v3.health import HealthService
+from kvd.net.http.bridge import ResourceBridge
 from kvd.net.http.exchange import Response
 from kvd.net.http.resources import endpoint, kvd_request_of, render_routing_error
 from tests.audit_lines import AuditLines
@@ -51,7 +52,9 @@ class Example:
 @pytest.fixture
 def example(monkeypatch):
     example = Example()
-    monkeypatch.setattr(Port, "make_root", lambda *_: example.app.resource())
+    monkeypatch.setattr(
+        Port, "make_routes", lambda port, _: ResourceBridge(example.app, port.clock)
+    )
     return example
 
 
