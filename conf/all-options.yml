@@ -218,12 +218,11 @@ grpc-keepalive-interval: 2h
 # connection
 grpc-keepalive-timeout: 20s
 
-# proxy mode: on runs a proxy, which forwards requests to the members in
-# initial-cluster and is not a member itself; readonly forwards only GET
-# requests
+# proxy mode: on runs a proxy, which forwards TCP connections to the members
+# in initial-cluster and is not a member itself
 proxy: off
 
-# how long a proxy avoids a member after a failed request, in milliseconds
+# how long a proxy avoids a member after a failed connection, in milliseconds
 proxy-failure-wait: 5000
 
 # how often a proxy refreshes its member list, in milliseconds; if this is at
@@ -364,7 +363,7 @@ disk-check-interval: 1000
 # disables the check
 state-check-interval: 3600000
 
-# maximum size in bytes of a v2 request body, and of any that a proxy forwards
+# maximum size in bytes of a v2 request body
 max-v2-request-bytes: 10485760
 
 # maximum total size of a request's headers, in bytes
@@ -414,8 +413,7 @@ stream-backlog-max: 1000
 # maximum number of writes waiting to be committed
 proposals-pending-max: 20000
 
-# maximum total size in bytes of writes waiting for a leader to accept them;
-# in a proxy, of request bodies waiting for a response
+# maximum total size in bytes of writes waiting for a leader to accept them
 outbox-bytes-max: 268435456
 
 # maximum size in bytes of the messages queued for one peer; further messages

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Sequence
@@ -105,9 +106,13 @@ class Server(servers.Server):
         return self.options
 
     def endpoints(self) -> list[str] | None:
-        """Return a proxy's sorted endpoints, or None if the request fails."""
-        status, _, body = self.fetch("/v2/config/local/proxy")
-        return sorted(json.loads(body)["endpoints"]) if status == 200 else None
+        """Return the endpoints that a proxy logged last, or None before it is ready."""
+        log = (self.location.directory / "log").read_text(encoding="utf-8")
+        log = log.rpartition("running as a proxy")[2]
+        if "ready to serve" not in log:
+            return None
+        lines = re.findall(r"to these endpoints: (.*)", log)
+        return re.findall(r"https?://[\w.:]+", lines[-1]) if lines else []
 
     def cluster_id(self) -> str:
         """Return the hexadecimal cluster ID, or "" if the server does not respond."""

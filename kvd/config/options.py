@@ -446,22 +446,19 @@ class Config:
         "connection",
     )
 
-    # -- The v2 proxy ------------------------------------------------------------------
+    # -- The proxy ---------------------------------------------------------------------
 
     proxy: str = etcd_option(
         "off",
         Choice(("off", "readonly", "on")),
-        "proxy mode: on runs a proxy, which forwards requests to the members in "
-        "initial-cluster and is not a member itself; readonly forwards only GET "
-        "requests",
-        difference=(
-            "Forwarding and retries differ from etcd; see the page on differences"
-        ),
+        "proxy mode: on runs a proxy, which forwards TCP connections to the members in "
+        "initial-cluster and is not a member itself",
+        difference="The proxy works like etcd gateway, so readonly is an error",
     )
     proxy_failure_wait: int = etcd_option(
         5_000,
         milliseconds_type(0, 24 * _HOUR),
-        "how long a proxy avoids a member after a failed request, in milliseconds",
+        "how long a proxy avoids a member after a failed connection, in milliseconds",
     )
     proxy_refresh_interval: int = etcd_option(
         30_000,
@@ -688,12 +685,9 @@ class Config:
     max_v2_request_bytes: int = kvd_option(
         10 << 20,
         bytes_type(1024, WRITE_BYTES_MAX),
-        "maximum size in bytes of a v2 request body, and of any that a proxy forwards",
+        "maximum size in bytes of a v2 request body",
         old_names=("request-bytes-max",),
-        reached=(
-            "400 with code 210, http: POST too large (413 from a proxy); the "
-            "connection is closed"
-        ),
+        reached=("400 with code 210, http: POST too large; the connection is closed"),
     )
     header_bytes_max: int = kvd_option(
         1 << 20,
@@ -793,9 +787,8 @@ class Config:
     outbox_bytes_max: int = kvd_option(
         256 << 20,
         bytes_type(1 << 20, 16 * _GIBIBYTE),
-        "maximum total size in bytes of writes waiting for a leader to accept them; in "
-        "a proxy, of request bodies waiting for a response",
-        reached="500 with code 300, etcdserver: too many requests (503 from a proxy)",
+        "maximum total size in bytes of writes waiting for a leader to accept them",
+        reached="500 with code 300, etcdserver: too many requests",
     )
     peer_queue_bytes_max: int = kvd_option(
         16 << 20,

@@ -1,4 +1,4 @@
-"""Browser tests for the web UI behind a path prefix, and through kvd's proxy mode."""
+"""Browser tests for the web UI behind a path prefix."""
 
 from __future__ import annotations
 
@@ -7,15 +7,6 @@ from playwright.sync_api import expect
 
 from tests.browser.data import put
 from tests.browser.prefix import PrefixProxy
-from tests.integration.conftest import require
-from tests.servers import (
-    Implementation,
-    cluster,
-    kill_all,
-    missing_tools,
-    proxy_for,
-    start_all,
-)
 
 CONFIG = "/service/orders/config"
 
@@ -71,34 +62,3 @@ def test_editing_works_when_a_proxy_rewrites_the_host_header(visit, behind):
     page.get_by_role("button", name="Review").click()
     page.get_by_role("button", name="Save").click()
     expect(page.locator("main#keys")).to_contain_text('"workers": 8')
-
-
-@pytest.mark.parametrize(
-    "make", [Implementation.KVD, Implementation.ETCD], ids=["kvd", "etcd"]
-)
-def test_kvd_proxy_serves_the_web_ui_in_front_of_kvd_and_etcd_clusters(
-    visit, tmp_path, make
-):
-    require(make is Implementation.KVD or not missing_tools("etcd"), "etcd 3.4")
-    servers = cluster(make, tmp_path, 1)
-    peer_url = f"http://127.0.0.1:{servers[0].location.peer_port}"
-    proxy = proxy_for(Implementation.KVD, tmp_path / "proxy", [peer_url])
-    try:
-        start_all(servers)
-        put(servers[0], CONFIG, '{"workers": 4}')
-        proxy.start()
-        proxy.wait_ready()
-        opened = visit(proxy.url, f"#/keys{CONFIG}")
-        if make is Implementation.ETCD:
-            opened.expected.append("404")
-        page = opened.page
-        expect(page.locator("main#keys")).to_contain_text('"workers": 4')
-        if make is Implementation.KVD:
-            foot = page.locator("footer")
-            expect(foot).to_contain_text("through a proxy at 127.0.0.1")
-        put(servers[0], CONFIG, '{"workers": 5}')
-        expect(page.locator("main#keys")).to_contain_text('"workers": 5')
-        page.get_by_role("link", name="orders").first.click()
-        expect(page.locator("main#keys")).to_contain_text("config")
-    finally:
-        kill_all([proxy, *servers])

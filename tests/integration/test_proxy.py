@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -14,6 +15,7 @@ from tests.conformance.wire import Connection, ConnectionClosed
 from tests.integration.conftest import require, run, watchers
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import (
+    HOST,
     Implementation,
     Server,
     cluster,
@@ -27,7 +29,6 @@ from tests.servers import (
 
 pytestmark = pytest.mark.slow
 
-LOCAL = "/v2/config/local/proxy"
 REFRESHED = {"proxy-refresh-interval": 200}
 SMALL = {"heartbeat-interval": 50, "election-timeout": 500}
 
@@ -155,15 +156,10 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
     serving.kill()
     with pytest.raises(ConnectionClosed):
         stream.read_chunk()
-    rest = [item for item in servers if item is not serving]
-
-    def is_left_out() -> bool:
-        # Each refresh shuffles the members, so the dead one may not be tried at once.
+    for _ in range(6):
         assert proxy.fetch("/v2/keys/a")[0] == 200
-        return proxy.endpoints() == sorted(item.url for item in rest)
-
-    # Reads never fail, and writes fail only during an election.
-    until(is_left_out, proxy.log_tail)
+    assert log_of(proxy).count(f"marking endpoint {serving.url} unavailable") == 1
+    # Writes fail only during an election.
     until(lambda: put(proxy, "/b", 2) in {200, 201}, proxy.log_tail)
     index = json.loads(proxy.fetch("/v2/keys/b")[2])["node"]["modifiedIndex"]
     again = open_watch(proxy, f"/v2/keys/b?wait=true&waitIndex={index}")
@@ -207,6 +203,7 @@ def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
     until(lambda: peer_url in kept.read_text(), proxy.log_tail)
     # With only its data directory, it restarts as a proxy for the same cluster.
     assert proxy.stop() == 0
+    (proxy.location.directory / "log").write_text("")
     del proxy.options["proxy"]
     proxy.options["initial-cluster"] = "elsewhere=http://127.0.0.1:1"
     proxy.start()
@@ -227,7 +224,7 @@ def post_member(connection: Connection, peer_url: str) -> tuple[int, bytes]:
     return response.code, response.body
 
 
-def test_proxy_times_out_on_frozen_member(started, connect, tmp_path):
+def test_proxy_times_out_on_frozen_member(started, tmp_path):
     member = single_member(Implementation.KVD, tmp_path / "member")
     member.options["advertise-client-urls"] = member.url
     started.append(member)
@@ -241,18 +238,14 @@ def test_proxy_times_out_on_frozen_member(started, connect, tmp_path):
     run_proxy(started, proxy, 1)
     os.kill(member.pid, signal.SIGSTOP)
     try:
-        connection = connect(proxy)
-        length = 8 << 20  # more than both socket buffers
-        connection.send(
-            b"PUT /v2/keys/big HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-            % length
-            + bytes(length)
-        )
-        response = connection.read_response()
+        before = proxy.peak_resident_bytes()
+        sock = socket.create_connection((HOST, proxy.port), WAIT_TIMEOUT_SECONDS)
+        with sock, pytest.raises(ConnectionError):
+            sock.sendall(bytes(128 << 20))
+        # The proxy stopped reading, instead of buffering what the member left unread.
+        assert proxy.peak_resident_bytes() - before < 32 << 20
     finally:
         os.kill(member.pid, signal.SIGCONT)
-    assert response.code == 502
-    assert b"the request may have taken effect" in response.body
     until(lambda: put(proxy, "/small", 1) in {200, 201}, proxy.log_tail)
 
 
@@ -279,7 +272,26 @@ def test_kvd_proxy_works_in_front_of_etcd(started, tmp_path):
     assert "cluster is healthy" in etcdctl("cluster-health")
 
 
-def test_proxy_works_with_tls_to_clients_and_members(started, tmp_path, curl_installed):
+def test_proxy_carries_grpc_and_large_half_closed_exchanges(started, tmp_path):
+    require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
+    (member,) = cluster(Implementation.KVD, tmp_path, 1)
+    started.append(member)
+    start_all([member])
+    proxy = proxy_for(Implementation.KVD, tmp_path / "proxy", peers([member]))
+    run_proxy(started, proxy, 1)
+    etcdctl = ("etcdctl", "--endpoints", proxy.url)
+    assert run(*etcdctl, "put", "a", "1", ETCDCTL_API="3").stdout == "OK\n"
+    assert run(*etcdctl, "get", "a", ETCDCTL_API="3").stdout == "a\n1\n"
+    value = "x" * 900_000
+    assert put(proxy, "/big", value) == 201
+    with socket.create_connection((HOST, proxy.port), WAIT_TIMEOUT_SECONDS) as sock:
+        sock.sendall(get("/v2/keys/big"))
+        sock.shutdown(socket.SHUT_WR)
+        with sock.makefile("rb") as file:
+            assert file.read().count(b"x") >= len(value)
+
+
+def test_proxy_passes_mutual_tls_through(started, tmp_path, curl_installed):
     certs = tmp_path / "certs"
     make_certificates([str(certs)])
     authority = str(certs / "ca.pem")
@@ -294,24 +306,16 @@ def test_proxy_works_with_tls_to_clients_and_members(started, tmp_path, curl_ins
     member.options |= {
         "cert-file": str(certs / "server.pem"),
         "key-file": str(certs / "server.key"),
+        "trusted-ca-file": authority,
     }
     started.append(member)
     member.start()
     until(lambda: "ready to serve" in log_of(member), member.log_tail)
-    (plain_port,) = free_ports(1)
     proxy = proxy_for(
         Implementation.KVD, tmp_path / "proxy", peers([member]), **peers_own
     )
-    secure, plain = f"https://127.0.0.1:{proxy.port}", f"http://127.0.0.1:{plain_port}"
-    proxy.options |= {
-        "listen-client-urls": f"{secure},{plain}",
-        "cert-file": str(certs / "peer.pem"),  # also presented to members
-        "key-file": str(certs / "peer.key"),
-        "trusted-ca-file": authority,
-    }
-    started.append(proxy)
-    proxy.start()
-    until(lambda: "ready to serve" in log_of(proxy), proxy.log_tail)
+    run_proxy(started, proxy, 1)
+    secure = f"https://127.0.0.1:{proxy.port}"
 
     def curl(*words: str) -> str:
         done = run("curl", "-sS", *words)
@@ -322,14 +326,8 @@ def test_proxy_works_with_tls_to_clients_and_members(started, tmp_path, curl_ins
     url = f"{secure}/v2/keys/a"
     put_there = curl(*shown, f"{certs}/peer.key", url, "-XPUT", "-dvalue=1")
     assert json.loads(put_there)["node"]["value"] == "1"
-    assert json.loads(curl(f"{plain}/v2/keys/a"))["node"]["value"] == "1"
-    assert curl(f"{plain}{LOCAL}") == f'{{"endpoints":["{advertised(member)}"]}}\n'
     assert run("curl", "-sS", "-k", url).returncode != 0  # no client certificate
     assert "Traceback" not in log_of(proxy)
-
-
-def advertised(server: Server) -> str:
-    return str(server.options["advertise-client-urls"])
 
 
 def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):

@@ -65,9 +65,6 @@ class _PercentEncoder(NamedTuple):
 _IN_PATH: Final = _PercentEncoder.from_safe_bytes(
     b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.~$&+,/:;=@"
 )
-_IN_QUERY: Final = _PercentEncoder.from_safe_bytes(
-    bytes(set(range(0x21, 0x7F)) - set(b"#"))
-)
 _UNCLEAN = (b"//", b"/./", b"/../")
 # Maps characters to the letter of their backslash escape, such as newline to "n".
 _LETTERS: Final = dict(zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True))
@@ -116,11 +113,6 @@ def unescape_query(data: bytes, original: bytes = b"") -> bytes:
 def escape_path(path: bytes) -> str:
     """Percent-encode a path as Go's ``url.URL`` does."""
     return _IN_PATH.escape(path)
-
-
-def escape_query(query: bytes) -> str:
-    """Percent-encode a query's unsafe bytes, leaving existing escapes unchanged."""
-    return _IN_QUERY.escape(query)
 
 
 def quote(data: bytes) -> str:

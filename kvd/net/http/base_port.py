@@ -39,8 +39,6 @@ class BasePort(Factory):
     """
     The part of ``HttpPort`` that its connections and calls use.
 
-    :ivar serves_half_closed: whether a client that has half-closed still gets its
-        responses.
     :ivar connections_max: the configured limit, unless :meth:`limit_connections`
         lowered it.
     :ivar early: prefixes of request lines that are served even before
@@ -51,7 +49,6 @@ class BasePort(Factory):
     """
 
     noisy = False
-    serves_half_closed = True
 
     def __init__(
         self,

@@ -173,15 +173,11 @@ class Http1Connection:
             self._transport.loseConnection()
             return
         self._input_ended = True
-        serves_half_closed = self._port.serves_half_closed
-        if self._stream is not None and (serves_half_closed or self._stream.is_idle):
+        if self._stream is not None:
             # A half-closed client is indistinguishable from a disconnected one, and a
             # watch could run forever. End the stream, as etcd does.
             self._close_after_response = True
             self._stream.finish()
-        elif not serves_half_closed:
-            self._close()
-            self._cancel_pending_response()
         elif self._request is not None and self._request.is_open_ended:
             self._close_after_response = True
             self._cancel_pending_response()

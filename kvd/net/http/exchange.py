@@ -179,8 +179,6 @@ class StreamedResponse(NamedTuple):
     :ivar begin: starts the body's producer, given the sink to write to.
     :ivar length: the body size declared in ``headers``, or 0 if the method or status
         allows no body. None selects chunked encoding.
-    :ivar phrase: the reason phrase of a response relayed from another server. If it is
-        set, only CORS and framing headers are added to ``headers``.
     :ivar cors: false if no other origin may read the response, regardless of the
         ``cors`` option.
     """
@@ -189,7 +187,6 @@ class StreamedResponse(NamedTuple):
     headers: bytes
     begin: Callable[[BodySink], BodyProducer]
     length: int | None = None
-    phrase: bytes = b""
     cors: bool = True
 
 

@@ -180,14 +180,9 @@ class ResponseEncoder:
         """Encode the status line and all headers of a streamed response."""
         is_http10 = request.is_http10
         origin = request.headers.origin if response.cors else None
-        if response.phrase:
-            head = self._encode_relayed_headers(
-                response, origin=origin, is_http10=is_http10
-            )
-        else:
-            head = self.encode_status_and_headers(
-                response.status, response.headers, origin=origin, is_http10=is_http10
-            )
+        head = self.encode_status_and_headers(
+            response.status, response.headers, origin=origin, is_http10=is_http10
+        )
         chunked = response.length is None and not is_http10
         framing = b"Transfer-Encoding: chunked\r\n" if chunked else b""
         return b"".join(
@@ -204,18 +199,6 @@ class ResponseEncoder:
     def cors_headers(self, origin: bytes) -> bytes:
         """Return the CORS headers for a request from this origin."""
         return self._any_cors + self._cors_for(origin)
-
-    def _encode_relayed_headers(
-        self, response: StreamedResponse, *, origin: bytes | None, is_http10: bool
-    ) -> bytes:
-        """Encode the status line and headers of a proxied response, adding CORS."""
-        any_cors = b"" if origin is None else self._any_cors
-        start = b"HTTP/1.%d %d %b\r\n" % (
-            0 if is_http10 else 1,
-            response.status,
-            response.phrase,
-        )
-        return b"".join((start, any_cors, self._cors_for(origin), response.headers))
 
     def _cors_for(self, origin: bytes | None) -> bytes:
         """Return CORS headers if the origin is explicitly allowed, else ``b""``."""

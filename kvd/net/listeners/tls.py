@@ -145,26 +145,13 @@ class TlsManager:
         :param seconds: the TCP connection timeout, which excludes the handshake.
         :raises ValueError: the URL is invalid.
         """
-        trusted = self.peer.settings.trusted_ca_file
-        domain = "" if trusted else self._config.discovery_srv
-        return self._outbound_endpoint(self.peer, url, seconds, host=domain)
-
-    def connect_to_client_url(
-        self, url: str, *, seconds: float = CONNECT_SECONDS
-    ) -> IStreamClientEndpoint:
-        """Return an endpoint with which a proxy connects to a member's client URL."""
-        settings = self.client.settings
-        own = settings.has_certificate or settings.trusted_ca_file
-        return self._outbound_endpoint(self.client if own else self.peer, url, seconds)
-
-    def _outbound_endpoint(
-        self, port: TlsPort, url: str, seconds: float, host: str = ""
-    ) -> IStreamClientEndpoint:
         if urlsplit(url).scheme != "https":
             return endpoint(self._reactor, url, seconds=seconds)
+        trusted = self.peer.settings.trusted_ca_file
+        domain = "" if trusted else self._config.discovery_srv
         plain = url.replace("https:", "http:", 1)
         tcp_endpoint = endpoint(self._reactor, plain, seconds=seconds)
-        return port.endpoint(tcp_endpoint, host or _host_of(url))
+        return self.peer.endpoint(tcp_endpoint, domain or _host_of(url))
 
     def _renew_certificates(self) -> bool:
         """

@@ -77,6 +77,25 @@ def cross_option_problems(
         yield from _listen_conflict_problems(config, given, unreliable)
 
 
+def proxy_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:
+    """Yield an error for each option that a proxy could honor only by reading HTTP."""
+    instead = "use a load balancer (docs/operations/load-balancing.rst)"
+    if config.proxy == "readonly":
+        yield format_problem(
+            given,
+            "proxy",
+            "readonly is not supported, because a proxy forwards TCP; give the clients "
+            f"a read-only role, or {instead}",
+        )
+    if any(url.startswith("https:") for url in config.client_urls):
+        yield format_problem(
+            given,
+            "listen-client-urls",
+            "a proxy forwards TCP and cannot terminate TLS; listen on an http URL, "
+            f"which passes TLS through to the members, or {instead}",
+        )
+
+
 def _service_url_problems(
     config: Config, given: Mapping[str, Setting]
 ) -> Iterator[str]:

@@ -28,6 +28,7 @@ from kvd.server.options.checks import (
     DISCOVERY_OPTIONS,
     bootstrap_problems,
     cross_option_problems,
+    proxy_problems,
 )
 from kvd.server.options.config_file import parse_config_file
 from kvd.server.options.memory_limit import fit_memory_limit
@@ -119,6 +120,8 @@ def load(
         first_start_problems = [*bootstrap_problems(config, given, unreliable)]
         collector.problems.extend(first_start_problems)
         collector.is_transient |= bool(first_start_problems)
+    if proxy and not unreliable & {"proxy", "data-dir"} and is_new(config.data_dir):
+        collector.problems.extend(proxy_problems(config, given))
     collector.warn_about_ignored_options()
     if collector.problems:
         warnings = (f"warning: {line}" for line in collector.warnings)

@@ -1,5 +1,5 @@
 """
-The proxy, which forwards client requests to members and stores only their URLs.
+The proxy, which forwards TCP connections to members and stores only their URLs.
 
 This package may import the layers below ``server``, and siblings that do not import it.
 """

@@ -1,7 +1,7 @@
 """
-Tracks the members' client URLs to which the proxy forwards requests.
+Tracks the members' client URLs to which the proxy forwards connections.
 
-The list is refreshed periodically, and URLs that failed recently are skipped.
+The list is refreshed periodically, and URLs that failed recently are tried last.
 """
 
 # Relax mypy, because Twisted has no type annotations for Failure.
@@ -47,13 +47,21 @@ class Upstreams:
     _failure_wait_seconds: float
     urls: tuple[str, ...] = attrs.field(default=(), init=False)
     _unavailable_until: dict[str, float] = attrs.field(factory=dict, init=False)
+    _connections: int = attrs.field(default=0, init=False)
 
     def replace(self, urls: Iterable[str]) -> None:
-        """Replace all URLs. A URL that is marked unavailable stays unavailable."""
+        """
+        Replace all URLs. A URL that is marked unavailable stays unavailable.
+
+        A client cannot know which member it will reach, so either all endpoints use TLS
+        or none does. The https URLs are used only if there is no http URL.
+        """
         listed = sorted(set(urls))
+        if any(url.startswith("http:") for url in listed):
+            listed = [url for url in listed if not url.startswith("https:")]
         if set(listed) != set(self.urls):
             self._log.info(
-                "forwarding requests to these endpoints: {urls}",
+                "forwarding connections to these endpoints: {urls}",
                 urls=", ".join(listed) or "none",
             )
         self._unavailable_until = {
@@ -71,8 +79,19 @@ class Upstreams:
             del self._unavailable_until[url]
         return tuple(url for url in self.urls if url not in self._unavailable_until)
 
+    def next_candidates(self) -> tuple[str, ...]:
+        """
+        Return the endpoints to try for a new connection, in order.
+
+        The available ones come first, in round-robin order.
+        """
+        available = self.available()
+        first = self._connections % max(len(available), 1)
+        self._connections += 1
+        return (*available[first:], *available[:first], *self._unavailable_until)
+
     def mark_failed(self, url: str, why: str) -> None:
-        """Mark an endpoint as temporarily unavailable after a failed request."""
+        """Mark an endpoint as temporarily unavailable after a failed connection."""
         if url in self._unavailable_until or url not in self.urls:
             return
         self._unavailable_until[url] = (

@@ -10,13 +10,17 @@ The proxy works with both kvd, which responds over AMP, and etcd, which uses HTT
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as DeferredTimeout
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IStreamClientEndpoint
+from twisted.web.client import Agent
+from twisted.web.iweb import IAgentEndpointFactory
+from zope.interface import implementer
 
+from kvd.base.reactor import Reactor
 from kvd.errors import PeerError
 from kvd.net.http_client import (
     RequestNotSentError,
@@ -24,15 +28,24 @@ from kvd.net.http_client import (
     ResponseTooLargeError,
     classify_failures,
     collect_body,
+    connection_pool,
 )
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS, query_members
-from kvd.server.proxy.client import UpstreamClient, UpstreamRequest
 from kvd.server.proxy.documents import BYTES_MAX, MemberUrls, decode_members
 
-_MEMBERS: Final = UpstreamRequest(method=b"GET", target=b"/members")
-
 _Query: TypeAlias = Callable[[Sequence[str]], Awaitable[MemberUrls]]
+
+
+@implementer(IAgentEndpointFactory)
+@attrs.define(eq=False)
+class _Peer:
+    """Makes an agent connect through an endpoint that has the peer certificates."""
+
+    _endpoint: IStreamClientEndpoint
+
+    def endpointForURI(self, uri: object) -> IStreamClientEndpoint:  # noqa: ARG002 -- Twisted's signature
+        return self._endpoint
 
 
 @attrs.define(eq=False, kw_only=True, slots=False)
@@ -46,8 +59,7 @@ class MemberQuery:
     """
 
     _connect: Connect
-    _clock: IReactorTime
-    _upstream: UpstreamClient
+    _clock: Reactor
 
     def __attrs_post_init__(self) -> None:
         self._queries: list[_Query] = [self._query_kvd, self._query_etcd]
@@ -93,8 +105,11 @@ class MemberQuery:
         raise PeerError("; ".join(problems) or "no peer URL is known")
 
     async def _fetch_member_list(self, url: str) -> MemberUrls:
+        pool = connection_pool(self._clock, persistent=False)
+        agent = Agent.usingEndpointFactory(self._clock, _Peer(self._connect(url)), pool)
         try:
-            response = await self._upstream.send(url, _MEMBERS)
+            request = agent.request(b"GET", f"{url}/members".encode())
+            response = await classify_failures(request, self._clock, None)
             collected = collect_body(response, bytes_max=BYTES_MAX)
             body = await classify_failures(collected, self._clock, None)
         except ResponseTooLargeError:

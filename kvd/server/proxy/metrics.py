@@ -1,8 +1,8 @@
-"""The Prometheus metrics of a proxy, computed on each scrape."""
+"""The metrics and health checks of a proxy, served on ``listen-metrics-urls``."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import attrs
@@ -18,16 +18,16 @@ from kvd.frontend.metrics.exposition import (
     unlabeled_samples,
 )
 from kvd.frontend.metrics.table import OWN, parse_descriptions
-from kvd.server.proxy.forwarder import Forwarder
-from kvd.server.proxy.port import ProxyPort
+from kvd.net.http.common_responses import METRICS, go_style_text_response, plain_error
+from kvd.net.http.exchange import Request, Response
+from kvd.server.proxy.endpoints import Upstreams
+from kvd.server.proxy.tunnels import TunnelFactory
 
 PROXY: Final = parse_descriptions("""
-counter   etcd_proxy_requests_total{method}                   Number of requests received for forwarding
-counter   etcd_proxy_handled_total{method,code}               Number of forwarded requests that received a response
-counter   etcd_proxy_dropped_total{method,proxying_error}     Number of failed forwarding attempts and of requests that received no response
-histogram etcd_proxy_handling_duration_seconds{method}        Latency of forwarded requests, excluding watches
-gauge     kvd_proxy_endpoints                                 Number of member client URLs known to the proxy
-gauge     kvd_proxy_endpoints_available                       Number of member client URLs that have not failed recently
+counter   kvd_proxy_connections_forwarded_total   Number of client connections that reached a member
+counter   kvd_proxy_connections_dropped_total     Number of client connections closed at connections-max or because no member was reachable
+gauge     kvd_proxy_endpoints                     Number of member client URLs known to the proxy
+gauge     kvd_proxy_endpoints_available           Number of member client URLs that have not failed recently
 """)  # noqa: E501
 
 
@@ -35,8 +35,7 @@ gauge     kvd_proxy_endpoints_available                       Number of member c
 class ProxyCollector(Collector):
     """A ``prometheus_client`` collector for the metrics of a proxy."""
 
-    port: ProxyPort
-    forwarder: Forwarder
+    tunnels: TunnelFactory
     loop: StallWatchdog
 
     def collect(self) -> Iterator[Metric]:
@@ -45,27 +44,29 @@ class ProxyCollector(Collector):
 
     def samples(self) -> Iterator[Sample]:
         """Yield the current value of every metric."""
-        port, forwarder = self.port, self.forwarder
-        counts, endpoints = forwarder.counts, forwarder.endpoints
-        for method, count in sorted(counts.requests.items()):
-            yield Sample("etcd_proxy_requests_total", count, (method,))
-        for (method, status), count in sorted(counts.handled.items()):
-            yield Sample("etcd_proxy_handled_total", count, (method, str(status)))
-        for (method, why), count in counts.dropped.items():
-            yield Sample("etcd_proxy_dropped_total", count, (method, why.value))
-        for method, taken in sorted(counts.latency_seconds.items()):
-            yield Sample("etcd_proxy_handling_duration_seconds", taken, (method,))
+        tunnels = self.tunnels
         yield Sample("kvd_version", 1, (version_string(),))
         yield from unlabeled_samples(
-            kvd_proxy_endpoints=len(endpoints.urls),
-            kvd_proxy_endpoints_available=len(endpoints.available()),
-            kvd_connections=len(port.connections),
+            kvd_proxy_connections_forwarded_total=tunnels.forwarded,
+            kvd_proxy_connections_dropped_total=tunnels.dropped,
+            kvd_proxy_endpoints=len(tunnels.endpoints.urls),
+            kvd_proxy_endpoints_available=len(tunnels.endpoints.available()),
+            kvd_connections=tunnels.connection_count,
             kvd_event_loop_lag_seconds=self.loop.lag_seconds,
             kvd_event_loop_stalls_total=self.loop.stalls,
             kvd_event_loop_longest_stall_seconds=self.loop.longest_seconds,
         )
-        connections = len(port.connections), port.connections_max
-        bodies = forwarder.bodies.used, port.settings.outbox_bytes_max
         yield from resource_limit_samples(
-            {"connections-max": connections, "outbox-bytes-max": bodies}
+            {"connections-max": (tunnels.connection_count, tunnels.connections_max)}
         )
+
+
+def handle_probe(
+    endpoints: Upstreams, render_metrics: Callable[[], bytes], request: Request
+) -> Response:
+    """Serve the metrics port. A proxy is ready if it has an available endpoint."""
+    if request.path == "/metrics":
+        return Response(200, METRICS, render_metrics())
+    if request.path.startswith("/livez") or endpoints.available():
+        return go_style_text_response(b"ok\n")
+    return plain_error(503, "this proxy has no available member")

@@ -13,6 +13,7 @@ from random import SystemRandom
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.logger import Logger
 
 from kvd.base.completion import completion_of
@@ -21,20 +22,18 @@ from kvd.base.process.logs import EMBEDDING
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
+from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
-from kvd.net.admission.shared_limit import SharedLimit
-from kvd.net.listeners.listeners import ListenerGroup
+from kvd.net.listeners.listeners import ListenerGroup, endpoint
 from kvd.net.listeners.service import PortService
 from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.worker import ThreadWorker, Worker
-from kvd.replica.transport.connector import Connect
-from kvd.server.proxy.client import UpstreamClient, enable_keepalive
+from kvd.server.options.checks import proxy_problems
 from kvd.server.proxy.data_dir import ProxyDataDir
 from kvd.server.proxy.endpoints import EndpointRefresher, Upstreams
-from kvd.server.proxy.forwarder import Forwarder, ForwardingStats
 from kvd.server.proxy.member_query import MemberQuery
-from kvd.server.proxy.metrics import ProxyCollector
-from kvd.server.proxy.port import ProxyPort
+from kvd.server.proxy.metrics import ProxyCollector, handle_probe
+from kvd.server.proxy.tunnels import TunnelFactory
 
 _DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 
@@ -47,8 +46,8 @@ class ProxyService(PortService):
 
         made -> starting -> serving -> stopping -> stopped
 
-    The proxy starts serving after its first attempt to contact the members. It responds
-    with status 503 until a member is reachable.
+    The proxy starts serving after its first attempt to contact the members. It closes
+    client connections until a member is reachable.
 
     :param process: an :class:`Embedded` or :class:`Standalone` object.
     :param peer_urls: the initial peer URLs of the members. If empty, those in
@@ -86,16 +85,10 @@ class ProxyService(PortService):
         self._data_dir = ProxyDataDir(
             disk or RealDisk(), os.path.abspath(config.data_dir)
         )
-        self._ports = ListenerGroup(
-            reactor, "listen-client-urls", config.client_urls, self._tls.client
+        self._ports = ListenerGroup(reactor, "listen-client-urls", config.client_urls)
+        self._metrics_ports = ListenerGroup(
+            reactor, "listen-metrics-urls", config.listen_metrics_urls, self._tls.client
         )
-        seconds = config.proxy_dial_timeout / 1000
-        self._client = self._make_client(
-            partial(self._tls.connect_to_client_url, seconds=seconds)
-        )
-        # Use a second HTTP client to fetch the member list from etcd's peer ports,
-        # because they need the peer certificates.
-        self._peers = self._make_client(self._tls.connect)
         self._endpoints = Upstreams(
             clock=reactor,
             shuffle=SystemRandom().shuffle,
@@ -105,56 +98,53 @@ class ProxyService(PortService):
             clock=reactor,
             endpoints=self._endpoints,
             fetch_members=MemberQuery(
-                connect=self._tls.connect, clock=reactor, upstream=self._peers
+                connect=self._tls.connect, clock=reactor
             ).fetch_members,
             save_peer_urls=self._write_peer_urls,
             interval_seconds=config.proxy_refresh_interval / 1000,
         )
-        self._port = self._make_port()
-
-    def _make_client(self, connect: Connect) -> UpstreamClient:
-        config = self.config
-        return UpstreamClient(
-            reactor=self.reactor,
-            connect=connect,
-            prepare=partial(
-                enable_keepalive, write_milliseconds=config.proxy_write_timeout
-            ),
-            dial_seconds=config.proxy_dial_timeout / 1000,
-            read_seconds=config.proxy_read_timeout / 1000,
-        )
-
-    def _make_port(self) -> ProxyPort:
-        config, exposition = self.config, MetricsPage(self.reactor)
-        forwarder = Forwarder(
+        self._tunnels = TunnelFactory(
+            clock=reactor,
             endpoints=self._endpoints,
-            upstream=self._client,
-            bodies=SharedLimit(config.outbox_bytes_max),
-            counts=ForwardingStats(),
-            clock=self.reactor,
+            connect=self._connect_to_member,
+            connections_max=config.connections_max,
             read_seconds=config.proxy_read_timeout / 1000,
+            write_milliseconds=config.proxy_write_timeout,
         )
-        port = ProxyPort(
-            config=config,
-            forwarder=forwarder,
-            metrics=exposition.render,
-            clock=self.reactor,
+        metrics = MetricsPage(reactor)
+        metrics.add(ProxyCollector(self._tunnels, self._watchdog))
+        metrics.add(ProcessMetricsCollector())
+        self._probes = MetricsPort(
+            config=metrics_settings(config),
+            handler=partial(handle_probe, self._endpoints, metrics.render),
+            clock=reactor,
             wall_time_ns=time.time_ns,
         )
-        exposition.add(ProxyCollector(port, forwarder, self._watchdog))
-        exposition.add(ProcessMetricsCollector())
-        return port
+
+    def _connect_to_member(self, url: str) -> IStreamClientEndpoint:
+        # The client and the member do the TLS handshake with each other.
+        plain = url.replace("https:", "http:", 1)
+        seconds = self.config.proxy_dial_timeout / 1000
+        return endpoint(self.reactor, plain, seconds=seconds)
 
     # -- start ----------------------------------------------------------------------
 
     async def _start(self) -> None:
-        # Each forwarded request needs two sockets: one to the client, one to a member.
+        # Each tunnel needs two sockets: one to the client, one to a member.
         capacity = self._prepare(sockets_per_client=2)
         if capacity is not None:
-            self._port.limit_connections(capacity.clients)
-        problems = self._ports.open()
+            self._tunnels.connections_max = min(
+                self.config.connections_max, capacity.clients
+            )
+        # Check again here, for an embedded proxy or a member that falls back to one.
+        problems = [*proxy_problems(self.config, {})] or [
+            *self._ports.open(),
+            *self._metrics_ports.open(),
+        ]
         if problems:
             raise ConfigError(problems)
+        self._probes.start_serving()
+        self._metrics_ports.accept(self._probes)
         self._worker = worker = self._worker or ThreadWorker(self.reactor)
         saved = await worker.call(self._data_dir.open)
         peer_urls = saved or self._peer_urls
@@ -169,17 +159,15 @@ class ProxyService(PortService):
         await self._endpoint_refresh.start(peer_urls, saved=saved)
         if self._stopping:
             return
-        self._ports.accept(self._port)
-        self._port.start_serving()
+        self._ports.accept(self._tunnels)
         self._announce_ready()
 
     def _log_configuration(self) -> None:
-        if self.config.listen_metrics_urls:
-            self._log.warn("listen-metrics-urls is ignored in proxy mode")
+        if "*" not in (self.config.host_whitelist or "*"):
+            self._log.warn("a proxy ignores host-whitelist; set it on the members")
         self._log.info(
-            "listening for clients on {listen}{mode}",
+            "listening for clients on {listen}",
             listen=",".join(self.config.client_urls),
-            mode=" (read-only)" if self.config.proxy == "readonly" else "",
         )
 
     async def _write_peer_urls(self, peer_urls: tuple[str, ...]) -> None:
@@ -201,9 +189,9 @@ class ProxyService(PortService):
         if self._starting is not None:
             await completion_of(self._starting)
         await self._ports.close()
-        await self._port.drain(_DRAIN_SECONDS)
-        await self._client.close()
-        await self._peers.close()
+        await self._tunnels.drain(_DRAIN_SECONDS)
+        await self._metrics_ports.close()
+        await self._probes.drain(_DRAIN_SECONDS)
         if self._worker is not None:
             await self._worker.call(self._data_dir.release)
             await self._worker.stop()

@@ -76,7 +76,6 @@ def test_escape_path_round_trips_through_unescape(data):
 
 
 PATH_AS_IS = (string.ascii_letters + string.digits + "-_.~$&+,/:;=@").encode()
-VISIBLE = set(range(0x21, 0x7F)) - set(b"#")
 
 
 def reference_escape(data: bytes, as_is: Collection[int]) -> str:
@@ -87,7 +86,6 @@ def reference_escape(data: bytes, as_is: Collection[int]) -> str:
 @given(st.binary() | st.text(alphabet="\n\r\t =#%.3D2Eä", max_size=200).map(str.encode))
 def test_percent_encoding_matches_a_byte_by_byte_reference_implementation(data):
     assert strings.escape_path(data) == reference_escape(data, PATH_AS_IS)
-    assert strings.escape_query(data) == reference_escape(data, VISIBLE)
 
 
 @pytest.mark.parametrize(
@@ -96,7 +94,6 @@ def test_percent_encoding_matches_a_byte_by_byte_reference_implementation(data):
 def test_escaping_one_mib_does_not_block_the_reactor(unit):
     data = unit * (MIB // len(unit))
     assert iteration_ms(lambda: strings.escape_path(data)) < ITERATION_MAX_MS
-    assert iteration_ms(lambda: strings.escape_query(data)) < ITERATION_MAX_MS
 
 
 def reference_unescape(data: bytes) -> bytes | str:

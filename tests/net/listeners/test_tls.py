@@ -228,7 +228,6 @@ def test_peer_endpoint_uses_tls_according_to_url_scheme(config):
     assert isinstance(plain, TCP4ClientEndpoint)
     secure = secured.connect("https://127.0.0.1:2380")
     assert secure._host == "127.0.0.1"
-    assert secured.connect_to_client_url("https://a.example:1")._host == "a.example"
     with pytest.raises(ValueError, match="expected an http URL"):
         secured.connect("ftp://127.0.0.1:1")
 
@@ -241,14 +240,3 @@ def test_srv_discovered_peers_are_verified_against_the_domain_unless_a_ca_is_set
     make_certificates([str(tmp_path / "tls")])
     known = attrs.evolve(config, peer_trusted_ca_file=str(tmp_path / "tls" / "ca.pem"))
     assert make_port_tls(known).connect("https://10.0.0.1:2380")._host == "10.0.0.1"
-
-
-def test_proxy_uses_client_tls_settings_or_falls_back_to_peer_ones(config, tmp_path):
-    directory = str(tmp_path / "tls")
-    make_certificates([directory])
-    peer = attrs.evolve(config, peer_trusted_ca_file=f"{directory}/ca.pem")
-    secured = make_port_tls(peer)
-    assert secured.connect_to_client_url("https://a:1")._port is secured.peer
-    both = attrs.evolve(peer, trusted_ca_file=f"{directory}/ca.pem")
-    secured = make_port_tls(both)
-    assert secured.connect_to_client_url("https://a:1")._port is secured.client

@@ -776,7 +776,7 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         "discovery-srv": "example.com",
         "discovery-srv-name": "blue",
         "name-servers": "10.0.0.2,10.0.0.3:5353",
-        "proxy": "readonly",
+        "proxy": "on",
         "ui": "edit",
         "metrics": "extensive",
         "auth-token": "jwt,sign-method=RS256,pub-key=some.pem,ttl=1h",
@@ -836,15 +836,30 @@ def test_long_or_unprintable_value_is_truncated_and_escaped():
 # -- proxies ---------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("mode", ["on", "readonly"])
-def test_a_proxy_needs_no_advertised_urls(mode):
+@pytest.mark.parametrize(
+    ("text", "option"),
+    [
+        ("proxy: readonly\n", "proxy"),
+        (
+            "proxy: on\nauto-tls: true\nlisten-client-urls: https://127.0.0.1:1\n",
+            "listen-client-urls",
+        ),
+    ],
+)
+def test_proxy_that_would_have_to_read_requests_is_rejected(text, option):
+    (problem,) = problems(text)
+    assert problem.startswith(f"{option}: ")
+    assert "docs/operations/load-balancing.rst" in problem
+
+
+def test_a_proxy_needs_no_advertised_urls():
     # As in etcd, a proxy's name need not appear in initial-cluster.
     config = load_config(
-        f"proxy: {mode}\nname: p\nlisten-client-urls: http://127.0.0.1:2380\n"
+        "proxy: on\nname: p\nlisten-client-urls: http://127.0.0.1:2380\n"
         "listen-peer-urls: http://127.0.0.1:2380\n"
         "initial-cluster: m=http://10.0.0.1:2380,n=http://10.0.0.1:2380\n"
     ).config
-    assert config.proxy == mode
+    assert config.proxy == "on"
     assert config.initial_cluster == (
         ("m", ("http://10.0.0.1:2380",)),
         ("n", ("http://10.0.0.1:2380",)),

@@ -132,11 +132,9 @@ def test_failed_refresh_keeps_the_endpoints():
 def test_invalid_member_urls_are_skipped():
     harness = RefreshHarness().start()
     harness.respond(
-        MemberUrls(
-            ("ftp://p1:2380",), ("https://c1:2379", "unix://c", "http://c2:2379")
-        )
+        MemberUrls(("ftp://p1:2380",), ("http://c1:2379", "unix://c", "http://c2:2379"))
     )
-    assert set(harness.endpoints.available()) == {"https://c1:2379", "http://c2:2379"}
+    assert set(harness.endpoints.available()) == {"http://c1:2379", "http://c2:2379"}
     assert harness.refreshing.peer_urls == PEERS
     assert harness.kept == []
 

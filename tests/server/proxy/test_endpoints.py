@@ -53,3 +53,11 @@ def test_failure_of_an_endpoint_is_forgotten_when_the_endpoint_is_removed():
     instance.mark_failed("http://a:1", "refused")
     instance.replace(["http://a:1"])
     assert instance.available() == ("http://a:1",)
+
+
+def test_https_endpoints_are_used_only_if_there_is_no_http_one():
+    instance = endpoints(Clock())
+    instance.replace(["https://a:1", "http://b:1"])
+    assert instance.urls == ("http://b:1",)
+    instance.replace(["https://a:1"])
+    assert instance.urls == ("https://a:1",)

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from functools import partial
+from types import SimpleNamespace
+
 import attrs
 import pytest
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from kvd.errors import PeerError
-from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS
 from kvd.server.proxy.documents import BYTES_MAX, MemberUrls
 from kvd.server.proxy.member_query import MemberQuery
 from kvd.store.membership.members import MemberRecord
 from tests.replica.transport.network import World
-from tests.server.proxy.conftest import FakeUpstream
+from tests.server.proxy.wires import Wire
 
 RECORDS = (
     MemberRecord(1, "one", ("http://m1:2380",), ("http://m1:2379",)),
@@ -35,12 +37,28 @@ class QueryHarness:
         self.world = World().start()
         for member in self.world.members:
             member.records = records
-        self.upstream = FakeUpstream()
+        self.wires = []
         self.member_query = MemberQuery(
-            connect=self.world.network.endpoint,
+            connect=lambda url: SimpleNamespace(connect=partial(self._connect, url)),
             clock=self.world.clock,
-            upstream=self.upstream,
         )
+
+    def _connect(self, url, factory):
+        if "HTTP" not in repr(type(factory).__mro__):
+            return self.world.network.endpoint(url).connect(factory)
+        self.wires.append(Wire(factory.buildProtocol(None), self.world.clock))
+        return succeed(self.wires[-1].protocol)
+
+    def respond(self, body, status=200, length=None):
+        """Respond to the latest HTTP request."""
+        head = b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n"
+        self.wires[-1].protocol.dataReceived(
+            head % (status, length or len(body)) + body
+        )
+
+    def disconnect(self):
+        self.wires[-1].loseConnection()
+        self.world.run(0.01)
 
     def fetch_members(self, urls=URLS):
         self.result = None
@@ -65,7 +83,7 @@ def test_member_list_is_fetched_from_a_kvd_peer_over_amp():
         ("http://m1:2380", "http://m2:2380", "http://m3:2380"),
         ("http://m1:2379", "http://m3:2379", "http://x:2379"),
     )
-    assert not harness.upstream.requests
+    assert not harness.wires
 
 
 def test_permanent_learner_is_not_used_as_an_endpoint():
@@ -79,44 +97,42 @@ def test_permanent_learner_is_not_used_as_an_endpoint():
 
 def test_member_list_is_fetched_from_an_etcd_peer_over_http():
     harness = QueryHarness(()).fetch_members()
-    pending = harness.upstream.last
-    assert pending.url == "http://m1:2380"
-    assert (pending.request.method, pending.request.target) == (b"GET", b"/members")
-    pending.respond(200, ETCDS)
+    assert harness.wires[0].value().startswith(b"GET /members HTTP/1.1\r\n")
+    harness.respond(ETCDS)
     assert harness.result == LISTED
 
 
 def test_last_successful_protocol_is_tried_first():
     harness = QueryHarness(()).fetch_members()
-    harness.upstream.last.respond(200, ETCDS)
+    harness.respond(ETCDS)
     connections = len(harness.world.network.connections)
     harness.fetch_members()
-    harness.upstream.last.respond(200, ETCDS)
+    harness.respond(ETCDS)
     assert harness.result == LISTED
     assert len(harness.world.network.connections) == connections
 
 
 def test_query_switches_protocol_after_migration_from_etcd_to_kvd():
     harness = QueryHarness(()).fetch_members()
-    harness.upstream.last.respond(200, ETCDS)
+    harness.respond(ETCDS)
     for member in harness.world.members:
         member.records = RECORDS
     harness.fetch_members()
     for _ in URLS:
-        harness.upstream.last.fail(ResponseLostError("garbage"))
+        harness.disconnect()
     harness.world.run(0.01)
     assert harness.result.client_urls[0] == "http://m1:2379"
 
 
 def test_query_failure_lists_the_error_of_each_peer():
     harness = QueryHarness(()).fetch_members()
-    harness.upstream.last.fail(RequestNotSentError("refused"))
-    harness.upstream.last.respond(404, b"404 page not found\n")
+    harness.disconnect()
+    harness.respond(b"404 page not found\n", 404)
     assert (
         "http://m1:2380: the peer returned an empty member list; it may still be "
         "starting"
     ) in harness.problem
-    assert "http://m1:2380/members: refused" in harness.problem
+    assert "http://m1:2380/members: the connection was closed" in harness.problem
     assert "http://m2:2380/members: unexpected HTTP status 404" in harness.problem
     harness.fetch_members(())
     assert "no peer URL is known" in harness.problem
@@ -133,40 +149,26 @@ def test_query_failure_lists_the_error_of_each_peer():
 )
 def test_invalid_member_list_is_an_error(body, output):
     harness = QueryHarness(()).fetch_members(URLS[:1])
-    harness.upstream.last.respond(200, body)
+    harness.respond(body)
     assert output in harness.problem
-
-
-def test_oversized_member_list_is_an_error():
-    harness = QueryHarness(()).fetch_members(URLS[:1])
-    source = harness.upstream.last.respond()
-    for _ in range(BYTES_MAX // 65536):
-        source.receiver.send_chunk(b" " * 65536)
-        assert source.output == []
-    source.receiver.send_chunk(b" ")
-    assert source.output == ["drop"]
-    assert "too large" in harness.problem
-    source.receiver.ended()
 
 
 def test_truncated_member_list_is_an_error():
     harness = QueryHarness(()).fetch_members(URLS[:1])
-    source = harness.upstream.last.respond()
-    source.receiver.send_chunk(b"[")
-    source.receiver.broken("reset")
-    assert "/members: reset" in harness.problem
+    harness.respond(b"[", length=100)
+    harness.disconnect()
+    assert "/members: the connection was closed" in harness.problem
 
 
 def test_each_peer_has_its_own_timeout():
     harness = QueryHarness(()).fetch_members()
-    harness.upstream.last.respond().receiver.send_chunk(b"[")
+    harness.respond(b"[", length=100)
     harness.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
-    assert len(harness.upstream.requests) == 1
+    assert len(harness.wires) == 1
     harness.world.run(0.2)
-    assert harness.upstream.requests[0].source.output == ["drop"]
-    assert harness.upstream.last.url == URLS[1]
+    assert [wire.state for wire in harness.wires] == ["closed", "open"]
     harness.world.run(QUERY_TIMEOUT_SECONDS)
-    assert harness.upstream.last.cancelled
+    assert harness.wires[1].state == "aborted"
     assert "no response within 3 seconds" in harness.problem
 
 
@@ -174,5 +176,5 @@ def test_canceling_aborts_the_query_immediately():
     harness = QueryHarness(()).fetch_members()
     harness.fetching.cancel()
     assert isinstance(harness.result, CancelledError)
-    assert harness.upstream.last.cancelled
-    assert len(harness.upstream.requests) == 1
+    assert harness.wires[0].state == "aborted"
+    assert len(harness.wires) == 1

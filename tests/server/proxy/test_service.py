@@ -15,14 +15,16 @@ from kvd.base.process.descriptors import ConnectionLimits
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.proxy.service import ProxyService
+from tests.server.proxy.wires import Wire
 from tests.server.test_service import Process as MemberProcess
-from tests.server.test_service import Reactor, Transport, Worker, recording_log
+from tests.server.test_service import Reactor, Worker, recording_log
 from tests.simulator.disks import FaultyDisk
 
 CONFIG = Config(
     proxy="on",
     data_dir="/data",
     listen_client_urls=("http://127.0.0.1:2379",),
+    listen_metrics_urls=("http://127.0.0.1:2381",),
     initial_cluster=(("m", ("http://10.0.0.1:2380",)),),
 )
 MEMBERS = [
@@ -81,9 +83,7 @@ class ProxyMachine:
         """Complete the latest connection attempt, and return its transport."""
         _, _, factory, _, _ = self.reactor.tcpClients.pop()
         protocol = factory.buildProtocol(None)
-        transport = Transport(protocol, self.reactor)
-        protocol.makeConnection(transport)
-        return protocol, transport
+        return protocol, Wire(protocol, self.reactor)
 
     def refuse_connections(self):
         """Fail the latest connection attempt."""
@@ -104,13 +104,15 @@ class ProxyMachine:
         self.run()
         return self
 
-    def client(self, request):
-        protocol = self.reactor.ports["127.0.0.1", 2379].factory.buildProtocol(None)
-        transport = Transport(protocol, self.reactor)
-        protocol.makeConnection(transport)
-        protocol.dataReceived(request)
+    def client(self, port=2379):
+        protocol = self.reactor.ports["127.0.0.1", port].factory.buildProtocol(None)
+        return protocol and Wire(protocol, self.reactor)
+
+    def probe(self, path):
+        wire = self.client(2381)
+        wire.protocol.dataReceived(GET.replace(b"/v2/keys/a", path))
         self.run()
-        return transport
+        return wire.value().decode()
 
     def stop(self):
         ended = []
@@ -146,10 +148,11 @@ def test_proxy_fetches_the_member_list_and_then_serves(harness):
     harness.line("info", "clients on http://127.0.0.1:2379")
     harness.line("info", "peer URLs http://10.0.0.1:2380")
     harness.line("info", "ready to serve")
-    transport = harness.client(GET)
+    transport = harness.client()
     assert harness.pending_connections() == [("10.0.0.2", 2379)]
     protocol, upstream = harness.connect()
-    assert upstream.value().startswith(b"GET /v2/keys/a HTTP/1.1\r\n")
+    transport.protocol.dataReceived(GET)
+    assert upstream.value() == GET
     protocol.dataReceived(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
     assert transport.value().endswith(b"\r\n\r\nok")
     harness.stop()
@@ -161,10 +164,13 @@ def test_proxy_serves_and_keeps_retrying_if_no_peer_responds(harness):
     harness.refuse_connections()
     harness.refuse_connections()
     assert harness.served == [None]
-    assert b" 503 Service Unavailable\r\n" in harness.client(GET).value()
+    assert harness.client().state == "closed"
+    assert " 503 " in harness.probe(b"/readyz")
+    assert " 200 " in harness.probe(b"/livez")
     harness.run(1.1)
     harness.send_member_list()
-    harness.client(GET)
+    assert " 200 " in harness.probe(b"/readyz")
+    harness.client()
     assert harness.pending_connections() == [("10.0.0.2", 2379)]
     harness.stop()
 
@@ -185,14 +191,20 @@ def test_proxy_queries_the_peer_urls_passed_to_its_constructor(harness):
     harness.stop()
 
 
-def test_read_only_mode_is_logged(harness):
-    harness.start(Config(**{**_fields(CONFIG), "proxy": "readonly"}))
-    harness.line("info", "(read-only)")
+@pytest.mark.parametrize(
+    "options", [{"proxy": "readonly"}, {"listen_client_urls": ("https://127.0.0.1:1",)}]
+)
+def test_embedded_proxy_rejects_options_that_need_http(harness, options):
+    harness.start(attrs.evolve(CONFIG, **options))
+    harness.line("critical", "use a load balancer")
+    assert not harness.reactor.ports
     harness.stop()
 
 
-def _fields(config):
-    return {name: getattr(config, name) for name in Config.__slots__ if name[0] != "_"}
+def test_host_whitelist_causes_a_warning(harness):
+    harness.start(attrs.evolve(CONFIG, host_whitelist=("kvd",)))
+    harness.line("warn", "ignores host-whitelist")
+    harness.stop()
 
 
 def test_client_connections_are_limited_by_the_file_descriptor_limit(harness):
@@ -203,47 +215,25 @@ def test_client_connections_are_limited_by_the_file_descriptor_limit(harness):
     harness.process_kind = Poor
     harness.start()
     harness.send_member_list()
-    metrics = GET.replace(b"/v2/keys/a", b"/metrics")
-    assert (
-        b'\nkvd_limit{option="connections-max"} 1.0\n'
-        in harness.client(metrics).value()
-    )
-    assert b"too many connections" in harness.client(GET).value()
+    assert '\nkvd_limit{option="connections-max"} 1.0\n' in harness.probe(b"/metrics")
+    assert harness.client().state == "open"
+    assert harness.client() is None
     harness.stop()
 
 
-def test_metrics_report_forwarded_requests(harness):
-    harness.start(
-        Config(**{**_fields(CONFIG), "listen_metrics_urls": ("http://[::1]:9",)})
-    )
-    harness.line("warn", "listen-metrics-urls is ignored")
-    harness.send_member_list()
-    harness.client(GET)
-    protocol, _ = harness.connect()
-    protocol.dataReceived(
-        b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-    )
-    harness.client(GET.replace(b"GET", b"PUT"))
+def test_metrics_report_forwarded_connections(harness):
+    harness.start().send_member_list()
+    harness.client()
+    harness.connect()
+    harness.client()
     harness.refuse_connections()
-    page = harness.client(GET.replace(b"/v2/keys/a", b"/metrics")).value().decode()
+    page = harness.probe(b"/metrics")
     for line in (
-        'etcd_proxy_requests_total{method="GET"} 1.0',
-        'etcd_proxy_handled_total{code="404",method="GET"} 1.0',
-        'etcd_proxy_handling_duration_seconds_count{method="GET"} 1.0',
+        "kvd_proxy_connections_forwarded_total 1.0",
+        "kvd_proxy_connections_dropped_total 1.0",
         "kvd_proxy_endpoints 1.0",
-        'etcd_proxy_requests_total{method="PUT"} 1.0',
-        (
-            'etcd_proxy_dropped_total{method="PUT",'
-            'proxying_error="failed_sending_request"} 1.0'
-        ),
-        (
-            'etcd_proxy_dropped_total{method="PUT",'
-            'proxying_error="failed_getting_response"} 1.0'
-        ),
         "kvd_proxy_endpoints_available 0.0",
-        'kvd_limit_used{option="outbox-bytes-max"} 0.0',
-        "kvd_connections 3.0",
-        'kvd_limit{option="connections-max"} 10000.0',
+        "kvd_connections 1.0",
         "kvd_event_loop_stalls_total 0.0",
     ):
         assert f"\n{line}\n" in page, line
@@ -317,18 +307,6 @@ def test_second_stop_call_waits_for_the_shutdown_already_in_progress(harness):
     stops.append(service.stopService())
     assert [stop.called for stop in stops] == [True, True, True]
     harness.line("info", "stopped")
-
-
-def test_stop_closes_a_watch_and_its_member_connection(harness):
-    harness.start().send_member_list()
-    transport = harness.client(GET.replace(b"/a ", b"/a?wait=true "))
-    protocol, upstream = harness.connect()
-    protocol.dataReceived(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-    harness.service.stopService()
-    harness.run()
-    assert transport.value().endswith(b"\r\n\r\n0\r\n\r\n")
-    assert upstream.disconnecting
-    harness.run(6)
 
 
 def test_proxy_keeps_running_if_peer_urls_cannot_be_saved(harness):
