@@ -423,7 +423,7 @@ class Port:
 
     def make_routes(self, site: ClientPort):
         api = HttpApi(site, self.ui, self.randbelow, backup_source=None, uploader=None)
-        return ResourceBridge(api.app, self.clock)
+        return ResourceBridge(api, self.clock)
 
     def randbelow(self, limit: int) -> int:
         self.tokens += 1

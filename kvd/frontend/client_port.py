@@ -1,9 +1,9 @@
 """
 The client port of a member: screens requests and passes them to the Klein application.
 
-The routes are in :mod:`kvd.server.http_api`. This module makes the checks that must
-precede reading a request body, such as those of the host and origin. It also lets the
-busiest routes bypass Klein for speed.
+The routes and their body limits are in :mod:`kvd.server.http_api`. This module makes
+the checks that must precede reading a request body, such as those of the host and
+origin. It also lets the busiest routes bypass Klein for speed.
 """
 
 from __future__ import annotations
@@ -46,20 +46,11 @@ if TYPE_CHECKING:
 _BELOW_PREFIX: Final = f"{PREFIX}/"
 _BELOW_IMPORT: Final = "/v2/import/"
 _TOKENS: Final = "/new"
-_LOG_LEVEL: Final = "/config/local/log"
 _PATHS_OF_V2: Final = ("/v2/", _TOKENS)
 
 # Maximum length of a URL path that contains no key. The longest such paths contain the
 # name of a user or a role.
 _PATH_LENGTH_MAX: Final = 64 << 10
-# Maximum body sizes by method and path prefix. They are enforced while a body arrives,
-# which is before Klein sees the request. The bodies of other requests are discarded.
-_BODY_BYTES_MAX: Final = (
-    (("POST", "PUT"), "/v2/members/", 64 << 10),
-    (("PUT",), "/v2/auth/", 1 << 20),
-    (("POST", "PUT"), f"{_TOKENS}/", 1024),
-    (("PUT",), f"{_LOG_LEVEL}/", 4096),
-)
 
 
 def _without_audit(handler: Handler, *, is_for_keys: bool = False) -> Handler:
@@ -221,17 +212,21 @@ class ClientPort(HttpPort):
         if fields.origin and self._is_cross_origin_write(line, fields):
             return path, self._reject_cross_origin_write, 0
         if path.startswith(_BELOW_PREFIX) or path == PREFIX:
-            wants_form = fields.form and line.method in {"PUT", "POST"}
-            limit = self._request_bytes_max if wants_form else 0
-            return path, self.keys, limit
+            return path, self.keys, self.form_bytes_max(line, fields)
         if path.startswith(GATEWAY_PREFIXES) and self.gateway is not None:
-            limit = self.gateway.body_bytes_max(line.method, path)
-            return path, self.gateway.handle, limit
-        if path.startswith(_BELOW_IMPORT):
-            limit = self._request_bytes_max if fields.form else 0
-            return path, self._render_audited, limit
+            return path, self.gateway.handle, self.gateway_bytes_max(line)
         # The web UI is audited too, because it can be used to guess passwords.
-        return path, self._render_audited, _body_bytes_max(line.method, path)
+        return path, self._render_audited, self.routes.body_bytes_max(line, fields)
+
+    def form_bytes_max(self, line: RequestLine, fields: HeaderBlock) -> int:
+        """Return the body limit of a v2 key request. As in Go, only forms are read."""
+        wants_form = fields.form and line.method in {"PUT", "POST"}
+        return self._request_bytes_max if wants_form else 0
+
+    def gateway_bytes_max(self, line: RequestLine) -> int:
+        """Return the body limit of a request to the JSON gateway."""
+        gateway = self.gateway
+        return 0 if gateway is None else gateway.body_bytes_max(line.method, line.path)
 
     def route_embedded_request(
         self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
@@ -301,10 +296,3 @@ class ClientPort(HttpPort):
         return not (is_checked and fields.authorization) and self.is_cross_origin(
             line, fields
         )
-
-
-def _body_bytes_max(method: str, path: str) -> int:
-    for methods, prefix, bytes_max in _BODY_BYTES_MAX:
-        if method in methods and f"{path}/".startswith(prefix):
-            return bytes_max
-    return 0

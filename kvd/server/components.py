@@ -491,7 +491,7 @@ class Components:
             self.backup_source,
             self.uploader,
         )
-        return ResourceBridge(api.app, self.environment.reactor)
+        return ResourceBridge(api, self.environment.reactor)
 
     @cached_property
     def web_ui(self) -> WebUi | None:

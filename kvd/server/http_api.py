@@ -3,7 +3,8 @@ The HTTP API of a member: the root Klein application, which mounts all the other
 
 kvd's listener renders it through :mod:`kvd.net.http.bridge`, and an application's own
 ``Site`` through :func:`kvd.embedding.resource`. Before a request gets here, the client
-port has checked its host, path and origin, and limited the size of its body.
+port has checked its host, path and origin, and enforced the body limit that its route
+declares.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from kvd.frontend.admin.log_level import put_log_level
 from kvd.frontend.admin.status import StatusEndpoints, handle_livez, handle_readyz
 from kvd.frontend.backup import BackupApi
 from kvd.frontend.client_port import ClientPort
+from kvd.frontend.ui.site import UiApi
 from kvd.frontend.ui.static_files import redirect_to_ui, should_redirect_to_ui
 from kvd.frontend.v2.auth import AuthApi
 from kvd.frontend.v2.discovery_tokens import DiscoveryTokens
@@ -33,10 +35,13 @@ from kvd.frontend.v2.members import MembersApi
 from kvd.frontend.v2.stats import StatsApi
 from kvd.net.http.common_responses import JSON, METRICS, method_not_allowed, plain_error
 from kvd.net.http.exchange import AnyResponse, PendingResponse, Response, RouteResult
+from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.origins import may_be_forged_get
+from kvd.net.http.request_line import RequestLine
 from kvd.net.http.resources import (
     endpoint,
     kvd_request_of,
+    mounts,
     render_routing_error,
     url_map_of,
 )
@@ -81,10 +86,16 @@ class HttpApi:
             randbelow=randbelow,
         )
 
+    def _form_bytes_max(self, line: RequestLine, fields: HeaderBlock) -> int:
+        return self._port.form_bytes_max(line, fields)
+
+    def _gateway_bytes_max(self, line: RequestLine, _fields: HeaderBlock) -> int:
+        return self._port.gateway_bytes_max(line)
+
     # -- the v2 API --
 
     @app.route("/v2/keys", branch=True, strict_slashes=False)
-    @endpoint
+    @endpoint(body_bytes_max=_form_bytes_max)
     def keys(
         self, request: Request
     ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
@@ -96,6 +107,7 @@ class HttpApi:
         return self._port.keys(kvd_request_of(request))
 
     @app.route("/v2/members", branch=True, strict_slashes=False)
+    @mounts(MembersApi)
     def members(self, request: Request) -> IResource:
         """List and change the members of the cluster."""
         # Treat /v2/members like /v2/members/.
@@ -109,17 +121,19 @@ class HttpApi:
         return _require_get_or_head(request) or self._members.list_machines()
 
     @app.route("/v2/auth/", branch=True)
+    @mounts(AuthApi)
     def auth(self, request: Request) -> IResource:
         """Manage users and roles, and enable or disable authentication."""
         return self._auth.resource(request)
 
     @app.route("/v2/stats/", branch=True)
+    @mounts(StatsApi)
     def stats(self, _request: Request) -> IResource:
         """Report statistics of the member, its followers and its store."""
         return self._stats.app.resource()
 
     @app.route("/v2/import/", branch=True, methods=["PUT"])
-    @endpoint
+    @endpoint(body_bytes_max=_form_bytes_max)
     def import_key(self, request: Request) -> RouteResult:
         """
         Write a v2 key with client-supplied created and modified indexes (migration).
@@ -127,7 +141,7 @@ class HttpApi:
         return self._imports.handle(kvd_request_of(request))
 
     @app.route("/new", methods=["GET", "PUT", "POST"])
-    @endpoint
+    @endpoint(body_bytes_max=1024)
     def new_discovery_token(self, request: Request) -> RouteResult:
         """Create a discovery token for a new cluster."""
         parsed = kvd_request_of(request)
@@ -140,7 +154,7 @@ class HttpApi:
     @app.route("/v3/", branch=True)
     @app.route("/v3beta/", branch=True)
     @app.route("/v3alpha/", branch=True)
-    @endpoint
+    @endpoint(body_bytes_max=_gateway_bytes_max)
     def gateway(self, request: Request) -> RouteResult:
         """
         Call a v3 gRPC method through the JSON gateway.
@@ -210,7 +224,7 @@ class HttpApi:
         return Response(200, JSON, json.dumps(report).encode() + b"\n", cors=False)
 
     @app.route("/config/local/log", methods=["PUT"])
-    @endpoint
+    @endpoint(body_bytes_max=4096)
     async def log_level(self, request: Request) -> Response:
         """Change the log level. With authentication enabled, only root users may."""
         denial = await self._deny_unless_root(request, "sets the log level")
@@ -264,6 +278,7 @@ class HttpApi:
         return self._ui.files.respond(kvd_request_of(request))
 
     @app.route("/ui/api/", branch=True)
+    @mounts(UiApi)
     def ui_api(self, _request: Request) -> IResource:
         """Serve the private API of the web UI."""
         if self._ui_api is None:

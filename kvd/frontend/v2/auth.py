@@ -130,7 +130,7 @@ class AuthApi:
         methods=["GET", "PUT", "DELETE"],
         strict_slashes=False,
     )
-    @endpoint
+    @endpoint(body_bytes_max=1 << 20)
     def handle_user_or_role(
         self, request: server.Request, kind: str, name: str
     ) -> RouteResult:

@@ -91,7 +91,7 @@ class MembersApi:
 
     @app.route("/", methods=["POST", "PUT", "DELETE"])
     @app.route("/<path:member_id>", methods=["POST", "PUT", "DELETE"])
-    @endpoint
+    @endpoint(body_bytes_max=64 << 10)
     def change_member(
         self, request: server.Request, member_id: str = ""
     ) -> RouteResult:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from io import BytesIO
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
 from urllib.parse import quote
 
 from klein import Klein
@@ -21,7 +21,9 @@ from twisted.web.server import Request, Site
 
 from kvd.net.http import exchange
 from kvd.net.http.exchange import AnyResponse, Response
-from kvd.net.http.resources import ResponseResource, dispatch
+from kvd.net.http.headers import HeaderBlock
+from kvd.net.http.request_line import RequestLine
+from kvd.net.http.resources import ResponseResource, declared_body_bytes_max, dispatch
 
 # Only headers whose names match this pattern are copied to the Twisted request. Twisted
 # rejects some names that Go accepts. It also caches thousands of names for the life of
@@ -32,13 +34,25 @@ _HEADER_NAME: Final = re.compile(rb"[a-z0-9-]{1,64}")
 _SHOWN_PATH_MAX: Final = 1024
 
 
+class KleinApi(Protocol):
+    """An object whose methods are the routes of a Klein application."""
+
+    @property
+    def app(self) -> Klein: ...
+
+
 class ResourceBridge:
     """
     Serves a Klein application to kvd's HTTP/1, HTTP/2 and in-process clients.
     """
 
-    def __init__(self, app: Klein, clock: IReactorTime) -> None:
-        self._site = Site(app.resource(), reactor=clock)
+    def __init__(self, api: KleinApi, clock: IReactorTime) -> None:
+        self._api = api
+        self._site = Site(api.app.resource(), reactor=clock)
+
+    def body_bytes_max(self, line: RequestLine, fields: HeaderBlock) -> int:
+        """Return the body limit of a request's route, or 0 if it reads no body."""
+        return declared_body_bytes_max(self._api, line, fields)
 
     def render(
         self, parsed: exchange.Request, request: Request | None = None

@@ -12,6 +12,11 @@ could return a ``klein.Response``::
         def store(self, request):
             return Response(200, JSON, b"{}")
 
+        @app.route("/reset", methods=["PUT"])
+        @endpoint(body_bytes_max=1024)
+        def reset(self, request):
+            return self._reset(kvd_request_of(request).body)
+
         app.handle_errors(render_routing_error)
 
 The port that admitted the request sends the response. It therefore applies CORS, the
@@ -24,8 +29,8 @@ audit log, flow control and draining in the same way for every route.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from functools import wraps
-from typing import Any, Final, TypeAlias, cast
+from functools import partial, wraps
+from typing import Any, Final, TypeAlias, TypeVar, cast, overload
 
 from klein.interfaces import IKleinRequest
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -44,6 +49,8 @@ from kvd.net.http.exchange import (
     RouteResult,
     as_value_or_deferred,
 )
+from kvd.net.http.headers import HeaderBlock
+from kvd.net.http.request_line import RequestLine
 
 # The order in which etcd lists methods in an Allow header.
 _METHOD_ORDER: Final = ("GET", "PUT", "POST", "DELETE")
@@ -59,6 +66,12 @@ _LINE_FEED: Final = "\u0100"
 _Route: TypeAlias = Callable[
     ..., RouteResult | PendingResponse | Coroutine[Any, Any, AnyResponse]
 ]
+_KleinRoute: TypeAlias = Callable[..., Deferred[IResource]]
+_BodyLimit: TypeAlias = int | Callable[[Any, RequestLine, HeaderBlock], int]
+_R = TypeVar("_R")
+# The attributes in which a route function carries its declarations.
+_BODY_LIMIT: Final = "kvd_body_bytes_max"
+_MOUNTED: Final = "kvd_mounted_api"
 
 
 class _IRequestContext(Interface):
@@ -166,14 +179,31 @@ def url_map_of(request: Request) -> MapAdapter:
     return cast(MapAdapter, IKleinRequest(request).mapper)
 
 
-def endpoint(route: _Route) -> Callable[..., Deferred[IResource]]:
+@overload
+def endpoint(route: _Route, /) -> _KleinRoute: ...
+@overload
+def endpoint(*, body_bytes_max: _BodyLimit) -> Callable[[_Route], _KleinRoute]: ...
+
+
+def endpoint(
+    route: _Route | None = None, /, *, body_bytes_max: _BodyLimit = 0
+) -> _KleinRoute | Callable[[_Route], _KleinRoute]:
     """
     Decorate a route that returns a response value, directly or asynchronously.
 
     This also makes ``methods=`` as strict as etcd: it is case-sensitive, and GET does
     not imply HEAD. A route that serves HEAD omits ``methods=`` and checks for itself.
-    """
 
+    :param body_bytes_max: the largest body of a PUT or POST request, or a function that
+        computes it from the route's object, the request line and the headers. The port
+        enforces it while the body arrives. With 0, the body is discarded.
+    """
+    if route is None:
+        return partial(_wrap_route, body_bytes_max=body_bytes_max)
+    return _wrap_route(route, body_bytes_max)
+
+
+def _wrap_route(route: _Route, body_bytes_max: _BodyLimit) -> _KleinRoute:
     @wraps(route)
     def wrapped_route(
         self: object, request: Request, **variables: str
@@ -192,7 +222,48 @@ def endpoint(route: _Route) -> Callable[..., Deferred[IResource]]:
         pending.running = running
         return running.addCallback(ResponseResource)
 
+    setattr(wrapped_route, _BODY_LIMIT, body_bytes_max)
     return wrapped_route
+
+
+def mounts(api_class: type) -> Callable[[_R], _R]:
+    """
+    Declare that a branch route passes its requests to another Klein application.
+
+    :param api_class: the class whose ``app`` declares the routes below the branch.
+        Their body limits must be numbers.
+    """
+
+    def declare(route: _R) -> _R:
+        setattr(route, _MOUNTED, api_class)
+        return route
+
+    return declare
+
+
+def declared_body_bytes_max(api: object, line: RequestLine, fields: HeaderBlock) -> int:
+    """
+    Return the body limit that a request's route declares, or 0 if it has no route.
+
+    :param api: the object whose ``app`` is the root Klein application.
+    """
+    if line.method not in {"PUT", "POST"}:
+        return 0
+    segments = _escape(line.path[1:_ROUTED_LENGTH_MAX]).decode().split("/", _DEPTH_MAX)
+    owner: Any = api  # Any, because the classes that own an ``app`` share no base.
+    while True:
+        urls = owner.app.url_map.bind("localhost")
+        try:
+            name, _ = urls.match(f"/{'/'.join(segments)}", line.method)
+        except HTTPException:
+            return 0
+        # Klein copies a route's attributes to the function that it registers.
+        route = owner.app.endpoints[name]
+        owner = getattr(route, _MOUNTED, None)
+        if owner is None:
+            limit: _BodyLimit = getattr(route, _BODY_LIMIT, 0)
+            return limit if isinstance(limit, int) else limit(api, line, fields)
+        segments = segments[route.segment_count :]
 
 
 def render_routing_error(self: object, request: object, failure: Failure) -> IResource:  # noqa: ARG001 -- Klein's signature

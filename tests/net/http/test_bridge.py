@@ -12,11 +12,35 @@ from kvd.frontend.v3.calls import Rpc, build_rpc_table
 from kvd.frontend.v3.health import HealthService
 from kvd.net.http.bridge import ResourceBridge
 from kvd.net.http.exchange import Response
-from kvd.net.http.resources import endpoint, kvd_request_of, render_routing_error
+from kvd.net.http.resources import (
+    endpoint,
+    kvd_request_of,
+    mounts,
+    render_routing_error,
+)
 from tests.audit_lines import AuditLines
 from tests.client_port import Port, parse_responses
 from tests.embedding.test_mounted import MountedMember
 from tests.frontend.v3.test_gateway import LOCK, FakeUnaryHandler, post
+
+
+class Nested:
+    app = Klein()
+
+    @app.route("/<name>", methods=["PUT"])
+    @endpoint(body_bytes_max=4)
+    def small(self, request, name):
+        parsed = kvd_request_of(request)
+        return Response(
+            413 if parsed.form_problem else 200, b"", request.content.read()
+        )
+
+    @app.route("/<name>", methods=["POST"])
+    @endpoint
+    def bodiless(self, request, name):
+        return Response(200, b"", request.content.read())
+
+    app.handle_errors(render_routing_error)
 
 
 class Example:
@@ -31,7 +55,7 @@ class Example:
         request.setResponseCode(201)
         request.setHeader(b"X-Seen", request.getHeader(b"X-Sent"))
         host = request.getClientAddress().host.encode()
-        return b" ".join((host, request.uri, request.content.read()))
+        return b" ".join((host, request.uri))
 
     @app.route("/echo/<name>", methods=["GET"])
     @endpoint
@@ -39,6 +63,11 @@ class Example:
         self.requests.append(request)
         self.names = [name for name, _ in request.requestHeaders.getAllRawHeaders()]
         return Response(200, b"", name.encode("utf-8", "surrogateescape"))
+
+    @app.route("/a/b/", branch=True)
+    @mounts(Nested)
+    def nested(self, request):
+        return Nested().app.resource()
 
     @app.route("/later")
     @endpoint
@@ -53,20 +82,17 @@ class Example:
 def example(monkeypatch):
     example = Example()
     monkeypatch.setattr(
-        Port, "make_routes", lambda port, _: ResourceBridge(example.app, port.clock)
+        Port, "make_routes", lambda port, _: ResourceBridge(example, port.clock)
     )
     return example
 
 
 def test_klein_route_can_read_the_request_and_write_the_response(example):
     client = Port().connect("::1")
-    client.send(
-        "PUT /v2/auth/plain?a=b HTTP/1.1\r\nHost: k\r\nX-Sent: 1\r\n"
-        "Content-Length: 4\r\n\r\nbody"
-    )
+    client.send("PUT /v2/auth/plain?a=b HTTP/1.1\r\nHost: k\r\nX-Sent: 1\r\n\r\n")
     (response,) = parse_responses(client.output)
     assert (response.status, response["X-Seen"]) == (201, "1")
-    assert response.body == b"::1 /v2/auth/plain?a=b body"
+    assert response.body == b"::1 /v2/auth/plain?a=b"
 
 
 @pytest.mark.parametrize(
@@ -166,3 +192,16 @@ def test_shutdown_ends_a_waiting_lock_request_when_mounted_in_another_site():
     assert service.cancelled == 1
     (response,) = parse_responses(transport.value())
     assert response["Content-Type"] == "application/json"
+
+
+@pytest.mark.parametrize(
+    ("method", "body", "status", "echoed"),
+    [("PUT", "1234", 200, "1234"), ("PUT", "12345", 413, ""), ("POST", "1", 200, "")],
+)
+def test_port_enforces_the_body_limit_that_a_mounted_route_declares(
+    example, method, body, status, echoed
+):
+    head = f"{method} /a/b/c HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}"
+    output = Port().connect().send(f"{head}\r\n\r\n{body}").output.decode()
+    assert output.startswith(f"HTTP/1.1 {status} ")
+    assert output.partition("\r\n\r\n")[2] == echoed
