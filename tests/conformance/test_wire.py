@@ -84,6 +84,19 @@ CONNECTIONS = [
         RawStep(get(b"/version") + b"\r\n" + get(b"/version"), response_count=2),
     ),
     row(
+        "up to two blank lines may follow a POST",
+        *(
+            RawStep(
+                method(b"POST", b"/version", HOST + b"Content-Length: 1\r\n")
+                + b"x"
+                + blank
+                + get(b"/version"),
+                response_count=2,
+            )
+            for blank in (b"\n", b"\r\n", b"\r\n\r\n", b"\r\n\r\n\r\n")
+        ),
+    ),
+    row(
         "a client that half-closes gets its response",
         RawStep(get(b"/version"), finish=True),
     ),

@@ -42,6 +42,8 @@ _UNWANTED_BODY_MAX = 256 << 10
 # The memory of a parsed header field, apart from its text.
 _FIELD_BYTES: Final = 128
 _HEAD_END = re.compile(rb"\n\r?\n")
+# As in Go, this many CR or LF bytes are ignored after a POST request.
+_BLANK_BYTES_MAX: Final = 4
 
 
 class ParsedRequest(ValueClass):
@@ -93,6 +95,7 @@ class RequestParser:
         self._scanned = 0
         self._line_bytes = -1  # length of the current request line, once known
         self._first = True  # true until the connection's first request has been parsed
+        self._blank_bytes = 0  # how many CR or LF bytes may precede the next request
         # The latest header block with credentials, which the shared cache omits.
         self._credentials_block = b""
         self._credentials_fields: HeaderBlock | None = None
@@ -169,6 +172,8 @@ class RequestParser:
         """
         if self._body is not None:
             return self._read_body(self._body)
+        if self._blank_bytes:
+            self._skip_blank_lines()
         buffer = self._data
         at = self._position
         if at >= len(buffer):
@@ -202,6 +207,15 @@ class RequestParser:
         self._first = False
         self.head_bytes = len(head)
         return self._route(common_line, fields)
+
+    def _skip_blank_lines(self) -> None:
+        """Skip the line ending that some clients send after a body (RFC 9112 2.2)."""
+        while self._blank_bytes and self._position < len(self._data):
+            if self._data[self._position] in b"\r\n":
+                self._blank_bytes -= 1
+                self._discard_input_up_to(self._position + 1)
+            else:
+                self._blank_bytes = 0
 
     def _parse_next_slow_path(self) -> ParsedRequest | None:
         """Parse headers that use bare line feeds, are incomplete, or are too large."""
@@ -278,6 +292,8 @@ class RequestParser:
         """Route a request whose headers are complete, and start reading its body."""
         is_http10 = line.is_http10
         line.secure = self.secure
+        if line.method == "POST":
+            self._blank_bytes = _BLANK_BYTES_MAX
         path, handler, limit = self._port.route(line, fields)
         # One character can make Python use four bytes for each of the others.
         if self.head_bytes > SMALL_BYTES:

@@ -28,6 +28,15 @@ def put(path: str, form: str, headers: str = "") -> str:
 # -- pipelines ----------------------------------------------------------------------
 
 
+def test_blank_line_after_a_post_body_is_ignored_and_starts_no_timeout(port, read):
+    client = port.connect().send(put("/a", "value=1").replace("PUT", "POST"))
+    port.settle()
+    client.send("\r").send("\n")
+    assert not port.site.deadlines
+    client.send(get())
+    assert [response.status for response in read(client.output)] == [201, 200]
+
+
 def test_pipelined_requests_are_served_in_order_and_see_earlier_writes(port, read):
     client = port.connect()
     client.send(put("/a", "value=1") + get("/v2/keys/a") + put("/a", "value=2"))
