@@ -7,6 +7,8 @@ import sys
 import tomllib
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parent.parent
 PACKAGES = sorted((ROOT / "kvd").glob("*/**/__init__.py"))
 PUBLIC = {"client", "config", "embedding", "testing"}
@@ -52,3 +54,28 @@ def test_importing_the_public_api_installs_no_reactor():
         "sys.exit('twisted.internet.reactor' in sys.modules)"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def imported_packages(path: Path) -> set[str]:
+    """Return the top-level packages that a module imports at run time."""
+    tree = ast.parse(path.read_text())
+    names = [node.module for node in tree.body if isinstance(node, ast.ImportFrom)]
+    for node in tree.body:
+        if isinstance(node, ast.Import):
+            names += [alias.name for alias in node.names]
+    return {name.partition(".")[0] for name in names}
+
+
+@pytest.mark.parametrize(
+    ("package", "user"),
+    [
+        ("twisted", "server/service.py"),
+        ("klein", "server/http_api.py"),
+        ("treq", "client/connections.py"),
+        ("OpenSSL", "net/tls/contexts.py"),
+        ("service_identity", "net/certificate_names.py"),
+    ],
+)
+def test_each_specified_package_has_its_production_user(package, user):
+    """ruff rejects unused imports, so a module that imports a package also uses it."""
+    assert package in imported_packages(ROOT / "kvd" / user)

@@ -11,13 +11,14 @@ reaches another address of a host name, or lets a load balancer choose again.
 from __future__ import annotations
 
 import socket
-from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any, Final, cast
 
 import attrs
+from treq.client import HTTPClient
+from treq.cookies import IndexableCookieJar
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, wrapClientTLS
@@ -33,7 +34,7 @@ from twisted.internet.interfaces import (
 from twisted.internet.threads import deferToThreadPool
 from twisted.web.client import URI, Agent
 from twisted.web.http_headers import Headers
-from twisted.web.iweb import IAgentEndpointFactory, IResponse
+from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResponse
 from zope.interface import implementer
 
 from kvd.base.reactor import Reactor
@@ -48,6 +49,9 @@ from kvd.net.keepalive import enable_keepalive
 _CONNECT_SECONDS_MIN: Final = 0.5
 # A connection that responded this recently survives the failure of another one.
 _TRUSTED_SECONDS: Final = 2.0
+# treq rejects IPv6 zones and host names with underscores, which Docker Compose uses. It
+# is therefore given this origin instead of the endpoint.
+_TREQ_ORIGIN: Final = "http://kvd"
 
 
 @attrs.define(eq=False, repr=False)
@@ -100,6 +104,37 @@ class ConnectionPool:
         return [connection.close() for connection in idle]
 
 
+class _NoCookies(IndexableCookieJar):
+    """A cookie jar that stays empty, because the API has no cookies."""
+
+    def add_cookie_header(self, request: object) -> None: ...
+
+    def extract_cookies(self, response: object, request: object) -> None: ...
+
+
+@implementer(IAgent)
+@attrs.frozen
+class _EndpointAgent:
+    """Sends the requests that treq has prepared for ``_TREQ_ORIGIN`` to an endpoint."""
+
+    _agent: IAgent
+    _endpoint: bytes
+
+    def request(
+        self,
+        method: bytes,
+        uri: bytes,
+        headers: Headers | None = None,
+        bodyProducer: IBodyProducer | None = None,
+    ) -> Deferred[IResponse]:
+        if headers is not None:
+            # treq always offers gzip. A proxy that compresses a watch would hold its
+            # events back until it has a full block.
+            headers.removeHeader(b"accept-encoding")
+        url = self._endpoint + uri[len(_TREQ_ORIGIN) :]
+        return self._agent.request(method, url, headers, bodyProducer)
+
+
 @implementer(IAgentEndpointFactory, IStreamClientEndpoint)
 class Connection:
     """
@@ -120,19 +155,23 @@ class Connection:
         # Only ``Failover`` knows whether a request is safe to send again.
         self._cache.retryAutomatically = False
         self._cache.cachedConnectionTimeout = cast(int, pool.limits.idle_seconds)
-        self._agent = Agent.usingEndpointFactory(pool.reactor, self, self._cache)
+        agent = Agent.usingEndpointFactory(pool.reactor, self, self._cache)
+        self._treq = HTTPClient(
+            _EndpointAgent(agent, pool.endpoint.url.encode("ascii")),
+            _NoCookies(),
+            BytesProducer,
+        )
 
     def request(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes
+        self,
+        method: str,
+        url: str,
+        **options: Any,  # noqa: ANN401 -- as in treq
     ) -> Deferred[IResponse]:
-        """Send a request, and fire when the response headers arrive."""
-        pending: Deferred[IResponse] = self._agent.request(
-            method.encode("ascii"),
-            url.encode("ascii"),
-            Headers({name: [value] for name, value in headers.items()}),
-            BytesProducer(body) if body else None,
-        )
-        return pending
+        """Send a request with treq. The URL must start with the pool's endpoint."""
+        target = url.removeprefix(self._pool.endpoint.url)
+        pending = self._treq.request(method, _TREQ_ORIGIN + target, **options)
+        return cast("Deferred[IResponse]", pending)
 
     def close(self) -> Deferred[None]:
         """Close an idle connection, and fire when it is closed."""

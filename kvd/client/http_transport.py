@@ -174,23 +174,12 @@ class HttpTransport:
         :raises ResponseLostError: the response is missing, truncated or late.
         :raises ResponseTooLargeError: the response exceeds ``Limits.body_bytes_max``.
         """
-        url, headers = endpoint + request.target, self._request_headers(request)
         if self._http is not None:
-            pending = self._http.request(
-                request.method,
-                url,
-                headers=headers,
-                data=request.body or None,
-                allow_redirects=False,
-                unbuffered=True,
-                reactor=self._reactor,
-            )
-            return await self._read_response(endpoint, request, pending)
+            return await self._exchange(self._http, endpoint, request)
         pool, start_seconds = self._pool_for(endpoint), self._reactor.seconds()
         connection = pool.take()
-        pending = connection.request(request.method, url, headers, request.body)
         try:
-            response = await self._read_response(endpoint, request, pending)
+            response = await self._exchange(connection, endpoint, request)
         except Exception as error:
             connection.abort()
             if self.is_member_failure(error, request, start_seconds):
@@ -231,10 +220,20 @@ class HttpTransport:
             headers.update(_WATCH_HEADERS)
         return headers
 
-    async def _read_response(
-        self, endpoint: str, request: ClientRequest, pending: Deferred[IResponse]
+    async def _exchange(
+        self, http: HttpClientLike, endpoint: str, request: ClientRequest
     ) -> RawResponse:
+        """Send a request with a treq client, and read the response."""
         clock = self._reactor
+        pending = http.request(
+            request.method,
+            endpoint + request.target,
+            headers=self._request_headers(request),
+            data=request.body or None,
+            allow_redirects=False,
+            unbuffered=True,
+            reactor=clock,
+        )
         seconds = min(request.response_seconds, self._limits.request_seconds)
         start_seconds = clock.seconds()
         response = await classify_failures(pending, clock, seconds)
