@@ -21,6 +21,9 @@ HEARTBEAT_HEADER: Final = "Kvd-Heartbeat"
 HEARTBEAT_SECONDS: Final = 4.0
 """The interval between heartbeats, which are empty lines in the response body."""
 
+CLIENT_PORT: Final = 2379
+"""The port of an endpoint that is given without a scheme and a port."""
+
 _URL_PATTERN: Final = re.compile(
     r"(?:(?P<scheme>[A-Za-z]++)://|//)?"
     r"(?P<host>[\w.~-]*+|\[[0-9a-fA-F:.]+(?:%[\w.~-]+)?\])"
@@ -38,7 +41,7 @@ class Endpoint(NamedTuple):
     """
     The client URL of a member, or of a load balancer in front of several.
 
-    :ivar url: the URL as it was given, with a scheme.
+    :ivar url: the URL as it was given. A bare host gets a scheme and a port.
     :ivar scheme: ``http``, ``https``, ``unix`` or ``unixs``.
     :ivar host: the host in ASCII, without brackets. An IPv6 address may end with ``%``
         and its zone. Only the host of a Unix socket can be empty.
@@ -83,6 +86,9 @@ def parse_endpoint(text: str, *, has_tls: bool = False) -> Endpoint:
     """
     Parse ``[scheme://]host[:port][/path]``.
 
+    A bare host means port 2379. A URL without a port has its scheme's usual port, as
+    in any other program, because it is likely to name a load balancer.
+
     :param has_tls: the user gave TLS settings. A missing scheme then means ``https``
         instead of ``http``, so that credentials are not sent in clear text.
     :raises ValueError: the URL is invalid. The message never contains a password.
@@ -101,12 +107,14 @@ def parse_endpoint(text: str, *, has_tls: bool = False) -> Endpoint:
     scheme = (match["scheme"] or ("https" if has_tls else "http")).lower()
     if scheme not in _DEFAULT_PORTS:
         raise invalid
+    port = match["port"] or (_DEFAULT_PORTS[scheme] if match["scheme"] else CLIENT_PORT)
+    completed = f"{scheme}://{match['host']}:{port}{match['path'] or ''}"
     endpoint = Endpoint(
-        text if match["scheme"] else f"{scheme}://{text.removeprefix('//')}",
+        text if match["scheme"] else completed,
         scheme,
         # In a URL, the "%" before an IPv6 zone is written as "%25" (RFC 6874).
         match["host"].strip("[]").replace("%25", "%"),
-        int(match["port"] or _DEFAULT_PORTS[scheme]),
+        int(port),
         (match["path"] or "").rstrip("/"),
     )
     if endpoint.socket_path:

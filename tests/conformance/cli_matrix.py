@@ -14,8 +14,12 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
-from kvd.cli.kvctl.errors import V2_DISABLED_HINT
-from tests.conformance.programs import LONG_TIMEOUTS, PROGRAMS, CommandResult
+from tests.conformance.programs import (
+    LONG_TIMEOUTS,
+    PROGRAMS,
+    CommandResult,
+    shared_part,
+)
 from tests.servers import (
     Implementation,
     Server,
@@ -31,19 +35,8 @@ _TTL = re.compile(r'("ttl":|TTL: )(\d+)')
 # Output that only one of the two tools prints.
 _GUESS = re.compile(r' \(possibly because of ".*?" while .*? certificate ".*?"\)')
 
-# System, TLS and HTTP error messages come from each tool's own libraries.
-CONNECTION_ERROR = re.compile(
-    r"(error #\d+: )(?!client: )[^\n]*|(Error:  )(?:dial |<\w+>: )[^\n]*"
-)
-
-# Each tool has its own messages for invalid flag values, URLs and JSON.
-BAD_SYNTAX = re.compile(
-    r"invalid (?:boolean )?value [^\n]*|^(?:parse |URL must |URL address |URL "
-    r"scheme |invalid endpoint |expected a peer URL "
-    r"|invalid character |unexpected end of JSON|the response is not valid JSON: "
-    r")[^\n]*",
-    re.MULTILINE,
-)
+# The Go messages that depend on the server's implementation or on timing.
+CONNECTION_ERROR = re.compile(r"(error #\d+: )(?!client: )[^\n]*")
 
 
 def _round_ttl(seconds: int) -> int:
@@ -124,9 +117,7 @@ class CliMatrix:
                 if ":" in shown:
                     text = text.replace(shown, f"<{name}>")
         text = _TTL.sub(lambda found: found[1] + str(_round_ttl(int(found[2]))), text)
-        text = CONNECTION_ERROR.sub(r"\1\2<connection>", text)
-        text = BAD_SYNTAX.sub("<bad syntax>", text)
-        text = text.replace(f"hint: {V2_DISABLED_HINT}\n", "")
+        text = CONNECTION_ERROR.sub(r"\1<connection>", text)
         return _GUESS.sub("", _TIME.sub("<time>", text))
 
     def difference(
@@ -142,9 +133,11 @@ class CliMatrix:
         for name in PROGRAMS:
             for make in makes:
                 status, out, err = self.run_command(name, make, row)
-                reported[f"{name}, {make.value}"] = status, shorten(out), err
-        statuses = {status for status, _, _ in reported.values()}
-        if len(set(reported.values())) == 1 and statuses == {row.status}:
+                reported[name, make.value] = CommandResult(status, shorten(out), err)
+        shared = {*map(shared_part, reported.values())}
+        # etcdctl's own words must not depend on the server.
+        of_etcdctl = {reported["etcdctl", make.value] for make in makes}
+        if len(shared) == len(of_etcdctl) == 1 and shared.pop().status == row.status:
             return ""
         shown = "\n".join(f"{who}: {item}" for who, item in reported.items())
         return f"{row.line} ({row.status} expected)\n{shown}"
@@ -156,7 +149,7 @@ class CliMatrix:
         makes: Sequence[Implementation] = tuple(Implementation),
     ) -> None:
         """
-        Assert that each row gives the same output and status in all four combinations.
+        Assert that each row gives the same result in all four combinations.
         """
         found = [self.difference(row, shorten, makes) for row in rows]
         found = [item for item in found if item]

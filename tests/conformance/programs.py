@@ -19,11 +19,19 @@ COMMAND_SECONDS = 60
 # Use long timeouts, because the machine may be busy.
 LONG_TIMEOUTS = ("--timeout", "20s", "--total-timeout", "50s")
 _STTY = re.compile(r"^stty: .*\n", re.MULTILINE)
-# Both programs must reject the same command lines, but each in its own words.
+# etcdctl prints some usage errors to standard output.
 _USAGE_ERROR = re.compile(
-    r"Usage: kvctl|Error: (Option '|Invalid value for)"
-    r"|Incorrect Usage|No help topic|No arguments accepted|Please provide a|Provide a"
-    r"|Error:  key (and command to exec )?required"
+    r"Incorrect Usage|No help topic|No arguments accepted|Please provide a|Provide a"
+)
+_V2_ERROR_OF_ETCDCTL = re.compile(
+    r"Error:  (\d+): (.*?) \((.*)\) \[\d+\]$", re.MULTILINE
+)
+_V2_ERROR_OF_KVCTL = re.compile(r"Error: .* \(code \d+\)$", re.MULTILINE)
+_DEBUG_LINES = (
+    "cURL Command: ",
+    "Cluster-Endpoints: ",
+    "start to sync",
+    "got endpoints",
 )
 
 
@@ -81,6 +89,27 @@ def _result(status: int, out: str, err: str) -> CommandResult:
     if status and _USAGE_ERROR.match(out + err):
         return CommandResult(status, "", "<usage error>")
     return CommandResult(status, out, err)
+
+
+def shared_part(result: CommandResult) -> CommandResult:
+    """
+    Reduce a result to what etcdctl and kvctl must agree on.
+
+    Each program words its errors differently. Both must report one, and pass on the
+    code, message and cause of an error of the v2 keys API.
+    """
+    if not result.status:
+        return result
+    lines = result.err.splitlines()
+    debug = [line for line in lines if line.startswith(_DEBUG_LINES)]
+    error = "<error>" if len(lines) > len(debug) else ""
+    if found := _V2_ERROR_OF_KVCTL.search(result.err):
+        error = found[0]
+    elif found := _V2_ERROR_OF_ETCDCTL.search(result.err):
+        code, message, cause = found.groups()
+        if int(code):
+            error = f"Error: {message}{cause and ': '}{cause} (code {code})"
+    return result._replace(err="\n".join([*debug, error]))
 
 
 def _text(data: bytes) -> str:

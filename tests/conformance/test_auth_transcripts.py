@@ -7,15 +7,15 @@ import shlex
 
 import pytest
 
-from kvd.cli.kvctl.errors import NOT_JSON, V2_DISABLED_HINT
-from tests.conformance.cli_matrix import BAD_SYNTAX
 from tests.conformance.misbehaving import PLAIN, misbehaving_server
 from tests.conformance.programs import (
     LONG_TIMEOUTS,
     PROGRAMS,
+    CommandResult,
     Program,
     kvctl,
     require_etcdctl,
+    shared_part,
 )
 from tests.servers import Server
 
@@ -23,12 +23,6 @@ pytestmark = pytest.mark.oracle
 
 ROOT = "--username root:pw"
 ANN = "--username ann:pw"
-
-# kvctl looks a member up before updating it, so that a name can stand for its ID.
-UNKNOWN_MEMBER = (
-    "No such member: 1",
-    "Couldn't find a member in the cluster with an ID of 1.",
-)
 
 # Each entry is a command, its exit status, and the input for a password prompt. The
 # list restores the initial state at its end, so that the next tool can run it.
@@ -206,18 +200,14 @@ DEBUG = [
     ("--debug member remove 1", 1),
 ]
 
-V2_NOT_FOUND = f"{NOT_JSON}\nhint: {V2_DISABLED_HINT}"
-
 
 def run_command(
     server: Server, program: Program, command: str, stdin: str = ""
-) -> tuple[int, str]:
-    """Run a command, and return its exit status and all of its output."""
+) -> CommandResult:
+    """Run a command, and return its result without the server's URL."""
     words = [*LONG_TIMEOUTS, "--no-sync", "--endpoints", server.url]
-    done = program([*words, *shlex.split(command)], stdin.encode(), {})
-    errors = BAD_SYNTAX.sub("<bad syntax>", done.err)
-    output = f"{done.out}--- stderr\n{errors.replace(V2_NOT_FOUND, '<bad syntax>')}"
-    return done.status, output.replace(server.url, "<server>")
+    status, *texts = program([*words, *shlex.split(command)], stdin.encode(), {})
+    return CommandResult(status, *(it.replace(server.url, "<server>") for it in texts))
 
 
 @pytest.fixture(scope="module")
@@ -228,18 +218,20 @@ def servers(lone_servers) -> list[Server]:
 
 @pytest.mark.parametrize("commands", [COMMANDS, DEBUG], ids=["printed", "asked"])
 def test_user_and_role_commands_print_the_same_as_etcdctl(servers, commands):
-    expected: dict[str, tuple[int, str]] = {}
+    expected: dict[int, CommandResult] = {}
     for name, program in PROGRAMS.items():
         for place, (command, status, *stdin) in enumerate(commands):
-            for server in servers:
-                output = run_command(server, program, command, *stdin)
-                if command.startswith("--debug member"):
-                    # kvctl tries the v3 API first, so it sends other requests.
-                    text = re.sub("cURL Command: .*\n", "", output[1])
-                    output = output[0], text.replace(*UNKNOWN_MEMBER)
-                reported = expected.setdefault(f"{place}: {command}", output)
-                assert output == reported, (name, server.implementation, command)
-                assert output[0] == status, (name, server.implementation, output)
+            results = [run_command(it, program, command, *stdin) for it in servers]
+            if command.startswith("--debug member"):
+                # kvctl tries the v3 API first, so it sends other requests.
+                results = [
+                    it._replace(err=re.sub("cURL Command: .*\n", "", it.err))
+                    for it in results
+                ]
+            assert len({*results}) == 1, (name, command, results)
+            shared = shared_part(results[0])
+            assert shared == expected.setdefault(place, shared), command
+            assert shared.status == status, command
 
 
 # Only etcdctl follows redirects, which members never send.
@@ -273,33 +265,20 @@ def test_kvctl_admin_commands_handle_invalid_server_responses_like_etcdctl(comma
                 program([*LONG_TIMEOUTS, *words], b"", {})
                 for program in PROGRAMS.values()
             )
-            # kvctl has one message for all commands that need a missing v2 API.
-            if how == "404" and command not in ("member list", "cluster-health"):
-                theirs = theirs._replace(err=f"{V2_NOT_FOUND}\n")
-            # The tools have different messages for invalid JSON.
-            if re.search("json: cannot|invalid character|end of JSON", theirs.err):
-                theirs = theirs._replace(err=ours.err)
-            # The tools have different messages for connection errors, after the URL.
-            if "error #0: http" in ours.err:
-                theirs, ours = (
-                    output._replace(err=re.sub("(error #0: ).*", r"\1", output.err))
-                    for output in (theirs, ours)
-                )
             # Only kvctl says which credentials the member list needs.
             if how in ("401", "403") and command in ("member list", "cluster-health"):
                 assert "this command needs a v3 user" in ours.err
-                theirs = theirs._replace(err=ours.err)
             # etcdctl takes any JSON object for an empty member list, and succeeds.
             if command == "member list" and theirs == (0, "", ""):
                 assert (ours.status, ours.out) == (1, ""), how
                 continue
-            assert ours == theirs, how
+            assert shared_part(ours) == shared_part(theirs), how
 
 
 def test_kvctl_user_passwd_fails_for_an_unknown_user(servers):
     """etcdctl creates the user instead, and then fails silently."""
     for server in servers:
-        status, output = run_command(server, kvctl, "user passwd nobody", "secret\n")
+        status, _, err = run_command(server, kvctl, "user passwd nobody", "secret\n")
         assert status == 1
-        assert output.endswith("--- stderr\nauth: User nobody does not exist.\n")
+        assert err == "Error: User nobody does not exist.\n"
         assert "nobody" not in run_command(server, kvctl, "user list")[1]

@@ -157,8 +157,7 @@ def test_exec_watch_fails_if_command_is_not_found(program, server, key):
     after = f"--after-index={server.etcd_index() - 1}"
     done = run(program, server, "exec-watch", after, "-r", key, "--", "no-such-program")
     assert done.returncode == 1
-    text = b'exec: "no-such-program": executable file not found in $PATH'
-    assert done.stderr.strip() == text
+    assert b"no-such-program" in done.stderr
 
 
 def test_ctrl_c_interrupts_a_waiting_command():
@@ -206,7 +205,7 @@ def test_non_utf8_values_are_sent_unchanged(program, server, key):
     for stdin, words in ((b"", [key, odd]), (odd, [key])):
         assert run(program, server, "set", *words, stdin=stdin).returncode == 0
         wrong = run(program, server, "set", "--swap-with-value", odd[:2], key, "x")
-        assert b"101: Compare failed" in wrong.stderr
+        assert b"Compare failed" in wrong.stderr
         right = run(program, server, "set", "--swap-with-value", odd, key, "text")
         assert (right.returncode, right.stdout) == (0, b"text\n")
 
@@ -224,8 +223,7 @@ def test_oversized_response_is_a_clean_error(server, key):
     assert done.returncode == 4
     assert done.stdout == b""
     assert done.stderr.decode() == (
-        "Error:  client: the response is larger than 1000 bytes; raise "
-        "--response-bytes-max\n"
+        "Error: the response is larger than 1000 bytes; raise --response-bytes-max\n"
     )
 
 
@@ -266,7 +264,10 @@ def shell(server, line):
 def test_output_write_error_has_no_traceback(server, key):
     put(server, key, "1")
     done = shell(server, f"kvctl get {key} > /dev/full")
-    assert (done.returncode, done.stderr) == (1, "Error:  No space left on device\n")
+    assert (done.returncode, done.stderr) == (
+        1,
+        "Error: cannot write the output: No space left on device\n",
+    )
 
 
 def test_closed_standard_streams_cause_no_traceback(server, key):
@@ -274,7 +275,7 @@ def test_closed_standard_streams_cause_no_traceback(server, key):
     done = shell(server, f"kvctl get {key} <&-")
     assert (done.returncode, done.stdout, done.stderr) == (0, "1\n", "")
     done = shell(server, f"kvctl set {key} <&-")
-    assert (done.returncode, done.stderr) == (1, "Error:  value required\n")
+    assert (done.returncode, "give the value" in done.stderr) == (1, True)
     done = shell(server, f"kvctl get {key} >&-")
     assert (done.returncode, done.stderr) == (0, "")
     done = shell(server, "kvctl get /none 2>&-")
@@ -312,7 +313,13 @@ def test_kvctl_fails_over_past_dead_members(make_cluster):
         assert run(program, leader, "get", key).stdout == b"2\n"
         done = run(program, leader, "--timeout", "500ms", "get", "--quorum", key)
         assert (done.returncode, done.stdout) == (4, b"")
-        text = done.stderr.decode()
-        assert text.count("connection refused") == 2 * 2
-        late = f"client: endpoint {leader.url} exceeded header timeout"
-        assert late in text or f"client: etcd member {leader.url} has no leader" in text
+        assert leader.url.encode() in done.stderr
+        assert b"connection refused" in done.stderr
+
+    def names_the_cause():
+        words = ["--api", "3", "--total-timeout", "1s", "put", "a", "1"]
+        done = run(PROGRAMS["kvctl"], leader, *words)
+        assert b"The write may still take effect" in done.stderr
+        return b"no leader" in done.stderr
+
+    until(names_the_cause)  # The leader takes an election timeout to step down.

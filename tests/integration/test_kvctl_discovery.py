@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 from contextlib import suppress
@@ -11,8 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.cli_matrix import CONNECTION_ERROR
-from tests.conformance.programs import COMMAND_SECONDS, LONG_TIMEOUTS
+from tests.conformance.programs import (
+    COMMAND_SECONDS,
+    LONG_TIMEOUTS,
+    CommandResult,
+    shared_part,
+)
 from tests.integration import nameserver
 from tests.integration.conftest import require
 from tests.integration.lan import ip
@@ -110,9 +113,7 @@ def run_client(namespace, program, line, **environ):
         timeout=COMMAND_SECONDS,
         check=False,
     )
-    output = CONNECTION_ERROR.sub(r"\1\2<connection>", done.stderr)
-    output = re.sub("(?<=dns lookup errors: ).*", "<words>", output)
-    return done.returncode, done.stdout, output
+    return shared_part(CommandResult(done.returncode, done.stdout, done.stderr))
 
 
 @pytest.mark.parametrize(

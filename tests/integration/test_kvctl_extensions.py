@@ -400,9 +400,9 @@ def test_invalid_import_file_is_reported_by_line_and_changes_nothing(servers, tm
     result = run_kvctl(*endpoint_flags(servers), "import", str(file))
     assert result.status == 1
     assert result.err == (
-        f"{file}: line 3: expected one JSON object per line\n{file}: the end marker "
-        "is missing: the export did not finish, or the file is truncated\nkvctl: "
-        "nothing was imported\n"
+        f"Error: {file}: line 3: expected one JSON object per line\n"
+        f"{file}: the end marker is missing: the export did not finish, or the file is "
+        "truncated\nkvctl: nothing was imported\n"
     )
     assert run_kvctl(*endpoint_flags(servers), "get", "/broken/a").status == 4
 
@@ -413,7 +413,7 @@ def test_an_export_that_fails_leaves_no_file(servers, tmp_path):
         *endpoint_flags(servers), "export", str(file), "--prefix", "/not/there"
     )
     assert (result.status, result.out) == (4, "")
-    assert "100: Key not found (/not)" in result.err
+    assert "Key not found: /not (code 100)" in result.err
     result = run_kvctl(*endpoint_flags(servers), "export", str(tmp_path / "no" / "x"))
     assert result.status == 1
     assert result.err.endswith("no such file or directory\n")

@@ -135,10 +135,9 @@ def test_password_prompts_do_not_echo_input(server, program):
         server, program, "-u root user list", ("Password: ", "wrong")
     )
     output = "Password: \r\nInsufficient credentials\r\n"
-    if program is KVCTL:  # kvctl adds a hint, but only on a terminal
-        output += (
-            "hint: use --username to authenticate as a v2 user with the root role\r\n"
-        )
+    if program is KVCTL:
+        output = output.replace("Insufficient", "Error: Insufficient")
+        output += "hint: pass --user with a v2 user whose roles permit this\r\n"
     assert shown == (output, 1)
     assert run_with_prompts(server, program, "-u root auth disable", own)[1] == 0
     for name in ("ann", "root"):

@@ -53,7 +53,7 @@ class Account(NamedTuple):
         response = self.cluster.send(
             ClientRequest(method, path, *body), deadline=deadline
         )
-        documents.check_status_with_message(response, accepted)
+        documents.check_status(response, *accepted)
         return response
 
 
@@ -83,10 +83,7 @@ def _account_from_args(context: Context) -> Account:
 def list_accounts(context: Context) -> None:
     kind = context.path[-2]
     response = _connect(context).send(ClientRequest("GET", _account_path(kind, "")))
-    if kind == "user":
-        documents.check_status_with_message(response, (200,))
-    else:
-        documents.check_status(response, 200)
+    documents.check_status(response, 200)
     listed = documents.list_field(
         documents.parse_object(response.body), f"{kind}s", dict
     )
@@ -102,7 +99,7 @@ def remove_account(context: Context) -> None:
 def toggle_auth(context: Context) -> None:
     verb = context.path[-1]
     request = ClientRequest("PUT" if verb == "enable" else "DELETE", _AUTH_ENABLE_PATH)
-    documents.check_status_with_message(_connect(context).send(request), (200, 201))
+    documents.check_status(_connect(context).send(request), 200, 201)
     context.print_lines(f"Authentication {verb.title()}d")
 
 
@@ -143,7 +140,7 @@ def change_password(context: Context) -> None:
 def change_roles(context: Context) -> None:
     roles = context.repeated_flag("roles")
     if not roles:
-        raise CommandError("No roles specified; please use `--roles`")
+        raise CommandError("name the roles with --roles")
     user = _account_from_args(context)
     # The subcommand name (grant or revoke) is also the JSON field name.
     document = {"user": user.name, "roles": None, context.path[-1]: roles}
@@ -171,7 +168,7 @@ def _check_user_exists(user: Account) -> None:
         # A 404 whose message starts with "auth: Role" means that the user exists, but
         # has a role that does not.
         if not message.startswith("auth: Role "):
-            documents.check_status_with_message(response, (200,))
+            documents.check_status(response, 200)
 
 
 def _parse_role_names(user: dict[str, Any]) -> list[str]:
@@ -213,7 +210,7 @@ def add_role(context: Context) -> None:
         # has another cause, the PUT request below reports it.
         pass
     else:
-        raise CommandError(f"Role {role.name} already exists")
+        raise CommandError(f"role {role.name} already exists")
     document = {"role": role.name, "permissions": _permissions_document()}
     role.send("PUT", document, accepted=(200, 201), deadline=deadline)
     context.print_lines(f"Role {role.name} created")
@@ -225,9 +222,7 @@ def change_permissions(context: Context) -> None:
     path = validate_permission_path(context.string_flag("path"))
     kinds = [kind for kind in ("read", "write", "readwrite") if context.is_set(kind)]
     if len(kinds) != 1:
-        raise CommandError(
-            "Please specify exactly one of --read, --write or --readwrite"
-        )
+        raise CommandError("give exactly one of --read, --write or --readwrite")
     role = _account_from_args(context)
     deadline = role.cluster.deadline()
     document = {"role": role.name, "permissions": _permissions_document()}
@@ -247,12 +242,12 @@ def validate_permission_path(path: str) -> str:
     :raises CommandError: if it is not. The message includes the canonical form.
     """
     if not path:
-        raise CommandError("No path specified; please use `--path`")
+        raise CommandError("name a key or a prefix with --path")
     given = path.encode("utf-8", "surrogateescape")
     clean = strings.clean_path(given)
     if clean != given:
         shown = clean.decode("utf-8", "surrogateescape")
-        raise CommandError(f"Not canonical path; please use `--path={shown}`")
+        raise CommandError(f"the path is not in canonical form; use --path={shown}")
     return path
 
 

@@ -71,7 +71,7 @@ def _send(context: Context, request: ClientRequest) -> EndpointResponse:
             404: "; this needs kvd 2.0 or later. For etcd, use etcdctl snapshot save",
         }
         reason = response.body.decode(errors="replace").strip()
-        raise CommandError(f"Error: {reason}{advice.get(response.status, '')}")
+        raise CommandError(f"{reason}{advice.get(response.status, '')}")
     return response
 
 
@@ -101,7 +101,7 @@ def _as_command_error() -> Iterator[None]:
     try:
         yield
     except (ArchiveError, StorageError, UpgradeRequired) as error:
-        raise CommandError(f"Error: {error}") from None
+        raise CommandError(str(error)) from None
 
 
 def save(context: Context) -> None:
@@ -133,7 +133,7 @@ def save(context: Context) -> None:
                 chunks = encode_saved_backup(upload_parts(), point.time_ns, key)
                 write_atomically(Path(where), chunks)
             except OSError as error:
-                raise CommandError(f"Error: {where}: {error.strerror}") from None
+                raise CommandError(f"{where}: {error.strerror}") from None
         else:
             save_snapshot(store, point, cluster_id, upload_parts())
     context.print_lines(f"saved the state of {point} to {where}")

@@ -5,16 +5,21 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Sequence
-from http.client import responses
+from contextlib import suppress
 from typing import Final
 
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.errors import (
+    SERVER_ERROR,
     AllEndpointsFailed,
+    ClusterError,
+    CommandError,
+    DeadlineExceeded,
     EndpointFailed,
     InvalidResponse,
-    NoEndpoints,
+    TimedOut,
     V2Disabled,
+    plain_message,
 )
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_members
 from kvd.cli.kvctl.transport import (
@@ -29,11 +34,11 @@ from kvd.net.client_core import (
     backoff_seconds,
     classify_response,
     parse_endpoint,
-    parse_error,
 )
 
 ENDPOINTS_MAX: Final = 1024
 """Maximum number of endpoints, given or discovered."""
+_PROBE_SECONDS: Final = 0.5
 # The paths that every v2 server has. /v2/import, for example, exists only in kvd.
 _V2_PATHS: Final = ("/v2/keys", "/v2/auth", MEMBERS_PATH)
 
@@ -107,16 +112,13 @@ class Cluster:
         :mod:`kvd.net.client_core` decides whether a request is sent again.
 
         :param once: True if the request is not idempotent. It is not retried after an
-            endpoint may have executed it, and that endpoint's (or the last endpoint's)
-            error is raised.
+            endpoint may have executed it.
         :param deadline: a result of :meth:`deadline`, shared by several requests of one
             command. By default, this request gets the whole command timeout.
         :raises ClusterError: if there is no such response. :class:`AllEndpointsFailed`
             lists each endpoint's error.
         :raises V2Disabled: if the request needs the v2 API, and the endpoint lacks it.
         """
-        if not self._endpoints:
-            raise NoEndpoints
         if deadline is None and not request.long_poll:
             deadline = self.deadline()
         failures: list[EndpointFailed] = []
@@ -128,18 +130,37 @@ class Cluster:
                     endpoint, request, deadline, count - len(failures)
                 )
             except EndpointFailed as failure:
-                may_retry = failure.verdict.allows_retry(idempotent=not once)
-                if not may_retry or (once and len(failures) == count - 1):
-                    self._preferred_index = (attempt + 1) % count
-                    raise
                 failures.append(failure)
+                may_retry = failure.verdict.allows_retry(idempotent=not once)
+                if not may_retry or isinstance(failure, DeadlineExceeded):
+                    self._preferred_index = (attempt + 1) % count
+                    break
             else:
                 self._preferred_index = attempt % count
                 is_v2 = request.target.startswith(_V2_PATHS)
                 if is_v2 and documents.is_unknown_path(response.status, response.body):
                     raise V2Disabled
                 return response
-        raise AllEndpointsFailed(failures)
+        self._explain_timeout(failures)
+        is_write = once or request.method in {"PUT", "DELETE"}
+        raise AllEndpointsFailed(failures, is_write=is_write)
+
+    def _explain_timeout(self, failures: Sequence[EndpointFailed]) -> None:
+        """
+        Check whether a member that did not respond has no leader, and say so.
+
+        Such a member holds requests until there is one, for longer than kvctl waits.
+        """
+        for failure in failures:
+            if isinstance(failure, TimedOut) and failure.verdict is Verdict.UNKNOWN:
+                probe = ClientRequest("GET", "/health", anonymous=True)
+                deadline = self._clock() + _PROBE_SECONDS
+                with suppress(ClusterError):
+                    endpoint = parse_endpoint(failure.endpoint)
+                    response = self.transport.send(endpoint, probe, deadline)
+                    if b"NO LEADER" in response.body:
+                        failure.args = ("the member has no leader, or no quorum",)
+                return
 
     def _send_with_backoff(
         self,
@@ -165,7 +186,7 @@ class Cluster:
                 return response
             delay = backoff_seconds(retries, retry_after) * random.uniform(1, 1.5)  # noqa: S311 -- jitter
             if verdict is not Verdict.OVERLOADED or self._clock() + delay >= give_up:
-                text = _describe_failure(response)
+                text = plain_message(documents.error_message(response))
                 raise EndpointFailed(
                     endpoint.url, text, verdict=verdict, responded=True
                 )
@@ -200,7 +221,7 @@ class Cluster:
         credentials are not sent in clear text. If there are none, as behind a proxy
         that terminates TLS, the configured endpoints remain.
 
-        :raises NoEndpoints: if no member advertises a client URL.
+        :raises CommandError: if no member advertises a client URL.
         :raises ClusterError: if no member is reachable, or none returns a member list.
         """
         response = self.send(ClientRequest("GET", MEMBERS_PATH))
@@ -212,20 +233,11 @@ class Cluster:
         except ValueError as error:
             raise InvalidResponse(str(error)) from None
         if not found:
-            raise NoEndpoints
+            problem = "no member advertises a client URL"
+            hint = "pass --no-sync to use only the given endpoints"
+            raise CommandError(problem, SERVER_ERROR, hint)
         if all(item.secure for item in self._endpoints):
             found = [item for item in found if item.secure] or [*self._endpoints]
         if {*found} != {*self._endpoints} or len(found) != len(self._endpoints):
             self._endpoints = tuple(self._shuffle(found))
             self._preferred_index = 0
-
-
-def _describe_failure(response: EndpointResponse) -> str:
-    """Return the server's message, or etcdctl's for a server error of the v2 API."""
-    message, code = parse_error(response.body)
-    if code or response.status < 500:
-        return message
-    member = f"client: etcd member {response.endpoint}"
-    if response.status in {500, 503}:
-        return f"{member} has no leader"
-    return f"{member} returns server error [{responses.get(response.status, '')}]"

@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.errors import (
     BAD_CONNECTION,
-    SERVER_ERROR,
+    DEFAULT_ENDPOINTS,
     ClusterError,
     CommandError,
-    NoEndpoints,
-    etcdctl_error,
+    command_error,
 )
 from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
 from kvd.cli.kvctl.streams import prompt_password
@@ -24,7 +23,6 @@ from kvd.net.client_core import Endpoint, parse_endpoint
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
-DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
 DIAL_SECONDS: Final = 30.0
 
 
@@ -55,7 +53,7 @@ def connect(
         unless ``--no-sync`` is given.
     :param request_settings: an earlier result of :func:`build_settings`. Passing it
         avoids a second password prompt.
-    :raises CommandError: with the same exit status as etcdctl.
+    :raises CommandError: if the flags are invalid or the cluster is unreachable.
     """
     debug_log = context.warn if context.is_set("debug") else None
     endpoints = configured_endpoints(context)
@@ -89,16 +87,9 @@ def _sync_endpoints(
         debug_log(f"start to sync cluster using endpoints({given})")
     try:
         cluster.sync()
-    except NoEndpoints as error:
-        raise CommandError(
-            "etcd cluster has no published client endpoints.\n"
-            "Try '--no-sync' if you want to access non-published client "
-            f"endpoints({given}).\n{etcdctl_error(error).text}",
-            SERVER_ERROR,
-        ) from None
     except ClusterError as error:
         if error.connection:
-            raise etcdctl_error(error, BAD_CONNECTION) from None
+            raise command_error(error, BAD_CONNECTION) from None
     if debug_log is not None:
         debug_log(f"got endpoints({','.join(cluster.endpoints)}) after sync")
 
@@ -131,7 +122,8 @@ def configured_endpoints(context: Context) -> list[Endpoint]:
     """
     texts = _discover_endpoints(context)
     if not texts:
-        texts = (_endpoints_setting(context) or DEFAULT_ENDPOINTS).strip(",").split(",")
+        given = _endpoints_setting(context)
+        texts = given.strip(",").split(",") if given else [*DEFAULT_ENDPOINTS]
     files = tls_files(context)
     has_tls = bool(files.ca or files.certificate)
     try:

@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from http import HTTPStatus
+from http.client import responses
 from typing import Any, Final, TypeVar
 
-from kvd.cli.kvctl.errors import (
-    V2_DISABLED_HINT,
-    ClusterError,
-    CommandError,
-    InvalidResponse,
-    V2Disabled,
-)
+from kvd.cli.kvctl.errors import ErrorResponse, InvalidResponse
 from kvd.cli.kvctl.transport import EndpointResponse
-from kvd.net.client_core import error_kind
 
 ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]
 T = TypeVar("T", str, list[Any], dict[str, Any])
@@ -83,65 +77,22 @@ def text_field(document: Mapping[str, Any], name: str) -> str:
     return typed_field(document, name, str)
 
 
-class ErrorResponse(InvalidResponse):
-    """
-    The server rejected the request.
-
-    :ivar status: the HTTP status.
-    :ivar kind: the kind of error, if it is one that clients act on.
-    """
-
-    def __init__(self, message: str, status: int, grpc_code: int = 0) -> None:
-        super().__init__(message)
-        self.status = status
-        self.kind = error_kind(message, grpc_code)
-
-
 def is_unknown_path(status: int, body: bytes) -> bool:
     """Return whether a response is a 404 from outside the APIs, which send JSON."""
     return status == HTTPStatus.NOT_FOUND and b"{" not in body
 
 
 def check_status(response: EndpointResponse, *expected: int) -> None:
-    """
-    Raise :class:`ErrorResponse` if the status is unexpected.
-
-    The server's message is included only for 403 Forbidden.
-    """
-    if response.status in expected:
-        return
-    reason = f"unexpected status code {response.status}"
-    if response.status == HTTPStatus.FORBIDDEN:
-        with suppress(InvalidResponse):
-            reason = text_field(parse_object(response.body), "message") or reason
-    raise ErrorResponse(reason, response.status)
-
-
-def check_status_with_message(
-    response: EndpointResponse, expected: Sequence[int]
-) -> None:
-    """
-    Raise :class:`ErrorResponse` with the server's message if the status is unexpected.
-
-    :raises InvalidResponse: if the error body is malformed.
-    """
+    """Raise :class:`ErrorResponse` with the server's message for any other status."""
     if response.status not in expected:
-        raise ErrorResponse(
-            text_field(parse_object(response.body), "message"), response.status
-        )
+        raise ErrorResponse(error_message(response), response.status)
 
 
-def to_command_error(
-    error: ClusterError, prefix: str = "", hint: str = ""
-) -> CommandError:
-    """
-    Convert a cluster error to a ``CommandError``, with an optional message prefix.
-
-    :param hint: advice shown on a terminal. A 401 response replaces it with advice to
-        log in.
-    """
-    if isinstance(error, ErrorResponse) and error.status == HTTPStatus.UNAUTHORIZED:
-        hint = "use --username to authenticate as a v2 user with the root role"
-    elif isinstance(error, V2Disabled):
-        hint = V2_DISABLED_HINT
-    return CommandError(f"{prefix}{error}", hint=hint)
+def error_message(response: EndpointResponse) -> str:
+    """Return the message of an error response of either API, or else its status."""
+    with suppress(InvalidResponse):
+        document = parse_object(response.body)
+        # A server error of the v2 keys API has its reason in ``cause``.
+        if message := text_field(document, "cause") or text_field(document, "message"):
+            return message
+    return f"HTTP status {response.status} {responses.get(response.status, '')}".strip()

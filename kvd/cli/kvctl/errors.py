@@ -1,49 +1,88 @@
-"""kvctl's exceptions, with etcdctl's error messages and exit statuses."""
+"""
+kvctl's exceptions and exit statuses, and the hints that follow its error messages.
+
+The statuses are those of etcdctl, for scripts that were written for it. The messages
+are kvctl's own: they say what went wrong, and a hint says what to do about it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvd.errors import KvdError
-from kvd.net.client_core import Verdict
+from kvd.errors import ErrorCode, KvdError
+from kvd.net.client_core import CLIENT_PORT, Verdict, error_kind, parse_endpoint
 
 BAD_ARGUMENTS: Final = 1
 BAD_CONNECTION: Final = 2
 SERVER_ERROR: Final = 4
 NOT_HEALTHY: Final = 5
 V3_BAD_ARGUMENTS: Final = 128
-DEFAULT_ENDPOINT_URLS: Final = frozenset(
-    {"http://127.0.0.1:2379", "http://127.0.0.1:4001"}
+DEFAULT_ENDPOINTS: Final = ("http://127.0.0.1:2379", "http://127.0.0.1:4001")
+
+_GO_PACKAGES: Final = re.compile("^(?:(?:etcdserver|mvcc|auth|membership): )++")
+_REWORDED: Final = {
+    "context deadline exceeded": "request timed out",
+    "user name is empty": "authentication is required",
+    "not capable": "the cluster does not support this yet",
+    "invalid auth management": "authentication depends on the root user and its role",
+}
+"""The server's messages that mislead a user, with their replacements."""
+
+_TRUST: Final = "pass the CA that issued the server's certificate with --cacert"
+_QUORUM: Final = "a majority of the members must be reachable; run kvctl check"
+_REJECTED_CERTIFICATE: Final = (
+    "pass a valid --cert from a CA that the server trusts; the server log has details"
 )
-# Lowercase fragments of error messages, and the hint to show for each.
-_HINTS: Final = """
-connection refused         nothing is listening there: check that a member is running and that this is its client port
-not known                  the host name does not resolve: check its spelling
-exceeded header timeout    no response: the member may be overloaded, paused or down; --timeout waits longer
-context deadline exceeded  raise --total-timeout to allow more time
-issuer certificate         pass the CA that issued the server's certificate with --ca-file
-self-signed certificate    pass the CA that issued the server's certificate with --ca-file
-certificate required       the server requires a client certificate: use --cert-file and --key-file
-bad certificate            the server rejected the client certificate in --cert-file
-alert internal error       the certificate in --cert-file may be revoked: see the member's log
-certificate has expired    run kvctl check to see which certificate expired, and when
-wrong version number       the server does not use TLS: use http:// instead of https://
-not an http response       the server may use TLS: use https:// instead of http://
-address mismatch           the server's certificate is for a different host name: connect with that name
-hostname mismatch          the server's certificate is for a different host name: connect with that name
-has no leader              the cluster has no leader or no quorum: run kvctl check for details
-"""  # noqa: E501 -- one line per hint
+_HINTS: Final = {
+    "connection refused": "check that a member is running, and serves clients there",
+    "does not resolve": "check the spelling of the host name",
+    "no connection within": "check the address, and any firewall on the way",
+    "no response within": "the member may be overloaded or paused, or lack a quorum; "
+    "run kvctl check, or raise --timeout and --total-timeout",
+    "no leader": _QUORUM,
+    "request timed out": _QUORUM,
+    "issuer certificate": _TRUST,
+    "self-signed certificate": _TRUST,
+    "requires a client certificate": "pass --cert and --key",
+    "rejected the client certificate": _REJECTED_CERTIFICATE,
+    "alert internal error": _REJECTED_CERTIFICATE,
+    "closed the tls connection": "the server may require a client certificate "
+    "(--cert and --key), or have rejected it; the server log has details",
+    "closed the connection": "if the server uses TLS, use https:// instead of http://",
+    "not an http response": "if the server uses TLS, use https:// instead of http://",
+    "does not use tls": "use http:// instead of https://",
+    "certificate has expired": "run kvctl check to see which one expired, and when",
+    "certificate is not valid for": "connect with a name that is in the certificate",
+    "does not serve the v2 api": "use kvctl --api 3, or set enable-v2 on the member",
+    "does not serve the v3 api": "check that this is a member's client URL, and that "
+    "enable-grpc-gateway is set there",
+    "v2 authentication is enabled": "pass --user with a v2 user that has the root role",
+    "insufficient credentials": "pass --user with a v2 user whose roles permit this",
+    "authentication is required": "pass --user NAME, or a client certificate whose "
+    "common name is a v3 user (etcd and kvd 1.0 need --user)",
+    "user name not found": "kvctl user list shows the v3 users; v2 users are separate",
+    "authentication failed": "--user must name a v3 user; v2 users are separate",
+    "permission denied": "the v3 user, named by --user or the client certificate, "
+    "lacks a role that permits this; see kvctl user get NAME",
+    "root user does not exist": "run kvctl user add root first",
+    "has been compacted": "the history before the last compaction is gone; use a "
+    "later revision",
+    "lease not found": "the lease has expired or was revoked; see kvctl lease list",
+    "database space exceeded": "the store or its disk is full; run kvctl check",
+    "request is too large": "the limit is the members' max-request-bytes option",
+}
+"""Lowercase fragments of error messages, and the advice for each."""
 
 
 class CommandError(KvdError):
     """
     Aborts the command with an error message and an exit status.
 
-    :ivar text: the message for standard error, without a trailing newline.
+    :ivar text: what went wrong, without a prefix or a trailing newline.
     :ivar status: the process's exit status.
-    :ivar hint: advice for the user. Except for ``V2_DISABLED_HINT``, it is printed only
-        on a terminal, so that scripts see the same output as from etcdctl.
+    :ivar hint: what the user can do about it, with one piece of advice per line.
     """
 
     def __init__(self, text: str, status: int = BAD_ARGUMENTS, hint: str = "") -> None:
@@ -57,13 +96,11 @@ class ClusterError(KvdError):
     """
     No endpoint returned a usable response.
 
-    :ivar connection: True if no endpoint could be reached. Like etcdctl, kvctl aborts
-        during endpoint sync only in this case.
-    :ivar detail: one line per endpoint error. Only :class:`AllEndpointsFailed` sets it.
+    :ivar connection: True if no endpoint could be reached. kvctl aborts during endpoint
+        sync only in this case.
     """
 
     connection = False
-    detail = ""
 
 
 class EndpointFailed(ClusterError):
@@ -90,69 +127,61 @@ class EndpointFailed(ClusterError):
         self.endpoint = endpoint
         self.connection = connection
 
-    @property
-    def message_with_endpoint(self) -> str:
-        """
-        The error message, with the endpoint's URL prepended.
 
-        Messages copied from etcdctl, which start with ``client:``, are left unchanged.
-        """
-        text = str(self)
-        return text if text.startswith("client: ") else f"{self.endpoint}: {text}"
+class TimedOut(EndpointFailed):
+    """An endpoint did not accept the connection, or did not respond, in time."""
 
 
-class NoEndpoints(ClusterError):
-    """The cluster has no endpoints to send a request to."""
-
-    def __init__(self) -> None:
-        super().__init__("client: no endpoints available")
-
-
-class DeadlineExceeded(ClusterError):
-    """The command's total timeout expired."""
-
-    connection = True
-
-    def __init__(self) -> None:
-        super().__init__("context deadline exceeded")
+class DeadlineExceeded(TimedOut):
+    """The command's total timeout expired, so no other endpoint can be tried."""
 
 
 class AllEndpointsFailed(ClusterError):
     """
-    Every endpoint was tried and failed.
+    Every endpoint that could be tried has failed.
 
     :ivar failures: the errors, in the order of the attempts.
+    :param is_write: True if the request changes the cluster's state.
     """
 
-    def __init__(self, failures: Sequence[EndpointFailed]) -> None:
-        message = [
-            f"error #{number}: {failure.message_with_endpoint}\n"
-            for number, failure in enumerate(failures)
-        ]
-        text = "client: etcd cluster is unavailable or misconfigured"
-        super().__init__("; ".join([text, *message]))
-        self.connection = all(failure.connection for failure in failures)
+    def __init__(
+        self, failures: Sequence[EndpointFailed], *, is_write: bool = False
+    ) -> None:
+        lines = [f"{failure.endpoint}: {failure}" for failure in failures]
+        if len(lines) > 1:
+            lines = ["every endpoint failed", *(f"  {line}" for line in sorted(lines))]
+        if is_write and any(it.verdict is Verdict.UNKNOWN for it in failures):
+            lines.append("The write may still take effect.")
+        super().__init__("\n".join(lines))
         self.failures = tuple(failures)
-        self.detail = "".join(message)
+        self.connection = isinstance(failures[-1], DeadlineExceeded) or all(
+            failure.connection for failure in failures
+        )
 
 
 class InvalidResponse(ClusterError):
     """The response is not a valid etcd API response."""
 
 
-NOT_JSON: Final = (
-    "client: response is invalid json. "
-    "The endpoint is probably not valid etcd cluster endpoint"
-)
-V2_DISABLED_HINT: Final = "if the v2 API is disabled on the server, use kvctl --api 3"
-EMPTY_BODY: Final = "client: response body is empty"
-
-
 class V2Disabled(InvalidResponse):
-    """The endpoint does not serve the v2 API. The message is etcdctl's."""
+    """The endpoint does not serve the v2 API."""
 
     def __init__(self) -> None:
-        super().__init__(NOT_JSON)
+        super().__init__("the endpoint does not serve the v2 API")
+
+
+class ErrorResponse(InvalidResponse):
+    """
+    The server rejected the request.
+
+    :ivar status: the HTTP status.
+    :ivar kind: the kind of error, if it is one that clients act on.
+    """
+
+    def __init__(self, message: str, status: int, grpc_code: int = 0) -> None:
+        super().__init__(plain_message(message))
+        self.status = status
+        self.kind = error_kind(message, grpc_code)
 
 
 class KeysApiError(KvdError):
@@ -162,43 +191,37 @@ class KeysApiError(KvdError):
     :ivar code: etcd's error code.
     """
 
-    def __init__(self, code: int, message: str, cause: str, index: int) -> None:
-        super().__init__(f"{code}: {message} ({cause}) [{index}]")
+    def __init__(self, code: int, message: str, cause: str) -> None:
+        about = f"{message}: {cause}" if cause else message
+        super().__init__(f"{about} (code {code})")
         self.code = code
 
 
-def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
-    """
-    Wrap an error in etcdctl's format: ``Error:``, the message, and endpoint errors.
-    """
-    message = (
-        error.message_with_endpoint if isinstance(error, EndpointFailed) else error
-    )
-    text = f"Error:  {message}"
-    if not isinstance(error, AllEndpointsFailed):
-        hint = V2_DISABLED_HINT if isinstance(error, V2Disabled) else ""
-        return CommandError(text, status, hint)
-    return CommandError(
-        f"{text}\n{error.detail}", status, format_failure_hints(error.failures)
-    )
+def plain_message(message: str) -> str:
+    """Return a server's error message without the names and idioms of etcd's code."""
+    message = _GO_PACKAGES.sub("", message)
+    return _REWORDED.get(message, message)
 
 
-def format_failure_hints(failures: Sequence[EndpointFailed]) -> str:
-    """Format the endpoints that were tried, their errors, and troubleshooting hints."""
-    lines = ["kvctl tried these endpoints:"]
-    # A dict serves as an ordered set, so that each hint appears once.
-    hints: dict[str, None] = {}
-    for failure in failures:
-        words = str(failure).removeprefix("client: ")
-        lines.append(f"  {failure.endpoint}: {words}")
-        for row in _HINTS.strip().splitlines():
-            fragment, _, hint = row.partition("  ")
-            if fragment in words.lower():
-                hints[f"  {hint.strip()}"] = None
-    lines += hints
-    if failures and {failure.endpoint for failure in failures} <= DEFAULT_ENDPOINT_URLS:
-        lines.append(
-            "  these are the default endpoints; set others with --endpoints or "
-            "KVCTL_ENDPOINTS"
-        )
-    return "\n".join(lines)
+def command_error(error: KvdError, status: int = BAD_ARGUMENTS) -> CommandError:
+    """Convert the error of a request to a ``CommandError``, with hints."""
+    hint = "\n".join(dict.fromkeys(_find_hints(error)))
+    if isinstance(error, EndpointFailed):
+        return CommandError(f"{error.endpoint}: {error}", status, hint)
+    return CommandError(str(error), status, hint)
+
+
+def _find_hints(error: KvdError) -> Iterator[str]:
+    # The other errors of the v2 API quote keys and values, which can contain anything.
+    if isinstance(error, KeysApiError) and error.code in {*ErrorCode}:
+        return
+    text = str(error).lower()
+    yield from (hint for fragment, hint in _HINTS.items() if fragment in text)
+    if isinstance(error, AllEndpointsFailed) and error.connection:
+        urls = {failure.endpoint for failure in error.failures}
+        if urls == {*DEFAULT_ENDPOINTS}:
+            yield "these are the defaults; set --endpoints or KVCTL_ENDPOINTS"
+        for url in urls:
+            endpoint = parse_endpoint(url)
+            if f":{endpoint.port}" not in url and not endpoint.socket_path:
+                yield f"{url} means port {endpoint.port}; members use {CLIENT_PORT}"

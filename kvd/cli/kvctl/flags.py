@@ -39,6 +39,16 @@ def integer(text: str) -> int:
     raise click.BadParameter(f"{text!r} is not a 64-bit integer.")
 
 
+def lease_id(text: str) -> int:
+    """Parse a lease ID, which is a signed 64-bit integer in hexadecimal."""
+    with suppress(ValueError):
+        if -(2**63) <= (value := int(text, 16)) < 2**63:
+            return value
+    raise click.BadParameter(
+        f"{text!r} is not a lease ID in hexadecimal, as kvctl lease list shows them."
+    )
+
+
 def duration(text: str) -> float:
     """Parse a duration in Go's notation, and return it in seconds."""
     try:

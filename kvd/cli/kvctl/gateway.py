@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from functools import partial
 from math import inf
 from typing import Any, Final, TypeAlias
@@ -13,24 +12,23 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.cluster_access import build_settings, connect
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.documents import (
-    ErrorResponse,
     is_unknown_path,
     parse_object,
     text_field,
 )
 from kvd.cli.kvctl.errors import (
+    BAD_CONNECTION,
     ClusterError,
     CommandError,
+    ErrorResponse,
     InvalidResponse,
-    etcdctl_error,
+    command_error,
 )
 from kvd.cli.kvctl.transport import JSON, ClientRequest
 from kvd.net.client_core import ErrorKind, encode_message, parse_error
 
-# Exit statuses of etcdctl 3.
-ERROR: Final = 1
-BAD_CONNECTION: Final = 2
 BAD_FEATURE: Final = 4
+"""The exit status of etcdctl 3 for an unsupported output format."""
 
 Message: TypeAlias = dict[str, Any]
 """A v3 message as JSON, with the field names from etcd's ``rpc.proto``."""
@@ -43,22 +41,13 @@ In all other fields, such a string is the gateway's encoding of a 64-bit integer
 """
 _INTEGER_PATTERN: Final = re.compile("-?[0-9]{1,20}")
 _CERTIFICATE_REJECTED: Final = b"CommonName of client sending a request against gateway"
-# Maps a fragment of each authentication or permission error to the hint to show.
-_AUTH_ERROR_HINTS: Final = {
-    "v2 authentication is enabled": "pass --user with a v2 user that has the root role",
-    "user name is empty": (
-        "v3 authentication is enabled: pass --user NAME, or a client certificate whose "
-        "common name is a v3 user (etcd and kvd 1.0 need --user)"
-    ),
-    "user name not found": (
-        "the given name, or the client certificate's common name, is not a v3 user"
-    ),
-    "authentication failed": "--user must name a v3 user; v2 users are separate",
-    "permission denied": (
-        "the v3 user, named by --user or the client certificate, lacks a role that "
-        "permits this; see kvctl user get NAME"
-    ),
-}
+_AUTH_ERRORS: Final = (
+    "authentication is enabled",
+    "authentication is required",
+    "authentication failed",
+    "user name not found",
+    "permission denied",
+)
 
 
 class LoginFailed(ErrorResponse):
@@ -93,7 +82,6 @@ class BlockingGatewayClient:
         *,
         reads: bool = False,
         streamed: bool = False,
-        error: str = "{}",
     ) -> Message:
         """
         Call a v3 method and return its response.
@@ -104,13 +92,17 @@ class BlockingGatewayClient:
             endpoint after a lost response.
         :param streamed: True for a streaming method. The result's ``responses`` field
             is then an iterator, which raises the same errors as ``Cluster.send``.
-        :param error: format string for a rejection, with ``{}`` for the server's
-            message.
         :raises CommandError: if the cluster rejects the call, or if no member responds.
             In the latter case, ``__cause__`` is set.
         """
-        with translate_errors(error):
+        try:
             return self.request(method, message, reads=reads, streamed=streamed)
+        except LoginFailed as rejection:
+            raise command_error(rejection, BAD_CONNECTION) from None
+        except InvalidResponse as rejection:
+            raise command_error(rejection) from None
+        except ClusterError as problem:
+            raise command_error(problem) from problem
 
     def request(
         self,
@@ -187,36 +179,8 @@ class BlockingGatewayClient:
 def is_auth_error(error: ClusterError) -> bool:
     """Return whether a v2 or v3 error is an authentication or permission failure."""
     return isinstance(error, ErrorResponse) and (
-        error.status in {401, 403} or bool(_auth_error_hint(error))
+        error.status in {401, 403} or any(text in str(error) for text in _AUTH_ERRORS)
     )
-
-
-def _auth_error_hint(error: ErrorResponse) -> str:
-    return next(
-        (hint for text, hint in _AUTH_ERROR_HINTS.items() if text in str(error)), ""
-    )
-
-
-@contextmanager
-def translate_errors(template: str = "{}") -> Iterator[None]:
-    """
-    Convert a ``ClusterError`` to a ``CommandError`` with etcdctl 3's exit status.
-
-    :param template: format string for a rejection, with ``{}`` for its message.
-    """
-    try:
-        yield
-    except LoginFailed as rejection:
-        hint = _auth_error_hint(rejection)
-        raise CommandError(f"Error: {rejection}", BAD_CONNECTION, hint) from None
-    except ErrorResponse as rejection:
-        hint = _auth_error_hint(rejection)
-        raise CommandError(f"Error: {template.format(rejection)}", hint=hint) from None
-    except InvalidResponse as problem:
-        hint = "check that enable-grpc-gateway is set on the member"
-        raise CommandError(f"Error: {problem}", hint=hint) from None
-    except ClusterError as problem:
-        raise etcdctl_error(problem, ERROR) from problem
 
 
 def _parse_response(body: bytes, status: int) -> Message:
@@ -233,13 +197,13 @@ def _parse_response(body: bytes, status: int) -> Message:
             "one, or use etcdctl"
         )
     if is_unknown_path(status, body):
-        raise InvalidResponse(f"unexpected status code {status}")
+        raise InvalidResponse("the endpoint does not serve the v3 API over HTTP")
     document = parse_object(body, _convert_int64_strings)
     error = document.get("error")
     if status != 200 or error is not None:
         reason = text_field(error if isinstance(error, dict) else document, "message")
         _, code = parse_error(body)
-        raise ErrorResponse(reason or f"unexpected status code {status}", status, code)
+        raise ErrorResponse(reason or f"HTTP status {status}", status, code)
     response: Message = document.get("result", document)
     return response
 
@@ -257,9 +221,10 @@ def connect_gateway(context: Context, *formats: str) -> BlockingGatewayClient:
     """
     if context.output == "extended":
         problem = "extended output needs the v2 API; add --api 2 before the command"
-        raise CommandError(f"Error: {problem}", BAD_FEATURE)
+        raise CommandError(problem, BAD_FEATURE)
     if context.output not in (formats or ("simple", "json")):
-        raise CommandError("Error: unsupported output format", BAD_FEATURE)
+        choices = " or ".join(formats or ("simple", "json"))
+        raise CommandError(f"--output must be {choices}", BAD_FEATURE)
     settings = build_settings(context)
     # Apply the per-request timeout to connecting, so that a write fails over from an
     # unreachable endpoint. Only waiting for its response may take the whole command

@@ -7,7 +7,14 @@ from functools import partial
 from typing import Final
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError, etcdctl_error
+from kvd.cli.kvctl.errors import (
+    BAD_ARGUMENTS,
+    SERVER_ERROR,
+    ClusterError,
+    CommandError,
+    KeysApiError,
+    command_error,
+)
 from kvd.cli.kvctl.node import (
     KeysResponse,
     V2Node,
@@ -18,13 +25,14 @@ from kvd.cli.kvctl.node import (
     walk,
 )
 from kvd.cli.kvctl.transport import FORM, ClientRequest
+from kvd.errors import ErrorCode
 
 
-def value_argument(context: Context, missing: CommandError | None = None) -> str:
+def value_argument(context: Context, status: int = BAD_ARGUMENTS) -> str:
     """
     Return the second argument, or else all of standard input unmodified.
 
-    :param missing: the error to raise if both are absent.
+    :param status: the exit status if both are absent.
     :raises CommandError: if there is no value.
     """
     if len(context.args) > 1:
@@ -34,7 +42,8 @@ def value_argument(context: Context, missing: CommandError | None = None) -> str
     except OSError:
         value = b""  # Treat unreadable input, such as a directory, as empty.
     if not value:
-        raise missing or CommandError("Error:  value required")
+        problem = "give the value as an argument, or on standard input"
+        raise CommandError(problem, status)
     return value.decode("utf-8", "surrogateescape")
 
 
@@ -57,7 +66,7 @@ def send_key_request(
     try:
         return parse_response(context.cluster.send(request, once=once))
     except (ClusterError, KeysApiError) as error:
-        raise etcdctl_error(error) from None
+        raise command_error(error, SERVER_ERROR) from None
 
 
 def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
@@ -72,7 +81,7 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
     try:
         return send_key_request(context, "GET", key, query)
     except CommandError as failure:
-        if " 100: " in failure.text:
+        if failure.text.endswith(f"(code {ErrorCode.KEY_NOT_FOUND:d})"):
             from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- lazy import
 
             failure.hint = missing_key_hint(context, context.cluster, key)
@@ -82,7 +91,7 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
 def get(context: Context) -> None:
     response = _read_key(context, context.args[0], recursive=False)
     if response.node.is_dir:
-        raise CommandError(f"{response.node.key}: is a directory")
+        raise CommandError(f"{response.node.key or '/'} is a directory; use ls")
     print_response(context, response)
 
 

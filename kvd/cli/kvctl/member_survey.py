@@ -46,7 +46,7 @@ class DiscoveredCluster:
     given_endpoints: dict[str, str] = attrs.Factory(dict)
 
 
-class MemberListUnavailable(Exception):
+class MemberListUnavailable(ClusterError):
     """
     No endpoint returned a member list.
 

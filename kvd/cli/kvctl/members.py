@@ -12,11 +12,12 @@ from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import (
     NOT_HEALTHY,
+    SERVER_ERROR,
     AllEndpointsFailed,
     ClusterError,
     CommandError,
     InvalidResponse,
-    etcdctl_error,
+    command_error,
 )
 from kvd.cli.kvctl.membership import MembershipClient
 from kvd.frontend.checks.member import Member
@@ -75,10 +76,9 @@ def list_members(context: Context) -> None:
     listed = membership.members()
     leader_id = ""
     try:
-        with _as_command_error("Failed to get leader:  "):
-            leader_id = membership.leader_id()
-            if not leader_id:
-                raise InvalidResponse("the member has no leader")
+        leader_id = membership.leader_id()
+        if not leader_id:
+            raise InvalidResponse("the member has no leader")
     # Print the members even if finding the leader failed, because the list is needed
     # most when the cluster is in trouble.
     finally:
@@ -92,7 +92,7 @@ def add_member(context: Context) -> None:
     membership = _connect(context)
     peer_urls = _parse_peer_urls(url)
     is_replica = context.is_set("read-replica")
-    with _as_command_error(changes=True):
+    with _explain_rejected_change():
         added = (membership.add_learner if is_replica else membership.add)(peer_urls)
         context.print_lines(
             f"Added member named {name} with ID {added.member_id} to cluster"
@@ -107,8 +107,7 @@ def remove_member(context: Context) -> None:
     (given,) = context.args
     membership = _connect(context)
     member = _find_member(membership, given)
-    problem = f"Received an error trying to remove member {member.member_id}: "
-    with _as_command_error(problem, changes=True):
+    with _explain_rejected_change():
         membership.remove(member)
     context.print_lines(f"Removed member {member.member_id} from cluster")
 
@@ -118,7 +117,7 @@ def update_member(context: Context) -> None:
     membership = _connect(context)
     peer_urls = _parse_peer_urls(*urls.split(","))
     member = _find_member(membership, given)
-    with _as_command_error(changes=True):
+    with _explain_rejected_change():
         membership.update(member, peer_urls)
     context.print_lines(f"Updated member with ID {member.member_id} in cluster")
 
@@ -129,19 +128,18 @@ def _find_member(membership: MembershipClient, given: str) -> Member:
 
     :raises CommandError: if there is no such member, or the name is ambiguous.
     """
-    with _as_command_error("Error while verifying ID against known members: "):
-        listed = membership.members()
+    listed = membership.members()
     found = [
         member for member in listed if member.member_id == given.lower().lstrip("0")
     ]
     found = found or [member for member in listed if member.display_name == given]
     if not found:
         raise CommandError(
-            f"Couldn't find a member in the cluster with an ID of {given}."
+            f"no member has the ID or name {given}", hint="see kvctl member list"
         )
     if len(found) > 1:
         ids = ", ".join(member.member_id for member in found)
-        raise CommandError(f"Several members are named {given}; use an ID: {ids}")
+        raise CommandError(f"several members are named {given}; use an ID: {ids}")
     return found[0]
 
 
@@ -160,21 +158,14 @@ def _parse_peer_urls(*given: str) -> Sequence[str]:
 
 
 @contextmanager
-def _as_command_error(before: str = "", *, changes: bool = False) -> Iterator[None]:
-    """
-    Convert a ``ClusterError`` in the block to a ``CommandError`` with a message prefix.
-
-    :param changes: True for a membership change. This adds a hint, because the
-        server's error for a rejected change is not specific.
-    """
+def _explain_rejected_change() -> Iterator[None]:
+    """Add a hint to the server's error for a rejected change, which is not specific."""
     try:
         yield
-    except ClusterError as error:
-        is_unclear = (
-            changes and isinstance(error, AllEndpointsFailed) and not error.connection
-        )
-        hint = _REJECTED_CHANGE_HINT if is_unclear else ""
-        raise documents.to_command_error(error, before, hint) from None
+    except AllEndpointsFailed as error:
+        if not any(failure.responded for failure in error.failures):
+            raise
+        raise CommandError(str(error), hint=_REJECTED_CHANGE_HINT) from None
 
 
 def _quote(text: str) -> str:
@@ -238,7 +229,7 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
         return cluster, MembershipClient(cluster).members()
     except ClusterError as error:
         context.print_lines("cluster may be unhealthy: failed to list members")
-        raise etcdctl_error(error) from None
+        raise command_error(error, SERVER_ERROR) from None
 
 
 def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:
@@ -249,7 +240,7 @@ def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:
         return False
     for url in member.client_urls:
         try:
-            healthy = _query_health(cluster, url)
+            healthy = parse_health(cluster.query_endpoint(url, _HEALTH).body)
         except ClusterError as error:
             context.print_lines(
                 f"failed to check the health of {who} on {url}: {error}"
@@ -261,16 +252,3 @@ def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:
     tried = " ".join(member.client_urls)
     context.print_lines(f"{who} is unreachable: [{tried}] are all unreachable")
     return False
-
-
-def _query_health(cluster: Cluster, url: str) -> bool:
-    """
-    Return whether the member at a URL reports that it is healthy.
-
-    :raises ClusterError: if there is no valid response.
-    """
-    try:
-        response = cluster.query_endpoint(url, _HEALTH)
-    except ClusterError as error:
-        raise InvalidResponse(f'Get "{url}{_HEALTH}": {error}') from None
-    return parse_health(response.body)

@@ -15,10 +15,10 @@ from typing import Final, TypeVar
 
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.documents import ErrorResponse
 from kvd.cli.kvctl.errors import (
     AllEndpointsFailed,
     ClusterError,
+    ErrorResponse,
     InvalidResponse,
     V2Disabled,
 )
@@ -171,10 +171,7 @@ class MembershipClient:
         response = self.cluster.send(request, deadline=self._deadline)
         if response.status == HTTPStatus.NO_CONTENT and method in ("PUT", "DELETE"):
             return {}
-        if method == "GET":
-            documents.check_status(response, 200)
-        else:
-            documents.check_status_with_message(response, (200, 201))
+        documents.check_status(response, 200, 201)
         return documents.parse_object(response.body)
 
 

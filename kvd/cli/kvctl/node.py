@@ -11,12 +11,14 @@ from urllib.parse import urlencode
 
 from kvd.base.gocompat import strings
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import EMPTY_BODY, NOT_JSON, InvalidResponse, KeysApiError
+from kvd.cli.kvctl.documents import error_message
+from kvd.cli.kvctl.errors import ErrorResponse, InvalidResponse, KeysApiError
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.transport import EndpointResponse
 
 KEYS: Final = "/v2/keys"
+_MALFORMED: Final = "the response is not from the v2 API; check --endpoints"
 
 
 class V2Node(NamedTuple):
@@ -59,9 +61,7 @@ def parse_response(http_response: EndpointResponse) -> KeysResponse:
     :raises InvalidResponse: if the response is malformed.
     """
     if http_response.status not in {200, 201}:
-        raise _parse_error(http_response.body)
-    if not http_response.body:
-        raise InvalidResponse(EMPTY_BODY)
+        raise _parse_error(http_response)
     document = _parse_json_object(http_response.body)
     try:
         previous = document.get("prevNode")
@@ -72,7 +72,7 @@ def parse_response(http_response: EndpointResponse) -> KeysResponse:
             int(http_response.headers.get("x-etcd-index") or 0),
         )
     except (TypeError, ValueError, KeyError, AttributeError, OverflowError):
-        raise InvalidResponse(NOT_JSON) from None
+        raise InvalidResponse(_MALFORMED) from None
 
 
 def print_response(context: Context, response: KeysResponse) -> None:
@@ -142,26 +142,25 @@ def _parse_json_object(body: bytes) -> dict[str, Any]:
         document = json.loads(body.decode("utf-8", "surrogateescape"))
     except RecursionError:
         raise InvalidResponse(
-            "client: the directories in the response are nested too deeply to parse"
+            "the directories in the response are nested too deeply to parse"
         ) from None
     except ValueError:
         document = None
     if not isinstance(document, dict):
-        raise InvalidResponse(NOT_JSON)
+        raise InvalidResponse(_MALFORMED)
     return document
 
 
-def _parse_error(body: bytes) -> KeysApiError:
-    document = _parse_json_object(body)
+def _parse_error(response: EndpointResponse) -> KeysApiError | ErrorResponse:
     try:
+        document = _parse_json_object(response.body)
         return KeysApiError(
-            int(document.get("errorCode", 0)),
+            int(document["errorCode"]),
             _require_str(document.get("message", "")),
             _require_str(document.get("cause", "")),
-            int(document.get("index", 0)),
         )
-    except (TypeError, ValueError, OverflowError):
-        raise InvalidResponse(NOT_JSON) from None
+    except (InvalidResponse, KeyError, TypeError, ValueError, OverflowError):
+        return ErrorResponse(error_message(response), response.status)
 
 
 def _require_str(value: object) -> str:

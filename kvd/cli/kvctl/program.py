@@ -20,13 +20,12 @@ from kvd.cli.kvctl.command import (
     HelpRequested,
     ParsedCommand,
 )
-from kvd.cli.kvctl.documents import to_command_error
 from kvd.cli.kvctl.errors import (
     BAD_ARGUMENTS,
-    V2_DISABLED_HINT,
     V3_BAD_ARGUMENTS,
     ClusterError,
     CommandError,
+    command_error,
 )
 from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
 from kvd.cli.kvctl.streams import Streams, process_streams
@@ -88,7 +87,7 @@ def _handle_write_error(streams: Streams, error: OSError) -> int:
     """Report a failure to write to standard output, and return the exit status."""
     if isinstance(error, BrokenPipeError):
         return PIPE_CLOSED
-    streams.err.write(f"Error:  {error.strerror}\n")
+    streams.err.write(f"Error: cannot write the output: {error.strerror}\n")
     nowhere = os.open(os.devnull, os.O_WRONLY)
     # Redirect stdout to /dev/null, or Python's flush at exit would fail again.
     os.dup2(nowhere, streams.out.fileno())
@@ -106,7 +105,7 @@ def run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> in
         API, 130 interrupted, 141 broken pipe.
     :raises OSError: if the output cannot be written.
     """
-    return _run(lambda: parse(argv, environ), environ, streams)
+    return _run(lambda: parse(argv, environ), environ, streams, "Error: ")
 
 
 def run_kvd_subcommand(
@@ -124,7 +123,7 @@ def run_kvd_subcommand(
         except click.UsageError as error:
             raise CommandError(_format_usage_error(error)) from None
 
-    return _run(parse_subcommand, {}, streams or process_streams())
+    return _run(parse_subcommand, {}, streams or process_streams(), "")
 
 
 def _connect(context: Context, sync: bool) -> Cluster:
@@ -134,9 +133,16 @@ def _connect(context: Context, sync: bool) -> Cluster:
 
 
 def _run(
-    parse: Callable[[], ParsedCommand], environ: Mapping[str, str], streams: Streams
+    parse: Callable[[], ParsedCommand],
+    environ: Mapping[str, str],
+    streams: Streams,
+    prefix: str,
 ) -> int:
-    """Parse and run a command, print any error, and return the exit status."""
+    """
+    Parse and run a command, print any error, and return the exit status.
+
+    :param prefix: the text that precedes an error message.
+    """
     try:
         try:
             context = Context(parse(), streams, environ, _connect)
@@ -146,11 +152,10 @@ def _run(
         with context.closing:
             return context.handler(context) or 0
     except (CommandError, ClusterError) as error:
-        failure = error if isinstance(error, CommandError) else to_command_error(error)
-        streams.warn(failure.text)
-        # etcdctl's message for a disabled v2 API is misleading, also in a script's log.
-        if failure.hint == V2_DISABLED_HINT or (failure.hint and streams.err.isatty()):
-            streams.warn(f"hint: {failure.hint}")
+        failure = error if isinstance(error, CommandError) else command_error(error)
+        streams.warn(prefix + failure.text)
+        for line in failure.hint.splitlines():
+            streams.warn(f"hint: {line}")
         return failure.status
     except KeyboardInterrupt:
         return INTERRUPTED
@@ -223,9 +228,10 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ParsedCommand:
         status = V3_BAD_ARGUMENTS if program.api == "3" else BAD_ARGUMENTS
         if isinstance(error, click.NoSuchCommand):
             status = NO_SUCH_COMMAND
-        advice = _suggest_alternative(error, argv, program.api)
-        text = f"Error: {advice}" if advice else _format_usage_error(error)
-        raise CommandError(text, status) from None
+        if advice := _suggest_alternative(error, argv, program.api):
+            raise CommandError(advice, status) from None
+        hint = f"see {error.ctx.command_path} --help" if error.ctx else ""
+        raise CommandError(error.format_message(), status, hint) from None
     return parsed._replace(uses_default_api=not program.requested_api)
 
 

@@ -39,7 +39,7 @@ def client_urls(
                 name, "SRV", lifetime=TOTAL_SECONDS
             )
         except (DNSException, ValueError) as problem:
-            problems.append(f"lookup {name}: {problem}")
+            problems.append(f"{name}: {problem}")
             continue
         offered = [record for record in records if str(record.target) != "."]
         for record in offered[:TARGETS_MAX]:
@@ -49,5 +49,5 @@ def client_urls(
         why = " and ".join(problems) or (
             f"{domain} has no SRV records for client endpoints"
         )
-        raise CommandError(f"dns lookup errors: {why}")
+        raise CommandError(f"cannot find the endpoints in DNS: {why}")
     return urls

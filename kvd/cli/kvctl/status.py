@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.command import Context, align_columns
-from kvd.cli.kvctl.errors import BAD_CONNECTION, NOT_HEALTHY, CommandError
+from kvd.cli.kvctl.errors import BAD_CONNECTION, NOT_HEALTHY, command_error
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import MemberListUnavailable, MemberStatusCollector
 from kvd.cli.kvctl.top import member_state
@@ -22,8 +22,7 @@ def run(context: Context) -> int:
     try:
         found = collector.discover_members()
     except MemberListUnavailable as error:
-        hint = "check --endpoints and the TLS flags, or run kvctl check"
-        raise CommandError(f"Error: {error}", BAD_CONNECTION, hint) from None
+        raise command_error(error, BAD_CONNECTION) from None
     return report(context, collector.fetch_statuses(found))
 
 

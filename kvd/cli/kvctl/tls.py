@@ -29,13 +29,10 @@ class TlsFiles(NamedTuple):
         """
         Check that the files are usable, before any request is sent.
 
-        :raises CommandError: with the same message as etcdctl.
+        :raises CommandError: if a file is missing, unreadable or invalid.
         """
         if bool(self.certificate) != bool(self.key):
-            raise CommandError(
-                "KeyFile and CertFile must both be present"
-                f"[key: {self.key}, cert: {self.certificate}]"
-            )
+            raise CommandError("a client certificate needs both --cert and --key")
         if self.certificate or self.ca:
             self.context()
 
@@ -80,7 +77,7 @@ def _check_readable(path: str) -> None:
             pass
     except OSError as error:
         why = os.strerror(error.errno or 0).lower()
-        raise CommandError(f"open {path}: {why}") from None
+        raise CommandError(f"cannot read {path}: {why}") from None
 
 
 def _invalid_file_error(what: str, error: Exception) -> CommandError:

@@ -13,7 +13,7 @@ import attrs
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.command import align_columns
-from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError
+from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError, command_error
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import (
     DiscoveredCluster,
@@ -228,9 +228,9 @@ def _poll_tables(
     collector: MemberStatusCollector,
     list_clients: Callable[[DiscoveredCluster], Sequence[str]],
     pause: Callable[[], object],
-) -> Iterator[Screen | str]:
+) -> Iterator[Screen | MemberListUnavailable]:
     """
-    Yield the tables for each refresh, or an error message if no member responds.
+    Yield the tables for each refresh, or the error if no member responds.
 
     The first member table shows no request rates, because they need two measurements.
     """
@@ -240,7 +240,7 @@ def _poll_tables(
             found = collector.discover_members()
             now = collector.fetch_statuses(found)
         except MemberListUnavailable as problem:
-            yield str(problem)
+            yield problem
         else:
             clients = list_clients(found)
             yield Screen(build_rows(now, before), ["", *clients] if clients else ())
@@ -252,16 +252,20 @@ def _poll_tables(
         pause()
 
 
-def _print_once(context: Context, tables: Iterator[Screen | str]) -> None:
+def _print_once(
+    context: Context, tables: Iterator[Screen | MemberListUnavailable]
+) -> None:
     """Query the members twice, to compute request rates, and print one table."""
     next(tables)
     found = next(tables)
-    if isinstance(found, str):
-        raise CommandError(found, BAD_CONNECTION)
+    if isinstance(found, MemberListUnavailable):
+        raise command_error(found, BAD_CONNECTION)
     context.print_lines(*format_plain(found.members), *found.clients)
 
 
-def _show_live(context: Context, tables: Iterator[Screen | str]) -> None:
+def _show_live(
+    context: Context, tables: Iterator[Screen | MemberListUnavailable]
+) -> None:
     from rich.console import Console  # noqa: PLC0415 -- on a terminal only
     from rich.live import Live  # noqa: PLC0415
 
@@ -272,13 +276,13 @@ def _show_live(context: Context, tables: Iterator[Screen | str]) -> None:
             live.update(_render_screen(found, console.width), refresh=True)
 
 
-def _render_screen(found: Screen | str, width: int) -> Group | Text:
+def _render_screen(found: Screen | MemberListUnavailable, width: int) -> Group | Text:
     from rich.console import Group  # noqa: PLC0415 -- on a terminal only
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
 
-    if isinstance(found, str):
-        return Text(found)
+    if isinstance(found, MemberListUnavailable):
+        return Text(str(found))
     table = Table(box=None, padding=(0, 1, 0, 0), pad_edge=False)
     columns = columns_that_fit(found.members, width)
     for column in columns:

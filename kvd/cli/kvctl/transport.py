@@ -14,12 +14,23 @@ import ssl
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from http.client import BadStatusLine, HTTPConnection, HTTPException, HTTPResponse
+from http.client import (
+    BadStatusLine,
+    HTTPConnection,
+    HTTPException,
+    HTTPResponse,
+    IncompleteRead,
+)
 from math import inf
 from typing import Final, NamedTuple
 
 from kvd.base.gocompat.strings import quote
-from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
+from kvd.cli.kvctl.errors import (
+    DeadlineExceeded,
+    EndpointFailed,
+    InvalidResponse,
+    TimedOut,
+)
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.net.client_core import Endpoint, Verdict
 from kvd.net.keepalive import enable_keepalive
@@ -37,6 +48,18 @@ This copies a constant in :mod:`kvd.net.http.headers`, which is slow to import.
 _READ_BYTES: Final = 1 << 20
 _PASSWORD_METHODS: Final = ("/authenticate", "/auth/user/add", "/auth/user/changepw")
 """The v3 methods whose requests contain a password, which must not be printed."""
+_CLOSED: Final = "the server closed the connection without a response"
+_CLOSED_TLS: Final = "the server closed the TLS connection without a response"
+_TRUNCATED: Final = "the connection closed before the response was complete"
+_TLS_ERRORS: Final = {
+    "ALERT_CERTIFICATE_REQUIRED": "the server requires a client certificate",
+    "ALERT_BAD_CERTIFICATE": "the server requires a client certificate that it trusts",
+    "ALERT_CERTIFICATE": "the server rejected the client certificate",
+    "ALERT_UNSUPPORTED_CERTIFICATE": "the server rejected the client certificate",
+    "ALERT_UNKNOWN_CA": "the server rejected the client certificate: unknown CA",
+    "WRONG_VERSION_NUMBER": "the server does not use TLS",
+}
+"""Fragments of OpenSSL's reasons for a failed handshake, and what they mean."""
 
 DebugLog = Callable[[str], object]
 
@@ -145,14 +168,37 @@ class BlockingConnection(HTTPConnection):
 def error_text(error: Exception) -> str:
     """Return a short message for an OS, OpenSSL or ``http.client`` error."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"TLS: {error.verify_message.lower()}"
+        return f"cannot verify the server: {error.verify_message.lower().rstrip('.')}"
+    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
+        return _CLOSED_TLS
     if isinstance(error, ssl.SSLError) and error.reason:
-        return f"TLS: {error.reason.replace('_', ' ').lower()}"
+        known = (text for part, text in _TLS_ERRORS.items() if part in error.reason)
+        return next(known, f"TLS: {error.reason.replace('_', ' ').lower()}")
+    if isinstance(error, socket.gaierror):
+        return "the host name does not resolve"
     if isinstance(error, OSError) and error.strerror:
         return error.strerror.lower()
     if type(error) is BadStatusLine:
         return f"not an HTTP response: {quote(str(error).encode('latin-1', 'replace'))}"
+    if isinstance(error, IncompleteRead):
+        return _TRUNCATED
     return str(error) or type(error).__name__
+
+
+def _endpoint_failure(
+    endpoint: Endpoint, error: Exception, verdict: Verdict
+) -> EndpointFailed:
+    """Describe an OS, OpenSSL or ``http.client`` error of a request."""
+    text = error_text(error)
+    if isinstance(error, ConnectionResetError | BrokenPipeError):
+        text = _CLOSED_TLS if endpoint.secure else _CLOSED
+    # In TLS 1.3, the client learns that the handshake failed only after it has sent
+    # the request, which the server has then not read (RFC 8446 4.4.2.4).
+    if text in _TLS_ERRORS.values():
+        verdict = Verdict.NOT_APPLIED
+    is_system_error = isinstance(error, OSError) and error.errno is not None
+    is_unreached = is_system_error and not isinstance(error, ssl.SSLError)
+    return EndpointFailed(endpoint.url, text, connection=is_unreached, verdict=verdict)
 
 
 class BlockingTransport:
@@ -216,7 +262,8 @@ class BlockingTransport:
         now = self._clock()
         due = inf if deadline is None else deadline
         if due <= now:
-            raise DeadlineExceeded
+            text = "--total-timeout expired before the request was sent"
+            raise DeadlineExceeded(endpoint.url, text, verdict=Verdict.NOT_APPLIED)
         connection = self._get_connection(endpoint)
         seconds = 0.0 if request.long_poll else self._settings.request_seconds
         headers_deadline = min(due, now + (seconds or inf))
@@ -258,26 +305,20 @@ class BlockingTransport:
         The caller sets ``verdict`` in the yielded dict once the server may have
         executed the request.
         """
-        progress = {"verdict": Verdict.NOT_APPLIED}
+        progress, start = {"verdict": Verdict.NOT_APPLIED}, self._clock()
         try:
             yield progress
         except BaseException as error:
             connection.close()
+            verdict = progress["verdict"]
             if isinstance(error, TimeoutError):
-                if self._clock() >= due:
-                    raise DeadlineExceeded from None
-                late = f"client: endpoint {endpoint.url} exceeded header timeout"
-                raise EndpointFailed(
-                    endpoint.url, late, verdict=progress["verdict"]
-                ) from None
+                is_last = self._clock() >= due
+                missing = "response" if verdict is Verdict.UNKNOWN else "connection"
+                text = f"no {missing} within {round(self._clock() - start, 1):g} s"
+                kind = DeadlineExceeded if is_last else TimedOut
+                raise kind(endpoint.url, text, verdict=verdict) from None
             if isinstance(error, OSError | HTTPException):
-                unreached = isinstance(error, OSError) and error.errno is not None
-                raise EndpointFailed(
-                    endpoint.url,
-                    error_text(error),
-                    connection=unreached and not isinstance(error, ssl.SSLError),
-                    verdict=progress["verdict"],
-                ) from None
+                raise _endpoint_failure(endpoint, error, verdict) from None
             raise
 
     def _stream_lines(
@@ -349,10 +390,10 @@ class BlockingTransport:
         target = endpoint.prefix + request.target
         try:
             connection.request(request.method, target, request.body, headers)
-        except (BrokenPipeError, ConnectionResetError):
-            # Sending failed, but still look for a response: the server may have
-            # rejected the request before reading all of it.
-            with suppress(OSError, HTTPException):
+        except (BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+            # Sending failed, but a response or a TLS alert may say why: the server can
+            # reject a request before reading all of it.
+            with suppress(ConnectionError, HTTPException):
                 return connection.getresponse()
             raise
         return connection.getresponse()
@@ -375,9 +416,7 @@ class BlockingTransport:
             if len(body) > bytes_max:
                 raise _too_large_error(bytes_max)
         if response.length:
-            raise HTTPException(
-                "the connection closed before the response was complete"
-            )
+            raise HTTPException(_TRUNCATED)
         # This empty read makes http.client mark the response as complete, so that the
         # connection can be reused.
         response.read()
@@ -386,8 +425,7 @@ class BlockingTransport:
 
 def _too_large_error(bytes_max: int) -> InvalidResponse:
     return InvalidResponse(
-        f"client: the response is larger than {bytes_max} bytes; raise "
-        "--response-bytes-max"
+        f"the response is larger than {bytes_max} bytes; raise --response-bytes-max"
     )
 
 

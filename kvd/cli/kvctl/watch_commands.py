@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from http import HTTPStatus
 from typing import Final
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import (
-    EMPTY_BODY,
+    SERVER_ERROR,
     ClusterError,
     CommandError,
-    InvalidResponse,
     KeysApiError,
-    etcdctl_error,
+    command_error,
 )
 from kvd.cli.kvctl.node import (
     KeysResponse,
@@ -23,7 +22,7 @@ from kvd.cli.kvctl.node import (
     parse_response,
     print_response,
 )
-from kvd.cli.kvctl.transport import ClientRequest
+from kvd.cli.kvctl.transport import ClientRequest, error_text
 
 RUNNING_MAX: Final = 1000
 """Maximum number of commands that ``exec-watch`` runs concurrently."""
@@ -47,14 +46,13 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
         }
         try:
             request = ClientRequest("GET", key_request_path(key, query), long_poll=True)
-            response = parse_response(context.cluster.send(request))
-        except InvalidResponse as error:
-            if str(error) == EMPTY_BODY:
+            received = context.cluster.send(request)
+            if received.status == HTTPStatus.OK and not received.body:
                 # The member closed the long poll without an event, so poll again.
                 continue
-            raise etcdctl_error(error) from None
+            response = parse_response(received)
         except (ClusterError, KeysApiError) as error:
-            raise etcdctl_error(error) from None
+            raise command_error(error, SERVER_ERROR) from None
         index = response.node.modified_index + 1
         yield response
 
@@ -127,11 +125,7 @@ def _spawn_command(
             command, stdin=subprocess.DEVNULL, env={**context.environ, **about}
         )
     except OSError as error:
-        if isinstance(error, FileNotFoundError) and "/" not in command[0]:
-            text = f'exec: "{command[0]}": executable file not found in $PATH'
-        else:
-            text = f"fork/exec {command[0]}: {os.strerror(error.errno or 0).lower()}"
-        raise CommandError(text) from None
+        raise CommandError(f"cannot run {command[0]}: {error_text(error)}") from None
     except ValueError:
         raise CommandError(
             "cannot run the command: the key or value contains a NUL byte"

@@ -9,8 +9,7 @@ from typing import NamedTuple
 
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.documents import to_command_error
-from kvd.cli.kvctl.errors import ClusterError, CommandError
+from kvd.cli.kvctl.errors import ClusterError, CommandError, command_error
 from kvd.cli.kvctl.program import parse
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.transport import EndpointResponse
@@ -87,7 +86,7 @@ def run_command(context: Context, run=None, **others) -> CommandResult:
     try:
         status, message, hint = run(context, **others) or 0, "", ""
     except (CommandError, ClusterError) as error:
-        failure = error if isinstance(error, CommandError) else to_command_error(error)
+        failure = error if isinstance(error, CommandError) else command_error(error)
         status, message, hint = failure.status, f"{failure.text}\n", failure.hint
     out, err = (item.getvalue() for item in context.streams[1:])
     assert not context.transport.responses, "some responses were not requested"

@@ -9,10 +9,10 @@ import pytest
 from kvd.cli.kvctl.cluster import ENDPOINTS_MAX, Cluster
 from kvd.cli.kvctl.errors import (
     AllEndpointsFailed,
+    CommandError,
     DeadlineExceeded,
     EndpointFailed,
     InvalidResponse,
-    NoEndpoints,
 )
 from kvd.cli.kvctl.transport import ClientRequest, EndpointResponse
 from kvd.net.client_core import Verdict, parse_endpoint
@@ -96,10 +96,11 @@ def test_error_lists_every_failed_endpoint(transport):
     transport.responses = {A: connection_error(A), B: 502, C: 500}
     with pytest.raises(AllEndpointsFailed) as caught:
         cluster(transport, A, B, C).send(ClientRequest("GET", "/x"))
-    assert caught.value.detail == (
-        f"error #0: {A}: dial {A}\n"
-        f"error #1: client: etcd member {B} returns server error [Bad Gateway]\n"
-        f"error #2: client: etcd member {C} has no leader\n"
+    assert str(caught.value) == (
+        "every endpoint failed\n"
+        f"  {A}: dial {A}\n"
+        f"  {B}: HTTP status 502 Bad Gateway\n"
+        f"  {C}: HTTP status 500 Internal Server Error"
     )
     assert not caught.value.connection  # two of them were reached
     assert [item.endpoint for item in caught.value.failures] == [A, B, C]
@@ -108,7 +109,7 @@ def test_error_lists_every_failed_endpoint(transport):
 def test_non_idempotent_request_is_not_retried_on_next_endpoint(transport):
     transport.responses = {A: connection_error(A)}
     client = cluster(transport, A, B)
-    with pytest.raises(EndpointFailed, match=f"^dial {A}$"):
+    with pytest.raises(AllEndpointsFailed, match=f"dial {A}"):
         client.send(ClientRequest("PUT", "/x"), once=True)
     assert transport.sent == [A]
     # The next request starts with the next endpoint.
@@ -124,7 +125,7 @@ def test_non_idempotent_request_fails_over_if_it_was_never_sent(transport):
     transport.responses[B] = EndpointFailed(
         B, "refused, too", verdict=Verdict.NOT_APPLIED
     )
-    with pytest.raises(EndpointFailed, match="refused, too"):
+    with pytest.raises(AllEndpointsFailed, match="refused, too"):
         cluster(transport, A, B).send(ClientRequest("PUT", "/x"), once=True)
 
 
@@ -132,13 +133,13 @@ def test_v3_error_message_is_passed_through(transport):
     transport.responses = {
         A: (503, {"message": "etcdserver: request timed out", "code": 14})
     }
-    with pytest.raises(AllEndpointsFailed, match="etcdserver: request timed out"):
+    with pytest.raises(AllEndpointsFailed, match=r"2379: request timed out$"):
         cluster(transport, A).send(ClientRequest("POST", "/v3/kv/range"))
 
 
 def test_failover_to_the_next_endpoint_stops_when_the_deadline_has_passed(transport):
-    transport.responses = {A: DeadlineExceeded()}
-    with pytest.raises(DeadlineExceeded):
+    transport.responses = {A: DeadlineExceeded(A, "late", verdict=Verdict.NOT_APPLIED)}
+    with pytest.raises(AllEndpointsFailed):
         cluster(transport, A, B).send(ClientRequest("GET", "/x"))
     assert transport.sent == [A]
 
@@ -154,9 +155,14 @@ def test_command_timeout_applies_except_to_long_polls_and_explicit_deadlines(
     assert transport.deadlines == [100.0 + TOTAL_SECONDS, None, 102.0]
 
 
-def test_a_command_without_endpoints_fails(transport):
-    with pytest.raises(NoEndpoints):
-        cluster(transport).send(ClientRequest("GET", "/x"))
+@pytest.mark.parametrize("verdict", [Verdict.UNKNOWN, Verdict.NOT_APPLIED])
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+def test_only_a_write_that_was_sent_may_still_take_effect(transport, method, verdict):
+    transport.responses = {A: EndpointFailed(A, "lost", verdict=verdict)}
+    with pytest.raises(AllEndpointsFailed) as caught:
+        cluster(transport, A).send(ClientRequest(method, "/x"))
+    is_unknown = (method, verdict) == ("PUT", Verdict.UNKNOWN)
+    assert ("may still take effect" in str(caught.value)) == is_unknown
 
 
 def test_endpoint_sync_replaces_endpoints_with_the_members_client_urls(transport):
@@ -199,7 +205,7 @@ def test_endpoint_sync_drops_http_urls_if_all_given_endpoints_use_https(
 )
 def test_endpoint_sync_fails_if_members_have_no_client_urls(transport, document):
     transport.responses = {A: document}
-    with pytest.raises(NoEndpoints):
+    with pytest.raises(CommandError, match="no member advertises"):
         cluster(transport, A).sync()
 
 

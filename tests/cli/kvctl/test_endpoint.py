@@ -21,7 +21,8 @@ from kvd.net.client_core import parse_endpoint
         ),
         ("http://m1.example.:5", "http://m1.example.:5", ("http", "m1.example.", 5)),
         ("//h:1", "http://h:1", ("http", "h", 1)),
-        ("h", "http://h", ("http", "h", 80)),
+        ("h", "http://h:2379", ("http", "h", 2379)),
+        ("[::1]/a", "http://[::1]:2379/a", ("http", "::1", 2379)),
         ("h:1", "http://h:1", ("http", "h", 1)),
     ],
 )

@@ -73,9 +73,7 @@ def test_member_health_is_taken_from_its_first_client_url_that_responds():
     result = run_command(context)
     assert result.status == 5
     assert result.out == (
-        "failed to check the health of member a on http://a:1: Get "
-        '"http://a:1/health": '
-        "connection refused\n"
+        "failed to check the health of member a on http://a:1: connection refused\n"
         "member a is healthy: got healthy result from http://a:2\n"
         "member b is unhealthy: got unhealthy result from http://b:1\n"
         "cluster is degraded\n"
@@ -86,14 +84,12 @@ def test_member_health_is_taken_from_its_first_client_url_that_responds():
 
 def test_unreachable_members_and_members_without_client_urls_are_reported():
     document = {"members": [TWO["members"][0], {"id": "c"}]}
-    result = run("cluster-health", document, DeadlineExceeded(), b"?")
+    result = run(
+        "cluster-health", document, DeadlineExceeded("http://a:1", "late"), b"?"
+    )
     assert result.status == 5
     assert result.out.splitlines() == [
-        (
-            "failed to check the health of member a on http://a:1: Get "
-            '"http://a:1/health": '
-            "context deadline exceeded"
-        ),
+        "failed to check the health of member a on http://a:1: late",
         (
             "failed to check the health of member a on http://a:2: the response is "
             "not valid JSON: b'?'"
@@ -108,7 +104,7 @@ def test_invalid_client_url_is_reported_without_a_request():
     result = run("cluster-health", {"members": [{"id": "a", "clientURLs": ["::"]}]})
     assert result.status == 5
     assert (
-        'failed to check the health of member a on ::: Get "::/health": ' in result.out
+        "failed to check the health of member a on ::: invalid endpoint" in result.out
     )
 
 
@@ -116,14 +112,10 @@ def test_health_command_fails_if_the_member_list_is_unavailable():
     result = run("cluster-health", REFUSED)
     assert result.status == 4
     assert result.out == "cluster may be unhealthy: failed to list members\n"
-    refused = "error #0: http://a:1: connection refused\n\n"
-    assert result.err == (
-        "Error:  client: etcd cluster is unavailable or misconfigured; "
-        f"{refused}{refused}"
-    )
+    assert result.err == "http://a:1: connection refused\n"
     result = run("cluster-health", (404, b""), (404, b""))
     assert result.status == 4
-    assert result.err == "Error:  unexpected status code 404\n"
+    assert result.err == "the endpoint does not serve the v3 API over HTTP\n"
 
 
 def interrupted_after(rounds, pauses):

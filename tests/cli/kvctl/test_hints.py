@@ -1,4 +1,4 @@
-"""Tests for hints, most of which appear on a terminal but not in scripts."""
+"""Tests for kvctl's error messages and the hints that follow them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,14 @@ import io
 import pytest
 
 from kvd.cli.kvctl import program
-from kvd.cli.kvctl.errors import EndpointFailed, format_failure_hints
+from kvd.cli.kvctl.errors import (
+    DEFAULT_ENDPOINTS,
+    AllEndpointsFailed,
+    EndpointFailed,
+    ErrorResponse,
+    KeysApiError,
+    command_error,
+)
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.transport import BlockingTransport, EndpointResponse
 from tests.cli.kvctl.fake_transport import Terminal
@@ -28,22 +35,16 @@ def nothing_is_served(monkeypatch):
 UNREACHABLE = ("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2", "get", "/a")
 
 
-def test_hints_are_omitted_when_stderr_is_not_a_terminal():
-    status, err = run_with_stderr(*UNREACHABLE, err=io.StringIO())
+@pytest.mark.parametrize("stream", [io.StringIO, Terminal])
+def test_error_lists_each_endpoint_and_each_hint_once(stream):
+    status, err = run_with_stderr(*UNREACHABLE, err=stream())
     assert status == 2
-    assert "hint" not in err
-    assert err.count("connection refused") == 4
-
-
-def test_terminal_hint_lists_endpoints_and_their_errors():
-    status, err = run_with_stderr(*UNREACHABLE, err=Terminal())
-    plain, hint = err.split("hint: ")
-    assert status == 2
-    assert plain.startswith("Error:  client: etcd cluster is unavailable")
-    for port in (1, 2):
-        assert f"  http://127.0.0.1:{port}: connection refused\n" in hint
-    assert hint.count("check that a member is running") == 1
-    assert "KVCTL_ENDPOINTS" not in hint
+    assert err == (
+        "Error: every endpoint failed\n"
+        "  http://127.0.0.1:1: connection refused\n"
+        "  http://127.0.0.1:2: connection refused\n"
+        "hint: check that a member is running, and serves clients there\n"
+    )
 
 
 @pytest.mark.parametrize(
@@ -59,12 +60,11 @@ def test_terminal_hint_lists_endpoints_and_their_errors():
         "auth enable",
     ],
 )
-@pytest.mark.parametrize("stream", [io.StringIO, Terminal])
 @pytest.mark.usefixtures("nothing_is_served")
-def test_v2_command_always_suggests_api_3_if_v2_is_disabled(line, stream):
-    status, err = run_with_stderr(*line.split(), err=stream())
+def test_v2_command_always_suggests_api_3_if_v2_is_disabled(line):
+    status, err = run_with_stderr(*line.split(), err=io.StringIO())
     assert status != 0
-    assert err.endswith("use kvctl --api 3\n")
+    assert "hint: use kvctl --api 3" in err
 
 
 @pytest.mark.parametrize(
@@ -81,37 +81,53 @@ def test_kvd_only_command_explains_why_it_fails_against_etcd(
     assert advice in err
 
 
+def hint_for_unreachable(*urls):
+    failures = [EndpointFailed(url, "odd", connection=True) for url in urls]
+    return command_error(AllEndpointsFailed(failures)).hint
+
+
 def test_failure_to_reach_the_default_endpoints_suggests_the_endpoints_flag():
-    failures = [
-        EndpointFailed("http://127.0.0.1:2379", "connection refused"),
-        EndpointFailed("http://127.0.0.1:4001", "connection refused"),
-    ]
-    assert "--endpoints or KVCTL_ENDPOINTS" in format_failure_hints(failures)
-    failures.append(EndpointFailed("http://m1:2379", "connection refused"))
-    assert "KVCTL_ENDPOINTS" not in format_failure_hints(failures)
+    assert "--endpoints or KVCTL_ENDPOINTS" in hint_for_unreachable(*DEFAULT_ENDPOINTS)
+    assert hint_for_unreachable(*DEFAULT_ENDPOINTS, "http://m1:2379") == ""
+
+
+def test_failure_to_reach_a_url_without_a_port_names_the_port():
+    assert "port 443; members use 2379" in hint_for_unreachable("https://m1")
 
 
 @pytest.mark.parametrize(
-    ("words", "hint"),
+    ("message", "text", "hint"),
     [
-        ("TLS: unable to get local issuer certificate", "--ca-file"),
-        ("TLS: tlsv13 alert certificate required", "--cert-file"),
-        ("TLS: tlsv1 alert internal error", "revoked"),
-        ("TLS: wrong version number", "http:// instead"),
-        ('not an HTTP response: "\\x15"', "https:// instead"),
-        ("client: etcd member http://m1 has no leader", "kvctl check"),
-        ("client: endpoint http://m1 exceeded header timeout", "--timeout"),
-        ("name or service not known", "check its spelling"),
+        ("etcdserver: user name is empty", "authentication is required", "--user"),
+        ("context deadline exceeded", "request timed out", "kvctl check"),
+        (
+            "etcdserver: mvcc: database space exceeded",
+            "database space exceeded",
+            "full",
+        ),
     ],
 )
-def test_known_connection_errors_have_hints(words, hint):
-    assert hint in format_failure_hints([EndpointFailed("http://m1", words)])
+def test_server_errors_are_reworded_and_have_hints(message, text, hint):
+    error = command_error(ErrorResponse(message, 400))
+    assert (error.text, hint in error.hint) == (text, True)
 
 
-def test_unknown_connection_error_is_shown_without_hint():
-    assert format_failure_hints([EndpointFailed("http://m1", "client: odd")]) == (
-        "kvctl tried these endpoints:\n  http://m1: odd"
-    )
+def test_key_in_an_error_message_does_not_select_a_hint():
+    assert command_error(KeysApiError(100, "Key not found", "/no leader")).hint == ""
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("lease grant soon", "such as 90, 90s or 1m30s"),
+        ("lease revoke zz", "not a lease ID in hexadecimal"),
+        ("put a 1 --lease 7fffffffffffffff0", "not a lease ID in hexadecimal"),
+        ("compaction latest", "not a 64-bit integer"),
+    ],
+)
+def test_invalid_number_is_reported_with_the_expected_form(line, expected):
+    status, err = run_with_stderr("--api", "3", *line.split(), err=io.StringIO())
+    assert (status, expected in err) == (128, True)
 
 
 @pytest.mark.parametrize(

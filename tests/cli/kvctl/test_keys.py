@@ -73,20 +73,17 @@ def test_value_omitted_from_the_command_line_is_read_verbatim_from_stdin():
     assert done.sent == [("PUT", "/v2/keys/a", "value=two%0Alines+%FF%0A")]
 
 
-def test_server_error_shows_code_cause_and_index():
+def test_server_error_shows_message_cause_and_code():
     error = {"errorCode": 105, "message": "Key already exists", "cause": "/a"}
     done = run("mk /a 1", (412, error | {"index": 7}))
     assert (done.status, done.out) == (4, "")
-    assert done.err == "Error:  105: Key already exists (/a) [7]\n"
+    assert done.err == "Key already exists: /a (code 105)\n"
 
 
 def test_connection_failure_lists_all_endpoints():
     done = run("get /a", AllEndpointsFailed([EndpointFailed(URL, "EOF")]))
     assert done.status == 4
-    unavailable = "client: etcd cluster is unavailable or misconfigured"
-    assert done.err == (
-        f"Error:  {unavailable}; error #0: {URL}: EOF\n\nerror #0: {URL}: EOF\n\n"
-    )
+    assert done.err == f"{URL}: EOF\n"
 
 
 def nested_response(levels):
@@ -101,8 +98,7 @@ def test_ls_handles_deep_nesting_and_rejects_excessive_depth():
     done = run("ls -r /", nested_response(100_000))
     assert (done.status, done.out) == (4, "")
     assert done.err == (
-        "Error:  client: the directories in the response are nested too deeply to "
-        "parse\n"
+        "the directories in the response are nested too deeply to parse\n"
     )
 
 
@@ -125,13 +121,13 @@ def test_ls_handles_deep_nesting_and_rejects_excessive_depth():
 def test_malformed_response_is_an_error_without_traceback(body):
     done = run("get /a", body)
     assert done.status == 4
-    assert done.err.startswith("Error:  client: response ")
+    assert done.err.startswith("the response is not from the v2 API")
 
 
 def test_malformed_error_response_is_an_error_without_traceback():
     done = run("get /a", (404, b'{"errorCode":1e999,"message":"x"}'))
     assert done.status == 4
-    assert done.err.startswith("Error:  client: response is invalid json")
+    assert done.err == "x\n"
 
 
 def test_watch_resumes_after_last_index_and_skips_directories():
@@ -163,7 +159,7 @@ def test_watch_fails_if_its_start_index_is_no_longer_in_the_event_history():
     }
     done = run("watch -f --after-index 7 /a", (400, outdated))
     assert done.status == 4
-    assert done.err.startswith("Error:  401: The event in requested index is")
+    assert done.err.startswith("The event in requested index is")
 
 
 @pytest.mark.parametrize(

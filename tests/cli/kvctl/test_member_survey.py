@@ -97,7 +97,7 @@ def test_failure_to_query_members_lists_each_endpoints_error():
         make_survey({(M2, "/health"): json_response({})}, M1, M2).discover_members()
     assert raised.value.errors == {
         M1: f"{M1}{V3_LIST}: connection refused",
-        M2: "unexpected status code 404",
+        M2: "the endpoint does not serve the v3 API over HTTP",
     }
 
 

@@ -39,13 +39,13 @@ def test_member_list_shows_leader_and_unstarted_members():
 def test_member_list_prints_the_members_but_exits_nonzero_if_there_is_no_leader():
     result = run("member list", BOTH, {})
     assert (result.status, result.out) == (1, LISTED.format("false"))
-    assert result.err.startswith("Failed to get leader:")
+    assert result.err.endswith("no leader\n")
 
 
 @pytest.mark.parametrize("line", ["member list", "member add two http://b:1"])
 def test_member_command_reports_the_404_if_neither_api_is_served(line):
     result = run(line, NOT_SERVED, NOT_SERVED)
-    assert (result.err, result.hint) == ("unexpected status code 404\n", "")
+    assert result.err == "the endpoint does not serve the v3 API over HTTP\n"
 
 
 def test_member_list_logs_in_only_if_the_server_requires_it():
@@ -153,13 +153,13 @@ def test_invalid_member_arguments_send_no_request(line, message):
 
 
 def test_membership_change_rejected_by_v3_as_invalid_is_not_retried_through_v2():
-    message = "etcdserver: Peer URLs already exists"
+    message = "Peer URLs already exists"
     result = run("member add two http://b:1", (400, {"message": message}))
     assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
 
 
 def test_member_add_prints_the_v2_api_error_if_the_v3_gateway_is_disabled():
-    message = "membership: peerURL exists"
+    message = "peerURL exists"
     result = run("member add two http://b:1", NOT_SERVED, (409, {"message": message}))
     assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
 
@@ -182,9 +182,9 @@ def test_member_argument_is_matched_against_ids_before_names():
 @pytest.mark.parametrize(
     ("given", "message"),
     [
-        ("one", "Several members are named one; use an ID: a1, c3"),
-        ("two", "Couldn't find a member in the cluster with an ID of two."),
-        ("''", "Couldn't find a member in the cluster with an ID of ."),
+        ("one", "several members are named one; use an ID: a1, c3"),
+        ("two", "no member has the ID or name two"),
+        ("''", "no member has the ID or name "),
     ],
 )
 def test_member_remove_rejects_an_ambiguous_or_unknown_name(given, message):
@@ -217,4 +217,4 @@ def test_member_removal_that_would_lose_quorum_prints_the_server_error_and_a_hin
 def test_member_command_does_not_fall_back_to_v2_if_the_cluster_is_unreachable():
     nobody = EndpointFailed("http://m1:2379", "connection refused", connection=True)
     result = run("member add two http://b:1", nobody)
-    assert (result.status, result.hint) == (1, "")
+    assert (result.status, "strict-reconfig-check" in result.hint) == (1, False)

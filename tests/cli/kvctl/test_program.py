@@ -49,7 +49,7 @@ def test_unknown_api_version_is_rejected(kvctl):
 
 
 def test_etcdctl_3_flag_and_variable_names_are_accepted(kvctl):
-    missing = (1, "", "open /none: no such file or directory\n")
+    missing = (1, "", "Error: cannot read /none: no such file or directory\n")
     for name in ("cacert", "ca-file"):
         assert kvctl(f"--{name}", "/none", *UNREACHABLE, "ls") == missing
         variable = f"ETCDCTL_{name.upper().replace('-', '_')}"
@@ -98,7 +98,7 @@ def test_missing_unix_socket_gives_the_same_exit_status_as_in_etcdctl(kvctl):
     result = kvctl("--api", "2", "--endpoints", "unix:///nowhere", "get", "/a")
     assert (result.status, result.out) == (2, "")
     text = "unix:///nowhere: no such file or directory"
-    assert result.err.splitlines()[-2] == f"error #0: {text}"
+    assert result.err == f"Error: {text}\n"
     assert kvctl(*UNREACHABLE, "get", "/a").status == 4
 
 
@@ -150,7 +150,7 @@ def test_help_never_runs_the_command(kvctl, last):
 def test_usage_error_goes_to_stderr_with_the_exit_status_of_etcdctl(kvctl, api, status):
     result = kvctl("--api", api, "ls", "--x")
     assert result[:2] == (status, "")
-    assert "Try 'kvctl ls --help'" in result.err
+    assert "hint: see kvctl ls --help" in result.err
 
 
 @pytest.mark.parametrize(("api", "other"), ["23", "32"])

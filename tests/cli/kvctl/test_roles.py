@@ -21,7 +21,7 @@ def test_role_list_prints_role_names():
     assert run("role list", {"roles": [R, {"role": "root"}]}).out == "r\nroot\n"
     assert run("role list", {"roles": None}).out == ""
     result = run("role list", (401, {"message": "Insufficient credentials"}))
-    assert (result.status, result.err) == (1, "unexpected status code 401\n")
+    assert (result.status, result.err) == (1, "Insufficient credentials\n")
 
 
 def test_role_get_shows_key_patterns():
@@ -34,7 +34,7 @@ def test_role_get_shows_key_patterns():
 @pytest.mark.parametrize(
     ("response", "message"),
     [
-        (GONE, "auth: Role r does not exist."),
+        (GONE, "Role r does not exist."),
         ({"permissions": 5}, "response field permissions is not of type object: 5"),
         ({"permissions": {"kv": []}}, "response field kv is not of type object: []"),
         (role_document("/a", None), "response field read is not of type list: '/a'"),
@@ -56,14 +56,14 @@ def test_role_add_fails_only_if_role_exists_or_server_rejects_it(found):
     assert result.sent[1][:2] == ("PUT", "/v2/auth/roles/r")
     assert json.loads(result.sent[1][2]) == R
     result = run("role add r", R)
-    assert (result.status, result.err) == (1, "Role r already exists\n")
+    assert (result.status, result.err) == (1, "role r already exists\n")
     result = run("role add r", found, (409, {"message": "No"}))
     assert (result.status, result.out, result.err) == (1, "", "No\n")
 
 
 def test_role_remove_deletes_the_role():
     assert run("role remove r", b"").out == "Role r removed\n"
-    assert run("role remove r", GONE).err == "auth: Role r does not exist.\n"
+    assert run("role remove r", GONE).err == "Role r does not exist.\n"
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_grant_or_revoke_that_changes_nothing_prints_role_unchanged(verb, done):
 def test_rejected_role_change_prints_error(responses):
     result = run("role grant r --path /a --rw", *responses)
     assert (result.status, result.out) == (1, "")
-    assert result.err == "auth: Role r does not exist.\n"
+    assert result.err == "Role r does not exist.\n"
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_rejected_role_change_prints_error(responses):
 def test_non_canonical_permission_path_is_rejected(path, right):
     with pytest.raises(CommandError) as failed:
         validate_permission_path(path)
-    assert str(failed.value) == f"Not canonical path; please use `--path={right}`"
+    assert str(failed.value) == f"the path is not in canonical form; use --path={right}"
     assert validate_permission_path(right) == right
 
 
@@ -139,15 +139,15 @@ def test_canonical_permission_path_is_accepted(path):
         ("role add", "Missing argument"),
         ("role get a b", "unexpected extra argument"),
         ("role remove", "Missing argument"),
-        ("role grant a", "No path specified; please use `--path`"),
-        ("role revoke r --read", "No path specified; please use `--path`"),
+        ("role grant a", "with --path"),
+        ("role revoke r --read", "with --path"),
         (
             "role grant r --path /a",
-            "Please specify exactly one of --read, --write or --readwrite",
+            "give exactly one of --read, --write or --readwrite",
         ),
         (
             "role grant r --path /a --read --rw",
-            "Please specify exactly one of --read, --write or --readwrite",
+            "give exactly one of --read, --write or --readwrite",
         ),
         ("role grant --path /a --read", "Missing argument"),
     ],

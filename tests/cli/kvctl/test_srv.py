@@ -65,15 +65,15 @@ def test_missing_srv_records_error_names_both_lookups(records):
         lookup_urls(records)
     assert caught.value.status == 1
     both = (
-        "lookup _etcd-client-ssl._tcp.d.example: ",
-        "lookup _etcd-client._tcp.d.example: ",
+        "_etcd-client-ssl._tcp.d.example: ",
+        "_etcd-client._tcp.d.example: ",
     )
     assert [item in caught.value.text for item in both] == [True, True]
 
 
 def test_srv_record_whose_target_is_a_single_dot_means_no_service(records):
     records.records = {"_etcd-client._tcp.d.example": [(".", 0)]}
-    with pytest.raises(CommandError, match="dns lookup errors"):
+    with pytest.raises(CommandError, match="cannot find the endpoints in DNS"):
         lookup_urls(records)
 
 
@@ -85,5 +85,5 @@ def test_number_of_srv_targets_is_limited(records):
 
 @pytest.mark.parametrize("domain", ["a" * 64 + ".example", "a..b", "\udcff.example"])
 def test_invalid_domain_is_rejected(domain):
-    with pytest.raises(CommandError, match="dns lookup errors"):
+    with pytest.raises(CommandError, match="cannot find the endpoints in DNS"):
         client_urls(domain)

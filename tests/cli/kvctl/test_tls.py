@@ -40,7 +40,7 @@ def test_valid_or_absent_tls_files_are_accepted(cert_dir):
 
 def test_certificate_without_key_is_rejected(cert_dir):
     cert = str(cert_dir / "client-anna.pem")
-    text = f"KeyFile and CertFile must both be present[key: , cert: {cert}]"
+    text = "a client certificate needs both --cert and --key"
     assert check_error(TlsFiles(certificate=cert)) == text
 
 
@@ -52,7 +52,7 @@ def test_missing_tls_file_is_named_in_error(cert_dir, names):
     missing = cert_dir / "no.pem"
     assert (
         check_error(files(cert_dir, *names))
-        == f"open {missing}: no such file or directory"
+        == f"cannot read {missing}: no such file or directory"
     )
 
 
@@ -82,7 +82,10 @@ def tls_error(reason):
         (OSError(113, "No route to host"), "no route to host"),
         (OSError("odd"), "odd"),
         (TimeoutError(), "TimeoutError"),
-        (tls_error("TLSV1_ALERT_UNKNOWN_CA"), "TLS: tlsv1 alert unknown ca"),
+        (
+            tls_error("TLSV1_ALERT_UNKNOWN_CA"),
+            "the server rejected the client certificate: unknown CA",
+        ),
     ],
 )
 def test_connection_errors_are_formatted_as_one_line(error, text):

@@ -79,7 +79,7 @@ def test_top_shows_no_request_rate_for_a_member_that_was_just_unreachable():
 
 def test_top_reports_unreachable_cluster_and_keeps_polling():
     (gone, back), _ = tables(None, [healthy_observation()])
-    assert gone == (
+    assert str(gone) == (
         "could not get the member list from any endpoint:\n  http://m1: refused\n  "
         "http://m2: timed out"
     )
@@ -101,7 +101,7 @@ def test_live_table_refreshes_until_interrupted():
             ]
         )
         yield top.Screen(rows, ["user [bold]ann"])
-        yield "nobody"
+        yield MemberListUnavailable({"http://m1": "nobody"})
         raise KeyboardInterrupt
 
     context = Context()
@@ -117,7 +117,10 @@ def test_live_table_refreshes_until_interrupted():
 @pytest.mark.parametrize("interval", ["0", "50ms", "-1s"])
 def test_refresh_interval_below_the_minimum_is_rejected(interval):
     result = run_kvctl("top", "--interval", interval)
-    assert (result.status, result.err) == (1, "--interval must be at least 0.1s\n")
+    assert (result.status, result.err) == (
+        1,
+        "Error: --interval must be at least 0.1s\n",
+    )
 
 
 def test_top_fails_with_endpoint_errors_if_no_member_responds():
@@ -126,9 +129,9 @@ def test_top_fails_with_endpoint_errors_if_no_member_responds():
             "--endpoints", "http://127.0.0.1:1", "top", "--interval", "100ms"
         )
     assert result.status == 2
-    assert result.err == (
-        "could not get the member list from any endpoint:\n  http://127.0.0.1:1: "
-        "connection refused\n"
+    assert result.err.startswith(
+        "Error: could not get the member list from any endpoint:\n"
+        "  http://127.0.0.1:1: connection refused\n"
     )
 
 

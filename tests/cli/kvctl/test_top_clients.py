@@ -73,4 +73,6 @@ def test_top_sends_a_password_only_to_endpoints_that_the_user_specified():
 
 def test_top_rejects_an_unknown_sort_key():
     result = run_kvctl("top", "--sort", "disk")
-    assert result.err == "--sort must be one of cpu, memory, requests, watchers\n"
+    assert (
+        result.err == "Error: --sort must be one of cpu, memory, requests, watchers\n"
+    )

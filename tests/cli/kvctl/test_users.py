@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from kvd.cli.kvctl.errors import NOT_JSON
 from tests.cli.kvctl.fake_transport import run
 
 GONE = (404, {"message": "auth: User ann does not exist."})
@@ -42,12 +41,12 @@ def test_user_get_shows_the_user_with_its_roles(roles, shown):
 @pytest.mark.parametrize(
     ("response", "message"),
     [
-        (GONE, "auth: User ann does not exist."),
+        (GONE, "User ann does not exist."),
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
-        ((404, b"404 page\n"), NOT_JSON),
-        ((400, b"Not here"), "the response is not valid JSON: b'Not here'"),
-        ((400, {}), ""),
-        ((400, {"message": 5}), "response field message is not of type string: 5"),
+        ((404, b"404 page\n"), "the endpoint does not serve the v2 API"),
+        ((400, b"Not here"), "HTTP status 400 Bad Request"),
+        ((400, {}), "HTTP status 400 Bad Request"),
+        ((400, {"message": 5}), "HTTP status 400 Bad Request"),
         (
             {"user": "ann", "roles": "r"},
             "response field roles is not of type list: 'r'",
@@ -91,7 +90,7 @@ def test_a_user_is_added_with_the_password_that_was_given_or_typed(
     ("line", "stdin"), [("user add ann:", b""), ("user add ann", b"")]
 )
 def test_empty_password_is_validated_by_the_server(line, stdin):
-    words = "auth: Cannot create user ann with an empty password"
+    words = "Cannot create user ann with an empty password"
     result = run(line, (400, {"message": words}), stdin=stdin)
     assert (result.status, result.err) == (1, f"{words}\n")
     assert body(result) == {"user": "ann", "roles": None}
@@ -108,8 +107,8 @@ def test_user_passwd_changes_the_password(found):
 @pytest.mark.parametrize(
     ("response", "message"),
     [
-        (GONE, "auth: User ann does not exist."),
-        ((404, b""), NOT_JSON),
+        (GONE, "User ann does not exist."),
+        ((404, b""), "the endpoint does not serve the v2 API"),
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
     ],
 )
@@ -142,7 +141,7 @@ def test_user_remove_deletes_the_user():
     result = run("user remove 'a b/../c?'", b"")
     assert result.out == "User a b/../c? removed\n"
     assert result.sent == [("DELETE", "/v2/auth/users/c%3F", "")]
-    assert run("user remove ann", GONE).err == "auth: User ann does not exist.\n"
+    assert run("user remove ann", GONE).err == "User ann does not exist.\n"
 
 
 @pytest.mark.parametrize(
@@ -153,8 +152,8 @@ def test_user_remove_deletes_the_user():
         ("user get", "Missing argument"),
         ("user remove a b", "unexpected extra argument"),
         ("user passwd", "Missing argument"),
-        ("user grant ann", "No roles specified; please use `--roles`"),
-        ("user revoke a", "No roles specified; please use `--roles`"),
+        ("user grant ann", "name the roles with --roles"),
+        ("user revoke a", "name the roles with --roles"),
         ("user grant --roles r", "Missing argument"),
         ("auth enable all", "unexpected extra argument"),
         ("auth disable all", "unexpected extra argument"),
@@ -179,7 +178,7 @@ def test_auth_enable_and_disable_send_the_expected_request(line, method, message
     assert (result.status, result.out) == (0, f"{message}\n")
     assert result.sent == [(method, "/v2/auth/enable", "")]
     result = run(line, (409, {"message": "auth: already so"}))
-    assert (result.status, result.out, result.err) == (1, "", "auth: already so\n")
+    assert (result.status, result.out, result.err) == (1, "", "already so\n")
 
 
 @pytest.mark.parametrize(
@@ -188,5 +187,5 @@ def test_auth_enable_and_disable_send_the_expected_request(line, method, message
 )
 def test_status_401_without_a_username_prints_a_hint(line):
     result = run(line, (401, {"message": "Insufficient credentials"}))
-    assert (result.status, "--username" in result.hint) == (1, True)
+    assert (result.status, "--user" in result.hint) == (1, True)
     assert run(line, (404, {"message": "none"})).hint == ""

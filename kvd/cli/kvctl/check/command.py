@@ -69,7 +69,7 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
             # If access was denied, the error's second line says which credentials are
             # needed.
             reason, _, credentials = text.partition("\n")
-            silent = "exceeded header timeout" in reason
+            silent = "no response within" in reason or "no leader" in reason
             hint = _NO_QUORUM_HINT if silent else _UNREACHABLE_HINT
             state = "denied access" if credentials else "is not responding"
             yield problem("quorum", f"{url} {state}: {reason}", credentials or hint)

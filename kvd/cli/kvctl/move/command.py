@@ -20,7 +20,7 @@ from kvd.cli.kvctl.cluster_access import (
     configured_endpoints,
     read_credentials,
 )
-from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError, etcdctl_error
+from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError, command_error
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.move.accounts import copy_v2_accounts, copy_v3_accounts
 from kvd.cli.kvctl.move.backlog import Store
@@ -80,7 +80,7 @@ def run(context: Context) -> int:
             jobs = JobPool()
             migration: Any = jobs.submit(blockingCallFromThread, reactor, move)()
     except ClientError as problem:
-        raise etcdctl_error(problem) from None
+        raise command_error(problem, SERVER_ERROR) from None
     except KeyboardInterrupt:
         context.warn("kvctl: interrupted; run the same command again to resume")
         raise

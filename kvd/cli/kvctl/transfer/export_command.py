@@ -15,9 +15,9 @@ from kvd.cli.kvctl.errors import (
     CommandError,
     InvalidResponse,
     KeysApiError,
-    etcdctl_error,
+    command_error,
 )
-from kvd.cli.kvctl.gateway import ERROR, connect_gateway, translate_errors
+from kvd.cli.kvctl.gateway import connect_gateway
 from kvd.cli.kvctl.other_api import warn_about_unexported_keys
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace, V3Keyspace
@@ -45,7 +45,7 @@ def run(context: Context) -> None:
         if type(error) is InvalidResponse and not is_v3:
             hint = "kvctl: try --piecewise, which reads one directory per request"
             raise CommandError(f"{error}\n{hint}", SERVER_ERROR) from None
-        raise etcdctl_error(error, ERROR if is_v3 else SERVER_ERROR) from None
+        raise command_error(error, 1 if is_v3 else SERVER_ERROR) from None
     context.warn(
         f"kvctl: exported {count} records under {header.prefix or 'the root'} at "
         f"index {header.index}"
@@ -69,8 +69,7 @@ def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
     if context.string_flag("api") == "3":
         gateway = connect_gateway(context)
         cluster = gateway.cluster
-        with translate_errors():
-            export = V3Keyspace(gateway).export(prefix)
+        export = V3Keyspace(gateway).export(prefix)
     else:
         cluster, prefix = context.cluster, normalize_prefix(prefix)
         keyspace = V2Keyspace(cluster, context.duration_flag("wait"))

@@ -11,8 +11,8 @@ from copy import copy
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 from kvd.base.gocompat.strings import printable
-from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, CommandError, etcdctl_error
-from kvd.cli.kvctl.gateway import connect_gateway, translate_errors
+from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, CommandError, command_error
+from kvd.cli.kvctl.gateway import connect_gateway
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from kvd.cli.kvctl.transfer.import_file import (
@@ -97,8 +97,7 @@ def _make_writer(
     gateway = None
     if header.api == "3":
         gateway = connect_gateway(context)
-        with translate_errors():
-            gateway.authenticate()
+        gateway.authenticate()
     cluster = gateway.cluster if gateway else context.cluster
 
     def connect_keyspace() -> Keyspace:
@@ -147,10 +146,10 @@ def _print_report(
         if isinstance(stopped, KeyboardInterrupt):
             raise stopped
         if isinstance(stopped, ClusterError):
-            raise etcdctl_error(stopped)
+            raise command_error(stopped, SERVER_ERROR)
         is_rejected = not counts[ImportOutcome.CONFLICT]
         status = SERVER_ERROR if is_rejected else EXIT_INCOMPLETE
-        raise CommandError(f"kvctl: {printable(str(stopped))}", status)
+        raise CommandError(printable(str(stopped)), status)
     missing = counts[ImportOutcome.CONFLICT] + counts[ImportOutcome.LEFT_OUT]
     return EXIT_INCOMPLETE if missing else 0
 

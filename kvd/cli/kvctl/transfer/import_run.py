@@ -11,8 +11,7 @@ from typing import Final
 
 import attrs
 
-from kvd.cli.kvctl.documents import ErrorResponse
-from kvd.cli.kvctl.errors import KeysApiError
+from kvd.cli.kvctl.errors import ErrorResponse, KeysApiError
 from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Record
 

@@ -18,8 +18,7 @@ from typing import Final
 import attrs
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.documents import ErrorResponse
-from kvd.cli.kvctl.errors import NOT_JSON, InvalidResponse, KeysApiError
+from kvd.cli.kvctl.errors import ErrorResponse, InvalidResponse, KeysApiError
 from kvd.cli.kvctl.gateway import (
     BlockingGatewayClient,
     Message,
@@ -259,7 +258,7 @@ class V3Keyspace:
     def _call(self, method: str, **message: object) -> Message:
         response = self._gateway.request(method, message, reads=True)
         if method.startswith("kv/") and "header" not in response:
-            raise InvalidResponse(NOT_JSON)
+            raise InvalidResponse("the response is not from the v3 API")
         return response
 
 

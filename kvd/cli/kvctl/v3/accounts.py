@@ -68,7 +68,7 @@ def _prompt_new_password(context: Context, name: str) -> str:
 
 def _password_field(password: str) -> Message:
     if not password:
-        raise usage_error("empty password")
+        raise usage_error("the password must not be empty")
     return {"password": password}
 
 
@@ -79,7 +79,7 @@ def add_user(context: Context) -> None:
             password if colon else _prompt_new_password(context, name)
         )
     elif colon:
-        raise usage_error("user add command takes no password with `--no-password`")
+        raise usage_error("give either a password or --no-password")
     else:
         fields = {"options": {"no_password": True}}
     _send_auth_change(

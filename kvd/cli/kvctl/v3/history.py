@@ -62,7 +62,7 @@ def run(context: Context) -> None:
     if len(problems) == len(urls):
         hint = "history needs kvd members with the web UI enabled (ui: view or edit)"
         raise CommandError(
-            "\n".join(["Error: no member returned the key's history", *problems]),
+            "\n".join(["no member returned the key's history", *problems]),
             hint=hint,
         )
     # Warn about unreachable endpoints only if the user named them, because one of the

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import json
-import re
 from base64 import b64decode
 from collections.abc import Iterable, Sequence
-from typing import Final
 
-from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
 from kvd.cli.kvctl.gateway import (
@@ -21,19 +18,16 @@ from kvd.cli.kvctl.gateway import (
 from kvd.cli.kvctl.keys import value_argument
 from kvd.cli.kvctl.other_api import missing_key_hint
 
-_BAD_LEASE: Final = "bad lease ID ({}), expecting ID in Hex"
-
 
 def put(context: Context) -> None:
     """Write a key."""
-    lease = parse_int64(context.string_flag("lease"), _BAD_LEASE)
+    lease = context.int_flag("lease")
     if lease and context.int_flag("ttl"):
         raise usage_error("--ttl creates a lease, so it cannot be used with --lease")
     if revision := context.int_flag("from-revision"):
         _put_from_revision(context, revision, lease)
         return
-    missing = "put command needs 1 argument and input from stdin or 2 arguments"
-    value = as_bytes(value_argument(context, usage_error(missing)))
+    value = as_bytes(value_argument(context, V3_BAD_ARGUMENTS))
     gateway = connect_gateway(context)
     lease = lease or _grant_lease_for_ttl(context, gateway)
     message = {"key": as_bytes(context.args[0]), "value": value, "lease": lease}
@@ -53,12 +47,12 @@ def _put_from_revision(context: Context, revision: int, lease: int) -> None:
     Restore a key's value from an earlier revision, unless it is modified concurrently.
     """
     if len(context.args) > 1:
-        raise usage_error("put command does not accept a value with `--from-revision`")
+        raise usage_error("give either a value or --from-revision")
     key = {"key": as_bytes(context.args[0])}
     gateway = connect_gateway(context)
     old = gateway.call("kv/range", {**key, "revision": revision}, reads=True)
     if not old.get("kvs"):
-        raise CommandError(f"Error: the key did not exist at revision {revision}")
+        raise CommandError(f"the key did not exist at revision {revision}")
     newest = old["header"]["revision"]
     same = {**key, "target": "MOD", "result": "LESS", "mod_revision": newest + 1}
     value = b64decode(old["kvs"][0].get("value", ""))
@@ -67,7 +61,7 @@ def _put_from_revision(context: Context, revision: int, lease: int) -> None:
     response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
     if not response.get("succeeded"):
         raise CommandError(
-            "Error: the key was modified concurrently, so it was not overwritten"
+            "the key was modified concurrently, so it was not overwritten"
         )
     print_response(context, response, ["OK"])
 
@@ -110,37 +104,14 @@ def key_range_fields(context: Context, args: Sequence[str] | None = None) -> Mes
     args = context.args if args is None else args
     is_prefix, is_open = context.is_set("prefix"), context.is_set("from-key")
     if is_prefix and is_open:
-        raise usage_error(
-            "`--prefix` and `--from-key` cannot be set at the same time, choose one"
-        )
+        raise usage_error("give either --prefix or --from-key")
     key, end = (*map(as_bytes, args), b"")[:2]
     if not is_prefix and not is_open:
         return {"key": key, "range_end": end}
     if len(args) > 1:
-        raise usage_error(
-            "too many arguments, only accept one argument when `--prefix` or "
-            "`--from-key` is set"
-        )
+        raise usage_error("RANGE_END cannot be combined with --prefix or --from-key")
     end = prefix_range_end(key) if is_prefix else b"\0"
     return {"key": key or b"\0", "range_end": end}
-
-
-def parse_int64(text: str, problem: str, base: int = 16) -> int:
-    """
-    Parse a signed 64-bit integer.
-
-    :param problem: format string for the error, with ``{}`` for Go's error message.
-    :param base: 16 for lease IDs, or 10.
-    :raises CommandError: if the text is not a valid integer.
-    """
-    digits = "[0-9]" if base == 10 else "[0-9a-fA-F]"
-    is_number = re.fullmatch(f"[+-]?{digits}{{1,99}}", text)
-    value = int(text, base) if is_number else 0
-    if is_number and -(2**63) <= value < 2**63:
-        return value
-    why = "value out of range" if is_number else "invalid syntax"
-    reason = f"strconv.ParseInt: parsing {quote(as_bytes(text))}: {why}"
-    raise usage_error(problem.format(reason))
 
 
 def print_response(context: Context, response: Message, lines: Iterable[str]) -> None:
@@ -157,7 +128,7 @@ def print_response(context: Context, response: Message, lines: Iterable[str]) ->
 
 def usage_error(text: str) -> CommandError:
     """Return the error for invalid arguments, with etcdctl 3's exit status."""
-    return CommandError(f"Error: {text}", V3_BAD_ARGUMENTS)
+    return CommandError(text, V3_BAD_ARGUMENTS)
 
 
 def decode_base64_text(field: str) -> str:

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.gateway import BAD_CONNECTION, Message, connect_gateway
+from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError
+from kvd.cli.kvctl.gateway import Message, connect_gateway
 from kvd.cli.kvctl.v3.keys import (
     decode_base64_text,
-    parse_int64,
     print_response,
 )
-
-_BAD_ID: Final = "bad lease ID arg ({}), expecting ID in Hex"
 
 
 def grant(context: Context) -> None:
@@ -27,15 +23,13 @@ def grant(context: Context) -> None:
 
 
 def revoke(context: Context) -> None:
-    lease = parse_int64(context.args[0], _BAD_ID)
-    response = connect_gateway(context).call(
-        "lease/revoke", {"ID": lease}, error="failed to revoke lease ({})"
-    )
+    lease = int(context.args[0])
+    response = connect_gateway(context).call("lease/revoke", {"ID": lease})
     print_response(context, response, [f"lease {lease:016x} revoked"])
 
 
 def show_ttl(context: Context) -> None:
-    lease = parse_int64(context.args[0], _BAD_ID)
+    lease = int(context.args[0])
     message = {"ID": lease, "keys": context.is_set("keys")}
     response = connect_gateway(context).call("lease/timetolive", message, reads=True)
     ttl, granted = response.get("TTL", 0), response.get("grantedTTL", 0)
@@ -57,7 +51,7 @@ def list_leases(context: Context) -> None:
 
 
 def keep_alive(context: Context, pause: Callable[[float], object] = time.sleep) -> None:
-    lease = parse_int64(context.args[0], _BAD_ID)
+    lease = int(context.args[0])
     gateway = connect_gateway(context)
     ttl, renewed = 0, time.monotonic()
     while True:
@@ -70,7 +64,7 @@ def keep_alive(context: Context, pause: Callable[[float], object] = time.sleep) 
             continue
         ttl, renewed = response.get("TTL", 0), time.monotonic()
         if not ttl and context.is_set("once"):
-            text = "Error: etcdserver: requested lease not found"
+            text = f"lease {lease:016x} has expired or was revoked"
             raise CommandError(text, BAD_CONNECTION)
         if not ttl:
             context.print_lines(f"lease {lease:016x} expired or revoked.")

@@ -116,7 +116,7 @@ def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> V2Node
         value = kv.get("value", "")
         bytes_max -= len(kv["key"]) + len(value)
         if bytes_max < 0:
-            raise CommandError("Error: the tree is larger than --response-bytes-max")
+            raise CommandError("the tree is larger than --response-bytes-max")
         key = decode_base64_text(kv["key"])
         while not key.startswith(path[-1][_PREFIX]):
             path.pop()

@@ -67,7 +67,7 @@ def run(context: Context) -> int:
                 context.streams.out.flush()
                 held.wait_lost()
             if not held.is_held:
-                problem = f"Error: the lock {name} was lost: {held.wait_lost()}"
+                problem = f"the lock {name} was lost: {held.wait_lost()}"
                 raise CommandError(problem, LOST)
             return status
         finally:
@@ -97,10 +97,10 @@ def _acquire(context: Context, name: str, ttl: int) -> Held:
             name, timeout=timeout, ttl=ttl, margin_seconds=ttl * _MARGIN_FRACTION
         )
     except TimeoutError:
-        problem = f"Error: another client holds the lock {name}"
+        problem = f"another client holds the lock {name}"
         raise CommandError(problem, NOT_ACQUIRED) from None
     except (ClientError, ValueError) as error:
-        raise CommandError(f"Error: cannot acquire the lock {name}: {error}") from None
+        raise CommandError(f"cannot acquire the lock {name}: {error}") from None
 
 
 def _run_command(context: Context, held: Held, grace_seconds: float) -> int:
@@ -148,7 +148,7 @@ def _spawn(
         )
     except OSError as error:
         status = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
-        problem = f"Error: cannot run {command[0]}: {error_text(error)}"
+        problem = f"cannot run {command[0]}: {error_text(error)}"
         raise CommandError(problem, status) from None
 
 

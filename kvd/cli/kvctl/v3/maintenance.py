@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.gateway import Message, connect_gateway
-from kvd.cli.kvctl.v3.keys import parse_int64, print_response
+from kvd.cli.kvctl.v3.keys import print_response
 
 
 def compact(context: Context) -> None:
-    revision = parse_int64(context.args[0], "bad revision ({})", 10)
+    revision = int(context.args[0])
     # Wait until the space is free, or the next put could raise the alarm again.
     message = {"revision": revision, "physical": True}
     response = connect_gateway(context).call("kv/compaction", message)

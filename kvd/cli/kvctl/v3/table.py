@@ -14,6 +14,7 @@ from kvd.cli.kvctl.flags import (
     duration,
     flag,
     integer,
+    lease_id,
     option,
     ttl,
     whole_seconds,
@@ -27,7 +28,7 @@ _KEYS: Final = (
     flag("--prefix", "Select all keys with the prefix KEY."),
 )
 _RANGE: Final = (*_KEYS, flag("--from-key", "Select KEY and all keys after it."))
-_LEASE: Final = argument("lease")
+_LEASE: Final = argument("lease", lease_id)
 _USER: Final = argument("user")
 _ROLE: Final = argument("role")
 _ACCESS: Final = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
@@ -38,7 +39,7 @@ COMMANDS: Final = (
         "Write a key.",
         _KEY,
         argument("value", required=False),
-        option("--lease", "Hexadecimal ID of the key's lease.", default="0"),
+        option("--lease", "Hexadecimal ID of the key's lease.", lease_id),
         option("--ttl", "Delete the key after this time, such as 90 or 5m.", ttl),
         option("--from-revision", "Restore the key's value at this revision.", integer),
         epilog=VALUE_HELP,
@@ -98,7 +99,7 @@ COMMANDS: Final = (
         "compaction",
         "v3.maintenance:compact",
         "Discard the history before REVISION.",
-        argument("revision"),
+        argument("revision", integer),
     ),
     Group(
         "alarm",

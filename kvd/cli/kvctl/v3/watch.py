@@ -8,12 +8,11 @@ from contextlib import closing, suppress
 from typing import Final
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import CommandError, EndpointFailed
+from kvd.cli.kvctl.errors import CommandError, EndpointFailed, plain_message
 from kvd.cli.kvctl.gateway import Message, as_bytes, connect_gateway, prefix_range_end
 from kvd.cli.kvctl.v3.keys import decode_base64_text, print_response, usage_error
 
 INTERRUPTED: Final = 5
-_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 
 
 def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None:
@@ -25,7 +24,7 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
     key, end = (*map(as_bytes, context.args), b"")[:2]
     if context.is_set("prefix"):
         if end:
-            raise usage_error("`range_end` and `--prefix` are mutually exclusive")
+            raise usage_error("RANGE_END cannot be combined with --prefix")
         key, end = key or b"\0", prefix_range_end(key)
     request = {"key": key, "range_end": end, "start_revision": context.int_flag("rev")}
     gateway = connect_gateway(context)
@@ -70,8 +69,7 @@ def _print_events(context: Context, response: Message) -> None:
         )
         print_response(context, {**document, "Created": False}, lines)
     if canceled:
-        reason = _COMPACTED if compacted else response.get("cancel_reason", "")
-        message = (
-            f"watch was canceled ({reason})\nError: watch is canceled by the server"
-        )
-        raise CommandError(message, INTERRUPTED)
+        reason = plain_message(response.get("cancel_reason", ""))
+        if compacted:
+            reason = f"the history before revision {compacted} was compacted"
+        raise CommandError(f"the server canceled the watch: {reason}", INTERRUPTED)

@@ -33,8 +33,11 @@ def run_check(*words):
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        (("--cert-file", "/none"), "KeyFile and CertFile must both be present"),
-        (("--ca-file", "/none/such"), "open /none/such: no such file or directory"),
+        (("--cert-file", "/none"), "needs both --cert and --key"),
+        (
+            ("--ca-file", "/none/such"),
+            "cannot read /none/such: no such file or directory",
+        ),
         (("--endpoints", "http://a b"), "://host:port"),
     ],
 )
@@ -58,7 +61,7 @@ def test_check_gives_advice_about_lost_quorum_for_an_unresponsive_endpoint():
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         _, findings = run_check("--endpoints", url, "--timeout", "0.2s", "check")
     (reported,) = findings
-    assert reported["message"].endswith("exceeded header timeout")
+    assert "no response within" in reported["message"]
     assert (
         "docs/operations/disaster-recovery.rst, Majority failure" in reported["advice"]
     )

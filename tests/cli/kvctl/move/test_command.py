@@ -27,7 +27,7 @@ from tests.cli.kvctl.conftest import run_kvctl
             "move: --v2-to-v3 works within the cluster",
         ),
         ("move --to m1 --v2-to-v3 /a", "move: --v2-to-v3 works within the cluster"),
-        ("move --from m1 --from-cert c", "KeyFile and CertFile must both be present"),
+        ("move --from m1 --from-cert c", "needs both --cert and --key"),
     ],
 )
 def test_invalid_move_flags_are_rejected(line, message):

@@ -149,14 +149,14 @@ def test_export_suggests_the_piecewise_flag_if_the_response_cannot_be_parsed():
 def test_export_of_missing_prefix_fails():
     result = fake_transport.run("export - --prefix /none", NOT_FOUND)
     assert (result.status, result.out) == (4, "")
-    assert "100: Key not found" in result.err
+    assert "Key not found" in result.err
 
 
 @pytest.mark.parametrize("line", ["export", "export a b"])
 def test_export_requires_exactly_one_file_argument(line):
     result = fake_transport.run(line)
     assert result.status == 1
-    assert result.err.startswith("Usage: kvctl export [OPTIONS] FILE")
+    assert "argument" in result.err
 
 
 @pytest.mark.parametrize(

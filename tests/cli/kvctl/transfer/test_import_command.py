@@ -82,7 +82,7 @@ def test_conflict_with_an_existing_key_stops_the_import(store):
     result = run_import(store, "import - --jobs 1")
     assert result.status == 1
     assert (
-        "kvctl: line 2: /p/a already exists with different content; use --overwrite "
+        "line 2: /p/a already exists with different content; use --overwrite "
         "or --skip\n"
     ) in result.err
     assert "stopped after line 1;" in result.err
@@ -103,14 +103,14 @@ def test_rejected_write_stops_import_with_server_error(store):
     store.next = [error_response(110, "Not allowed", cause="/p/a")]
     result = run_import(store, "import - --jobs 1")
     assert result.status == 4
-    assert "kvctl: line 2: /p/a: 110: Not allowed (/p/a) [9]\n" in result.err
+    assert "line 2: /p/a: Not allowed: /p/a (code 110)\n" in result.err
 
 
 def test_unreachable_cluster_stops_the_import(store):
     store.next = [EndpointFailed("http://m1:2379", "connection refused")]
     result = run_import(store, "import - --jobs 1")
     assert result.status == 4
-    assert "error #0: http://m1:2379: connection refused\n" in result.err
+    assert "http://m1:2379: connection refused\n" in result.err
     assert "stopped after line 1;" in result.err
 
 
@@ -149,8 +149,8 @@ def test_invalid_file_imports_nothing(store):
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("import", "Usage: kvctl import [OPTIONS] FILE"),
-        ("import a b", "Usage: kvctl import [OPTIONS] FILE"),
+        ("import", "argument"),
+        ("import a b", "argument"),
         ("import - --jobs 0", "1<=x<=256"),
         ("import - --jobs 257", "1<=x<=256"),
         (

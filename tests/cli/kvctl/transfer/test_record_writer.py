@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.documents import ErrorResponse
-from kvd.cli.kvctl.errors import InvalidResponse, KeysApiError
+from kvd.cli.kvctl.errors import ErrorResponse, InvalidResponse, KeysApiError
 from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace
 from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Header, encode_with_replacement
@@ -163,7 +162,7 @@ def test_import_retries_the_create_if_the_existing_key_is_deleted_meanwhile(stor
     [
         (
             error_response(110, "Not allowed", cause="/a"),
-            "^110: Not allowed \\(/a\\) \\[9\\]$",
+            "^Not allowed: /a ",
         ),
         (make_response(413, b"too large"), "^413: too large"),
         (make_response(400, b"[]"), r"^400: \[\]"),
@@ -179,7 +178,7 @@ def test_rejected_write_raises_an_error_with_the_message_from_the_server(
 
 def test_empty_http_response_to_an_import_write_raises_invalid_response(store):
     store.next = [make_response(200, b"")]
-    with pytest.raises(InvalidResponse, match="response body is empty"):
+    with pytest.raises(InvalidResponse, match="not from the v2 API"):
         make_writer(store).put(v2_record("/a", b"1"))
 
 

@@ -7,8 +7,7 @@ import json
 
 import pytest
 
-from kvd.cli.kvctl.documents import ErrorResponse
-from kvd.cli.kvctl.errors import ClusterError, EndpointFailed
+from kvd.cli.kvctl.errors import ClusterError, EndpointFailed, ErrorResponse
 from kvd.cli.kvctl.gateway import BlockingGatewayClient
 from kvd.cli.kvctl.transfer import keyspaces
 from kvd.cli.kvctl.transfer.import_file import InvalidExportFile, validate_file

@@ -72,7 +72,7 @@ def test_reads_but_not_writes_are_retried_after_a_lost_response():
 
 def test_404_for_a_v3_call_suggests_enabling_the_grpc_gateway():
     v3, _ = make_gateway((404, b"404 page not found"), auth=None)
-    with pytest.raises(CommandError, match="unexpected status code 404") as caught:
+    with pytest.raises(CommandError, match="does not serve the v3 API") as caught:
         v3.call("kv/range", {})
     assert "enable-grpc-gateway" in caught.value.hint
 

@@ -61,7 +61,7 @@ def test_watch_resumes_after_last_seen_revision(gateway):
     first = [item["create_request"]["start_revision"] for item in gateway.sent]
     assert first == [0, 8, 10]
     assert (status, out) == (5, "PUT\na\n1\n")
-    assert err.startswith("watch was canceled (etcdserver: that is all)\n")
+    assert err == "Error: the server canceled the watch: that is all\n"
 
 
 def test_keep_alive_renews_lease_until_it_expires(gateway):
@@ -86,4 +86,4 @@ def test_streaming_commands_fail_if_first_request_fails(gateway):
     for words in (["watch", "a"], ["lease", "keep-alive", "7"]):
         ended = kvctl(gateway, *words)
         assert (ended.status, ended.out) == (1, "")
-        assert "has no leader" in ended.err
+        assert "HTTP status 503" in ended.err
