@@ -44,11 +44,10 @@ _TERMINAL_SIGNALS: Final = (signal.SIGINT, signal.SIGQUIT)
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, *_TERMINAL_SIGNALS)
 _GUARD: Final = """
 import contextlib, os, signal, sys
-sys.stdin.read()
-with contextlib.suppress(OSError):
-    os.kill(int(sys.argv[1]), signal.SIGKILL)
+with contextlib.suppress(OSError, ValueError):
+    os.kill(int(sys.stdin.read()), signal.SIGKILL)
 """
-"""A program that kills a process or group when its standard input is closed."""
+"""A program that reads a process ID, and kills that process when the input ends."""
 
 
 def run(context: Context) -> int:
@@ -114,37 +113,42 @@ def _run_command(context: Context, held: Held, grace_seconds: float) -> int:
     # foreground group may read the terminal, so there the command stays in kvctl's.
     has_own_group = not _is_in_foreground()
     received: list[int] = []
-    with _handle_stop_signals(lambda number, _: received.append(number)):
-        process = _spawn(context, held, has_own_group=has_own_group)
+    with (
+        _handle_stop_signals(lambda number, _: received.append(number)),
+        _start_guard() as guard,
+    ):
+        process = _spawn(context, held, guard, has_own_group=has_own_group)
         target = -process.pid if has_own_group else process.pid
-        with _kill_if_kvctl_dies(target):
-            while held.is_held and process.poll() is None:
-                while received:
-                    number = received.pop(0)
-                    # The terminal has already sent its signals to the whole group.
-                    if has_own_group or number not in _TERMINAL_SIGNALS:
-                        _send_signal(target, number)
-                time.sleep(_POLL_SECONDS)
-            if process.returncode is None:
-                _send_signal(target, signal.SIGTERM)
-                with suppress(subprocess.TimeoutExpired):
-                    process.wait(grace_seconds)
-                _send_signal(target, signal.SIGKILL)
-            status = process.wait()
+        while held.is_held and process.poll() is None:
+            while received:
+                number = received.pop(0)
+                # The terminal has already sent its signals to the whole group.
+                if has_own_group or number not in _TERMINAL_SIGNALS:
+                    _send_signal(target, number)
+            time.sleep(_POLL_SECONDS)
+        if process.returncode is None:
+            _send_signal(target, signal.SIGTERM)
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(grace_seconds)
+            _send_signal(target, signal.SIGKILL)
+        status = process.wait()
     return status if status >= 0 else _SIGNALED - status
 
 
 def _spawn(
-    context: Context, held: Held, *, has_own_group: bool
+    context: Context, held: Held, guard: int, *, has_own_group: bool
 ) -> subprocess.Popen[bytes]:
     command = context.args[1:]
     # The variables have etcdctl's names.
     about = {"ETCD_LOCK_KEY": held.key, "ETCD_LOCK_REV": str(held.token)}
+    sign = -1 if has_own_group else 1
     try:
         return subprocess.Popen(  # noqa: S603 -- the user's own command
             command,
             env={**context.environ, **about},
             process_group=0 if has_own_group else None,
+            # The child reports its own ID, so that it is never unguarded.
+            preexec_fn=lambda: os.write(guard, b"%d" % (sign * os.getpid())),  # noqa: PLW1509 -- takes no lock
         )
     except OSError as error:
         status = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
@@ -153,15 +157,25 @@ def _spawn(
 
 
 @contextmanager
-def _kill_if_kvctl_dies(target: int) -> Iterator[None]:
-    """Kill a process, or a group if ``target`` is negative, unless the block ends."""
+def _start_guard() -> Iterator[int]:
+    """
+    Start a process that kills another one if kvctl dies during the block.
+
+    Yield the file descriptor to which that process's ID, or the negated ID of its
+    group, must be written.
+    """
+    reading, writing = os.pipe()
     with subprocess.Popen(  # noqa: S603 -- a constant program
-        [sys.executable, "-I", "-S", "-c", _GUARD, str(target)],
-        stdin=subprocess.PIPE,
+        [sys.executable, "-I", "-S", "-c", _GUARD],
+        stdin=reading,
         start_new_session=True,
     ) as guard:
-        yield
-        guard.kill()
+        os.close(reading)
+        try:
+            yield writing
+            guard.kill()
+        finally:
+            os.close(writing)
 
 
 def _send_signal(target: int, number: int) -> None:
