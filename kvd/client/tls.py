@@ -1,32 +1,30 @@
 """The client's TLS settings: trusted CAs and an optional client certificate."""
 
-# Relax mypy, because Twisted has no type annotations for its certificates.
+# Relax mypy, because Twisted has no type annotations for Failure and its TLS protocol.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
 
 from os import PathLike
 from pathlib import Path
-from typing import Any
+from weakref import ref
 
 import attrs
-from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509 import load_pem_x509_certificates
-from OpenSSL.crypto import X509, Error
+from OpenSSL import SSL
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
-from twisted.internet.ssl import (
-    Certificate,
-    optionsForClientTLS,
-    platformTrust,
-    trustRootFromCertificates,
-)
 from twisted.logger import Logger
+from twisted.protocols.tls import TLSMemoryBIOProtocol
+from twisted.python.failure import Failure
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
 from kvd.client.validation import checked
-from kvd.net.http_client import HostnameVerifier
+from kvd.errors import ConfigError
+from kvd.net.certificate_names import PARSE_ERRORS
+from kvd.net.http_client import RequestNotSentError
+from kvd.net.tls.rejections import VerifiedConnection
 
 
 @checked
@@ -35,7 +33,8 @@ class TLS:
     """
     PEM-encoded certificates and a private key for HTTPS endpoints.
 
-    :ivar ca_certificates: the CAs to trust. If empty, the system's CAs are used.
+    :ivar ca_certificates: the root CAs, intermediate CAs or server certificates to
+        trust. If empty, the system's CAs are used.
     :ivar certificate: the client certificate, followed by any intermediate
         certificates.
     :ivar key: the private key for the client certificate.
@@ -121,14 +120,14 @@ class ClientTlsPolicy:
                 "a client certificate and its private key must be given together"
             )
         try:
-            trust = _trust_root(tls.ca_certificates)
-            own = _client_certificate_options(tls) if tls.key else None
-        except (ValueError, TypeError, UnsupportedAlgorithm, Error) as problem:
+            # Loading the system's CAs is slow, so that waits for the first connection.
+            context = None if tls == TLS() else _create_context(tls)
+        except (*PARSE_ERRORS, ConfigError) as problem:
             raise ValueError(
                 f"invalid PEM certificate or private key: {problem}"
             ) from None
         self._loaded: TLS = tls
-        self._trust, self._own = trust, own
+        self._context = context
 
     def creatorForNetloc(
         self,
@@ -137,30 +136,44 @@ class ClientTlsPolicy:
     ) -> IOpenSSLClientConnectionCreator:
         if self._paths:
             self._reload()
-        host = hostname.decode("ascii")
-        options = optionsForClientTLS(
-            host, trustRoot=self._trust, extraCertificateOptions=self._own
-        )
-        return HostnameVerifier(options, host)
+        if self._context is None:
+            self._context = _create_context(self._loaded)
+        return _ConnectionCreator(self._context, hostname.decode("ascii"))
 
 
-def _client_certificate_options(tls: TLS) -> dict[str, Any]:
-    """
-    Return the client certificate, key and chain as ``CertificateOptions`` arguments.
-    """
-    first, *others = load_pem_x509_certificates(tls.certificate)
-    key = load_pem_private_key(tls.key, None)
-    if key.public_key() != first.public_key():
-        raise ValueError("the private key does not match the certificate")
-    return {"certificate": first, "privateKey": key, "extraCertChain": others}
+@implementer(IOpenSSLClientConnectionCreator)
+@attrs.frozen
+class _ConnectionCreator:
+    """Creates connections that accept the same server certificates as members do."""
+
+    _context: SSL.Context
+    _host: str
+
+    def clientConnectionForTLS(
+        self, tlsProtocol: TLSMemoryBIOProtocol
+    ) -> SSL.Connection:
+        protocol = ref(tlsProtocol)
+
+        def report(rejection: str) -> None:
+            if (connected := protocol()) is not None:
+                error = RequestNotSentError(f"TLS: {rejection}")
+                connected.failVerification(Failure(error))
+
+        return VerifiedConnection(self._context, host=self._host, on_rejected=report)
 
 
-def _trust_root(ca_certificates: bytes) -> Any:  # noqa: ANN401 -- the type is private in Twisted
-    if not ca_certificates:
-        return platformTrust()
-    found = load_pem_x509_certificates(ca_certificates)
-    if len(found) < ca_certificates.count(b"-----BEGIN CERTIFICATE"):
+def _create_context(tls: TLS) -> SSL.Context:
+    """:raises PARSE_ERRORS: a certificate or the key is invalid."""
+    # These modules would slow down the import of a client that needs no TLS.
+    from kvd.net.tls import contexts, material, settings  # noqa: PLC0415
+
+    pem = tls.ca_certificates
+    authorities = tuple(load_pem_x509_certificates(pem)) if pem else ()
+    if len(authorities) < pem.count(b"-----BEGIN CERTIFICATE"):
         raise ValueError("one of the CA certificates is truncated")
-    return trustRootFromCertificates(
-        [Certificate(X509.from_cryptography(certificate)) for certificate in found]
-    )
+    chain = tuple(load_pem_x509_certificates(tls.certificate)) if tls.key else ()
+    key = load_pem_private_key(tls.key, None) if tls.key else None
+    if key is not None and key.public_key() != chain[0].public_key():
+        raise ValueError("the private key does not match the certificate")
+    files = material.TlsMaterial(chain=chain, key=key, authorities=authorities)
+    return contexts.outbound_context(settings.TlsSettings(), files)

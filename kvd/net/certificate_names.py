@@ -13,10 +13,12 @@ from service_identity.hazmat import DNS_ID, DNSPattern, IPAddress_ID, IPAddressP
 
 # What the cryptography package raises for a malformed certificate or CRL. OpenSSL
 # accepts some malformed certificates, and cryptography parses their fields lazily, so
-# any attribute access can raise these.
+# any attribute access can raise these. It warns about minor defects, and an application
+# may have turned warnings into errors.
 PARSE_ERRORS: Final = (
     TypeError,
     ValueError,
+    Warning,
     UnsupportedAlgorithm,
     x509.InvalidVersion,
     x509.DuplicateExtension,

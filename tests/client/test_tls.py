@@ -91,7 +91,7 @@ def test_server_certificate_must_match_the_host_name(hosts, is_accepted):
     )
     wire.carry()
     wire.end()
-    rejection = "the certificate of server is not valid for host localhost"
+    rejection = "TLS: certificate of server: it is not valid for host localhost"
     assert outcome[0] == (b"echo hello" if is_accepted else rejection)
 
 

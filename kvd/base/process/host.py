@@ -12,6 +12,7 @@ import gc
 import os
 import signal
 import sys
+import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -233,6 +234,9 @@ class Standalone:
         except ConfigError as error:
             problems = error.problems
         connection_limits = self._reserve_descriptors(sockets_per_client)
+        # cryptography warns about minor defects in the certificates that it parses,
+        # which would let any client write to the server log.
+        warnings.filterwarnings("ignore", module=r"kvd\.net\.|OpenSSL\.")
         use_monotonic_clock(self._reactor)
         align_timers(self._reactor)
         self._install_signal_handlers()

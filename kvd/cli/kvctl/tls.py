@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import socket
 import ssl
+from collections.abc import Callable
 from typing import NamedTuple
 
 from kvd.cli.kvctl.errors import CommandError
@@ -45,6 +47,7 @@ class TlsFiles(NamedTuple):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.hostname_checks_common_name = False
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if self.certificate:
             _check_readable(self.certificate)
             _check_readable(self.key)
@@ -65,6 +68,41 @@ class TlsFiles(NamedTuple):
         except OSError as error:
             raise _invalid_file_error(self.ca, error) from None
         return context
+
+    def unverified_context(self) -> ssl.SSLContext:
+        """Like :meth:`context`, but accept any server certificate."""
+        context = self.context()
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        return context
+
+    def connect(
+        self, dial: Callable[[], socket.socket], context: ssl.SSLContext, host: str
+    ) -> ssl.SSLSocket:
+        """
+        Open a TLS connection to a server whose certificate members would trust.
+
+        The standard library imports quickly, but its verification cannot be corrected.
+        If it rejects a certificate, the members' own rules have the last word.
+
+        :param dial: opens a new connection to the server.
+        :param context: the result of :meth:`context`.
+        :raises OSError: the connection or the handshake has failed.
+        """
+        try:
+            return context.wrap_socket(dial(), server_hostname=host)
+        except ssl.SSLCertVerificationError:
+            from kvd.net.tls.trust import fetch_trusted_leaf  # noqa: PLC0415 -- slow
+
+            with dial() as plain, open(self.ca or os.devnull, "rb") as file:
+                leaf = fetch_trusted_leaf(plain, host, file.read())
+            if leaf is None:
+                raise
+            pinned = self.unverified_context().wrap_socket(dial(), server_hostname=host)
+            if pinned.getpeercert(binary_form=True) != leaf:
+                pinned.close()
+                raise
+            return pinned
 
 
 def _reject_encrypted_key() -> str:

@@ -14,6 +14,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from http.client import (
     BadStatusLine,
     HTTPConnection,
@@ -22,7 +23,7 @@ from http.client import (
     IncompleteRead,
 )
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.errors import (
@@ -121,27 +122,33 @@ class TransportSettings(NamedTuple):
     auth: tuple[str, str] | None = None
 
 
+_Dial: TypeAlias = Callable[[], socket.socket]
+
+
 class BlockingConnection(HTTPConnection):
     """
     An HTTP connection to one endpoint over TCP or a Unix socket, optionally with TLS.
 
-    :param tls: None for an unencrypted connection.
-    :param server_name: the name that the server's certificate must have.
+    :param secure: opens a TLS connection, given a function that opens a plain one. None
+        for an unencrypted connection.
     """
 
     def __init__(
-        self, endpoint: Endpoint, tls: ssl.SSLContext | None, server_name: str
+        self, endpoint: Endpoint, secure: Callable[[_Dial], socket.socket] | None
     ) -> None:
         super().__init__(endpoint.server_name or "localhost", endpoint.port)
         self.default_port = 443 if endpoint.secure else 80
         self._endpoint = endpoint
-        self._tls = tls
-        self._server_name = server_name
+        self._secure = secure
         # Keep a reference to the socket. http.client drops its own when it hands the
         # socket to a response that will close the connection.
         self._connected: socket.socket | None = None
 
     def connect(self) -> None:
+        self.sock = self._dial() if self._secure is None else self._secure(self._dial)
+        self._connected = self.sock
+
+    def _dial(self) -> socket.socket:
         endpoint = self._endpoint
         if endpoint.socket_path:
             self.sock = socket.socket(socket.AF_UNIX)
@@ -152,11 +159,7 @@ class BlockingConnection(HTTPConnection):
             self.sock = socket.create_connection(address, self.timeout)
             self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             enable_keepalive(self.sock)
-        if self._tls is not None:
-            self.sock = self._tls.wrap_socket(
-                self.sock, server_hostname=self._server_name
-            )
-        self._connected = self.sock
+        return self.sock
 
     def set_timeout(self, seconds: float | None) -> None:
         """Set the timeout for each later socket operation. None disables it."""
@@ -363,12 +366,13 @@ class BlockingTransport:
         Create a connection object that is not yet connected and is not part of the
         pool.
         """
-        if endpoint.secure and self._tls is None:
-            self._tls = self._settings.files.context()
-        name = self._settings.files.server_name or endpoint.server_name
-        return BlockingConnection(
-            endpoint, self._tls if endpoint.secure else None, name
-        )
+        if not endpoint.secure:
+            return BlockingConnection(endpoint, None)
+        files = self._settings.files
+        self._tls = self._tls or files.context()
+        host = files.server_name or endpoint.server_name
+        secure = partial(files.connect, context=self._tls, host=host)
+        return BlockingConnection(endpoint, secure)
 
     def _apply_deadline(self, connection: BlockingConnection, due: float) -> None:
         """

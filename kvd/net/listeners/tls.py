@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import datetime
 from typing import Final
 from urllib.parse import urlsplit
@@ -85,7 +85,23 @@ class TlsManager:
             now=self._now,
             interval_seconds=config.tls_reload_interval / 1000,
             renew=self._renew_certificates,
+            diagnose=self._own_certificate_problems,
         )
+
+    def _own_certificate_problems(self, port: TlsPort) -> Iterator[str]:
+        config = self._config
+        is_peer = port is self.peer
+        urls = (
+            config.initial_advertise_peer_urls
+            if is_peer
+            else config.advertise_client_urls
+        )
+        hosts = [_host_of(url) for url in urls if url.startswith("https:")]
+        if not hosts:
+            return
+        if is_peer and config.discovery_srv and not port.settings.trusted_ca_file:
+            hosts = [config.discovery_srv]
+        yield from port.own_certificate_problems(dict.fromkeys(hosts))
 
     def limit_handshakes(self, handshakes: int) -> None:
         """

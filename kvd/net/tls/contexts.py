@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from OpenSSL import SSL, crypto
 
 from kvd.config.ciphers import SUITES_1_3, openssl_cipher_list
 from kvd.errors import ConfigError
-from kvd.net.certificate_names import PARSE_ERRORS, NameKey, normalize_name
-from kvd.net.tls.material import TlsMaterial, utc_now
-from kvd.net.tls.rejections import (
-    SELF_SIGNED_ERROR,
-    VerifiedConnection,
-    describe_verify_error,
-    error_text,
-)
-from kvd.net.tls.same_name_issuer import is_signed_by_trusted_ca
+from kvd.net.tls.material import TlsMaterial
+from kvd.net.tls.rejections import VerifiedConnection, error_text
 from kvd.net.tls.settings import TlsSettings
+from kvd.net.tls.trust import Trust
 
 # A client that reconnects within this time can resume its session. Reloading the files
 # creates a new context, which cannot resume old sessions, so a revocation takes effect
@@ -30,8 +24,6 @@ _SESSION_SECONDS: Final = 300
 _VERSIONS: Final = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
 _HTTP: Final = b"http/1.1"
 _HTTP2: Final = b"h2"
-
-_Verify: TypeAlias = Callable[[SSL.Connection, crypto.X509, int, int, int], bool]
 
 
 def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
@@ -49,8 +41,7 @@ def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context
     if settings.requires_client_certificates:
         for authority in material.authorities:
             context.add_client_ca(authority)
-        mode = SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT
-        context.set_verify(mode, _make_verify_callback(material))
+        _require_trust(context, settings, material, ExtendedKeyUsageOID.CLIENT_AUTH)
     return context
 
 
@@ -67,12 +58,8 @@ def outbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Contex
             material, chain=material.client_chain, key=material.client_key
         )
     context = _base_context(settings, material)
-    if not settings.verifies_servers:
-        context.set_verify(SSL.VERIFY_NONE)
-        return context
-    if not material.authorities:
-        context.set_default_verify_paths()
-    context.set_verify(SSL.VERIFY_PEER, _make_verify_callback(material))
+    if settings.verifies_servers:
+        _require_trust(context, settings, material, ExtendedKeyUsageOID.SERVER_AUTH)
     return context
 
 
@@ -104,63 +91,22 @@ def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
         raise ConfigError(
             [f"{option}: cannot use {settings.cert_file}: {error_text(error)}"]
         ) from error
-    store = context.get_cert_store()
-    if store is not None:
-        try:
-            for authority in material.authorities:
-                store.add_cert(crypto.X509.from_cryptography(authority))
-        except crypto.Error as error:
-            option, path = (
-                settings.option_name("trusted-ca-file"),
-                settings.trusted_ca_file,
-            )
-            raise ConfigError(
-                f"{option}: cannot use {path}: {error_text(error)}"
-            ) from error
     return context
 
 
-def _make_verify_callback(material: TlsMaterial) -> _Verify:
-    """
-    Return an OpenSSL verify callback that records why it rejects a certificate.
-
-    The callback must not raise, because that would be logged as an internal error on
-    every handshake.
-    """
-    revoked = material.revoked
-
-    def has_same_name_issuer(certificate: x509.Certificate) -> bool:
-        authorities = (
-            ca for ca in material.authorities if _revocation_key(ca) not in revoked
-        )
-        return is_signed_by_trusted_ca(certificate, authorities, now=utc_now())
-
-    def verify(
-        connection: SSL.Connection,
-        presented: crypto.X509,
-        error_number: int,
-        _depth: int,
-        ok: int,
-    ) -> bool:
-        reason = "" if ok else describe_verify_error(error_number)
-        certificate = None
-        try:
-            certificate = presented.to_cryptography()
-            if error_number == SELF_SIGNED_ERROR and has_same_name_issuer(certificate):
-                reason = ""
-            if not reason and revoked and _revocation_key(certificate) in revoked:
-                reason = "it has been revoked"
-        except PARSE_ERRORS:
-            reason = reason or "it cannot be parsed"
-        if reason and isinstance(connection, VerifiedConnection):
-            connection.rejection.record(certificate, reason)
-        return not reason
-
-    return verify
-
-
-def _revocation_key(certificate: x509.Certificate) -> tuple[NameKey, int]:
-    return normalize_name(certificate.issuer), certificate.serial_number
+def _require_trust(
+    context: SSL.Context,
+    settings: TlsSettings,
+    material: TlsMaterial,
+    usage: x509.ObjectIdentifier,
+) -> None:
+    try:
+        Trust(usage, material.authorities, material.revoked).require(context)
+    except crypto.Error as error:
+        option = settings.option_name("trusted-ca-file")
+        raise ConfigError(
+            f"{option}: cannot use {settings.trusted_ca_file}: {error_text(error)}"
+        ) from error
 
 
 def _select_protocol(connection: SSL.Connection, offered: list[bytes]) -> Any:  # noqa: ANN401 -- the sentinel's type is private

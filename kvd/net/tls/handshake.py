@@ -246,9 +246,8 @@ class Handshake(PendingConnection):
     def _describe_failure(self, reason: Failure) -> str:
         error = reason.value
         connection = self._connection
-        if isinstance(connection, VerifiedConnection) and connection.rejection.reason:
-            rejection = connection.rejection
-            return f"certificate of {rejection.name}: {rejection.reason}"
+        if isinstance(connection, VerifiedConnection) and connection.rejection:
+            return connection.rejection
         if error is None or isinstance(error, ConnectionDone | ConnectionLost):
             return CLOSED_BY_PEER
         text = error_text(error)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
 import attrs
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from OpenSSL import SSL
@@ -40,7 +40,7 @@ class TlsMaterial:
     :ivar chain: the port's certificate followed by its intermediates. Empty if the port
         has no certificate.
     :ivar client_chain: the chain for outbound connections, if they have their own.
-    :ivar revoked: the issuer and serial number of each revoked certificate.
+    :ivar revoked: the serial numbers that each issuer has revoked.
     :ivar fingerprint: a hash that changes whenever one of the files changes.
     """
 
@@ -49,7 +49,7 @@ class TlsMaterial:
     client_chain: tuple[x509.Certificate, ...] = ()
     client_key: PrivateKeyTypes | None = attrs.field(default=None, repr=False)
     authorities: tuple[x509.Certificate, ...] = ()
-    revoked: frozenset[tuple[NameKey, int]] = frozenset()
+    revoked: Mapping[NameKey, frozenset[int]] = attrs.field(factory=dict)
     next_crl: datetime | None = None
     fingerprint: str = ""
 
@@ -74,22 +74,20 @@ def read_material(settings: TlsSettings, read_file: ReadFile) -> TlsMaterial:
         "client-", settings.client_cert_file, settings.client_key_file
     )
     authorities = reader.read_certificates("trusted-ca-file", settings.trusted_ca_file)
-    revocations = reader.read_crls(settings.crl_file, authorities)
+    revocations = reader.read_crls(settings.crl_file)
     if reader.problems:
         raise ConfigError(reader.problems)
+    revoked: dict[NameKey, frozenset[int]] = {}
+    for crl in revocations:
+        issuer, listed = normalize_name(crl.issuer), (e.serial_number for e in crl)
+        revoked[issuer] = revoked.get(issuer, frozenset()).union(listed)
     return TlsMaterial(
         chain=chain,
         key=key,
         client_chain=client_chain,
         client_key=client_key,
         authorities=authorities,
-        revoked=frozenset(
-            (issuer, entry.serial_number)
-            for issuer, crl in (
-                (normalize_name(crl.issuer), crl) for crl in revocations
-            )
-            for entry in crl
-        ),
+        revoked=revoked,
         next_crl=min(
             (crl.next_update_utc for crl in revocations if crl.next_update_utc),
             default=None,
@@ -179,9 +177,7 @@ class _MaterialReader:
             return key
         return None
 
-    def read_crls(
-        self, path: str, authorities: tuple[x509.Certificate, ...]
-    ) -> list[x509.CertificateRevocationList]:
+    def read_crls(self, path: str) -> list[x509.CertificateRevocationList]:
         data = self.read("crl-file", path)
         if data is None:
             return []
@@ -194,17 +190,6 @@ class _MaterialReader:
                 "crl-file", path, "contains no valid certificate revocation list (CRL)"
             )
             return []
-        for crl in found:
-            if authorities and not any(
-                _is_crl_signed_by(crl, ca) for ca in authorities
-            ):
-                issuer = crl.issuer.rfc4514_string()
-                self.add_problem(
-                    "crl-file",
-                    path,
-                    f"contains a CRL issued by {issuer}, which is not in "
-                    "trusted-ca-file",
-                )
         return found
 
     def read(self, option: str, path: str) -> bytes | None:
@@ -275,18 +260,6 @@ def _validate_crl(revocations: x509.CertificateRevocationList) -> None:
     _ = revocations.next_update_utc
     for entry in revocations:
         _ = entry.serial_number
-
-
-def _is_crl_signed_by(
-    revocations: x509.CertificateRevocationList, authority: x509.Certificate
-) -> bool:
-    if normalize_name(revocations.issuer) != normalize_name(authority.subject):
-        return False
-    key = authority.public_key()
-    try:
-        return revocations.is_signature_valid(key)  # type: ignore[arg-type]  # other key types raise
-    except (InvalidSignature, *PARSE_ERRORS):
-        return False
 
 
 def days_left(moment: datetime, *, now: datetime) -> float:

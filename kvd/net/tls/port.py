@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import datetime
 from functools import cached_property
 from typing import Any, Final, cast
 
 import attrs
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from OpenSSL import SSL
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import (
@@ -24,10 +26,9 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.twisted_compat import check_tls_transport
 from kvd.errors import PeerError
-from kvd.net.certificate_names import read_common_name
+from kvd.net.certificate_names import PARSE_ERRORS, is_valid_for_host, read_common_name
 from kvd.net.tls.contexts import inbound_context, outbound_context
 from kvd.net.tls.handshake import (
     CLOSED_BY_PEER,
@@ -35,11 +36,19 @@ from kvd.net.tls.handshake import (
     HandshakePolicy,
     InnerFactory,
 )
-from kvd.net.tls.material import ReadFile, TlsMaterial, hash_tls_files, read_material
-from kvd.net.tls.rejections import VerifiedConnection, check_host, check_names
+from kvd.net.tls.material import (
+    FILE_BYTES_MAX,
+    ReadFile,
+    TlsMaterial,
+    hash_tls_files,
+    read_material,
+    utc_now,
+)
+from kvd.net.tls.rejections import VerifiedConnection, check_names, check_serial_numbers
 from kvd.net.tls.settings import TlsSettings
 from kvd.net.tls.sniffer import SnifferFactory
 from kvd.net.tls.transports import OutboundTransport, RecordTransport
+from kvd.net.tls.trust import usage_problem
 
 REJECTION_LOG_SECONDS: Final = 60.0
 """Minimum interval between log messages for handshakes failing for the same reason."""
@@ -130,6 +139,50 @@ class TlsPort:
         """The contents of the TLS files when they were last loaded."""
         return self._loaded_contexts().material
 
+    def own_certificate_problems(self, hosts: Iterable[str]) -> Iterator[str]:
+        """
+        Yield each reason for which others would reject this port's certificate.
+
+        :param hosts: the hosts of the https URLs that the member advertises.
+        """
+        settings, material = self.settings, self.material
+        if not material.chain or not settings.verifies_servers:
+            return
+        where = f"{settings.option_name('cert-file')}: {settings.cert_file}"
+        leaf = material.chain[0]
+        for host in hosts:
+            if not is_valid_for_host(leaf, host):
+                yield (
+                    f"{where} is not valid for the advertised host {host}; add the "
+                    "host to its subject alternative names"
+                )
+        if self._what == "peer" and material.authorities:
+            # Peers normally share their CAs, so a member must accept itself.
+            if rejection := self._connect_to_self():
+                yield (
+                    f"{where}: members with the same "
+                    f"{settings.option_name('trusted-ca-file')} reject this member "
+                    f"({rejection}); issue a certificate that they accept"
+                )
+            return
+        with suppress(*PARSE_ERRORS):
+            if problem := usage_problem(leaf, ExtendedKeyUsageOID.SERVER_AUTH):
+                yield f"{where}: {problem}; issue a certificate for that usage"
+        if utc_now() < leaf.not_valid_before_utc:
+            yield f"{where} is not yet valid; check the clocks of this host and the CA"
+
+    def _connect_to_self(self) -> str:
+        """Run a handshake in memory, and return why a certificate was rejected."""
+        client = VerifiedConnection(self._loaded_contexts().outbound_context)
+        client.set_connect_state()
+        server = self._inbound_connection(speaks_http2=False)
+        for sender, receiver in 3 * ((client, server), (server, client)):
+            with suppress(SSL.Error):
+                sender.do_handshake()
+            with suppress(SSL.Error):
+                receiver.bio_write(sender.bio_read(FILE_BYTES_MAX))
+        return client.rejection or server.rejection
+
     def expiry_times_by_file(self) -> list[tuple[str, list[datetime]]]:
         """
         Return each certificate file's option name and its certificates' expiry times.
@@ -205,7 +258,7 @@ class TlsPort:
             on_success=self._on_handshake_completed,
         )
 
-    def _inbound_connection(self, speaks_http2: bool) -> SSL.Connection:
+    def _inbound_connection(self, speaks_http2: bool) -> VerifiedConnection:
         context = self._loaded_contexts().inbound
         assert context is not None  # noqa: S101 -- ensured by option validation
         connection = VerifiedConnection(context, speaks_http2=speaks_http2)
@@ -213,6 +266,7 @@ class TlsPort:
         return connection
 
     def _check_client(self, connection: SSL.Connection) -> None:
+        check_serial_numbers(connection, self.material.revoked)
         check_names(
             connection,
             allowed_cn=self.settings.allowed_cn,
@@ -268,36 +322,22 @@ class TlsPort:
 
     def outbound_connection(self, host: str) -> SSL.Connection:
         """
-        Create the OpenSSL object for an outbound connection, with SNI for host names.
+        Create the OpenSSL object for an outbound connection to a host.
         """
-        connection = VerifiedConnection(self._loaded_contexts().outbound_context)
-        connection.set_connect_state()
-        # SNI does not allow IP addresses
-        if host == "localhost" or not normalize_ip(host):
-            connection.set_tlsext_host_name(host.encode("idna"))
-        return connection
+        return VerifiedConnection(self._loaded_contexts().outbound_context, host=host)
 
     def outbound_policy(
         self,
-        host: str,
         *,
         on_failure: Callable[[str, str], None],
         on_success: Callable[[IProtocol], None],
     ) -> HandshakePolicy:
-        """
-        Return the handshake timeout, certificate check and callbacks for an outbound
-        TLS connection to this host.
-        """
-
-        def verify_host(connection: SSL.Connection) -> None:
-            if self.settings.verifies_servers:
-                check_host(connection, host)
-
+        """Return the handshake timeout and callbacks for an outbound connection."""
         return HandshakePolicy(
             clock=self._clock,
             seconds=self._handshake_seconds,
             pending_max=1,
-            check=verify_host,
+            check=lambda _: None,
             on_failure=on_failure,
             on_success=on_success,
         )
@@ -335,7 +375,7 @@ class TlsEndpoint:
             deliver_result(Failure(HandshakeError(f"TLS handshake failed: {why}")))  # type: ignore[no-untyped-call]
 
         rules = self._port.outbound_policy(
-            self._host, on_failure=on_failure, on_success=deliver_result
+            on_failure=on_failure, on_success=deliver_result
         )
         # The cast is needed because mypy cannot match a zope interface to InnerFactory.
         handshakes = HandshakeFactory(cast(InnerFactory, protocolFactory), rules)
@@ -375,6 +415,9 @@ def peer_names(transport: object) -> tuple[str, ...]:
     handle = transport.getHandle()
     if not isinstance(handle, SSL.Connection):
         return ()
-    presented = handle.get_peer_certificate(as_cryptography=True)
+    try:
+        presented = handle.get_peer_certificate(as_cryptography=True)
+    except PARSE_ERRORS:
+        return ()
     name = read_common_name(presented) if presented is not None else ""
     return (name,) if name else ()

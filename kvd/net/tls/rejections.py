@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-import attrs
 from cryptography import x509
 from OpenSSL import SSL, crypto
 
+from kvd.base.gocompat.urls import normalize_ip
 from kvd.net.certificate_names import (
+    PARSE_ERRORS,
+    NameKey,
     display_name,
     dns_names,
     is_valid_for_host,
+    normalize_name,
     read_common_name,
 )
 
-SELF_SIGNED_ERROR: Final = 18
-"""OpenSSL's verification error code for a self-signed certificate."""
+REVOKED: Final = "it has been revoked"
 
 # Descriptions of OpenSSL's X509_V_ERR_* codes, for which Python has no public table.
 _REASONS: Final = {
@@ -25,14 +27,16 @@ _REASONS: Final = {
     7: "its signature is invalid",
     9: "it is not yet valid",
     10: "it has expired",
-    SELF_SIGNED_ERROR: "it is self-signed",
+    18: "it is self-signed",
     19: "it is signed by an untrusted CA",
     20: "it is signed by an untrusted CA",
     21: "it is signed by an untrusted CA",
     22: "its chain is too long",
     24: "it is signed by a certificate that is not a CA",
     25: "its chain exceeds the CA's path length constraint",
-    26: "its key usage does not allow this purpose",
+    34: "it has an unknown critical extension",
+    47: "its CA may not sign certificates for its names",
+    48: "its CA may not sign certificates for its names",
     66: "its key is too weak",
     67: "its CA's key is too weak",
     68: "its signature uses a weak hash algorithm",
@@ -41,44 +45,64 @@ _REASONS: Final = {
 _TEXT_MAX: Final = 200
 
 
-@attrs.define
-class CertificateRejection:
+class VerifiedConnection(SSL.Connection):
     """
-    Why the peer's certificate was rejected during a handshake.
+    An OpenSSL connection that keeps the state of its certificate verification.
 
-    :ivar name: the subject name of the rejected certificate, or "" if none was
-        rejected.
+    :param speaks_http2: true to offer HTTP/2 through ALPN.
+    :param host: the name or IP address for which the other side's certificate must be
+        valid, or "" for any.
+    :param on_rejected: called with ``rejection`` during the handshake.
+    :ivar issuer: the certificate that was accepted last, while verification runs.
+    :ivar leaf: the other side's certificate, once an outbound connection accepts it.
+    :ivar rejection: why the other side's certificate was rejected, or "".
     """
 
-    name: str = ""
-    reason: str = ""
+    def __init__(
+        self,
+        context: SSL.Context,
+        *,
+        speaks_http2: bool = False,
+        host: str = "",
+        on_rejected: Callable[[str], None] | None = None,
+    ) -> None:
+        super().__init__(context, None)
+        self.speaks_http2 = speaks_http2
+        self._host = host
+        self._on_rejected = on_rejected
+        self.issuer: x509.Certificate | None = None
+        self.leaf: x509.Certificate | None = None
+        self.rejection = ""
+        if host:
+            self.set_connect_state()
+            # SNI does not allow IP addresses.
+            if host == "localhost" or not normalize_ip(host):
+                self.set_tlsext_host_name(host.encode("idna"))
 
-    def record(self, certificate: x509.Certificate | None, reason: str) -> None:
+    def accept_leaf(self, leaf: x509.Certificate) -> bool:
+        """Finish verification, and return whether a trusted leaf fits the host."""
+        self.issuer = None
+        if not self._host:
+            return True
+        if is_valid_for_host(leaf, self._host):
+            self.leaf = leaf
+        else:
+            self.reject(leaf, f"it is not valid for host {self._host}")
+        return self.leaf is not None
+
+    def reject(self, certificate: x509.Certificate | None, reason: str) -> None:
         """
-        Record why a certificate was rejected, unless a reason is already recorded.
+        Record why a certificate was rejected.
 
         :param certificate: None if the certificate could not be parsed.
         """
-        if not self.reason:
-            self.name = display_name(certificate)
-            self.reason = reason
-
-
-class VerifiedConnection(SSL.Connection):
-    """
-    An OpenSSL connection that records why the peer's certificate was rejected.
-
-    :param speaks_http2: true to offer HTTP/2 through ALPN.
-    """
-
-    def __init__(self, context: SSL.Context, *, speaks_http2: bool = False) -> None:
-        super().__init__(context, None)
-        self.speaks_http2 = speaks_http2
-        self.rejection = CertificateRejection()
+        self.rejection = f"certificate of {display_name(certificate)}: {reason}"
+        if self._on_rejected is not None:
+            self._on_rejected(self.rejection)
 
 
 class CertificateNotAllowed(Exception):
-    """Raised if the peer's certificate is valid but does not have an allowed name."""
+    """Raised if the peer's certificate is trusted but not allowed."""
 
 
 def describe_verify_error(error_number: int) -> str:
@@ -118,18 +142,29 @@ def check_names(
         )
 
 
-def check_host(connection: SSL.Connection, host: str) -> None:
+def check_serial_numbers(
+    connection: SSL.Connection, revoked: Mapping[NameKey, frozenset[int]]
+) -> None:
     """
-    Check that the server's certificate is valid for the requested host.
+    Check every certificate that a client has presented against the revocation lists.
 
-    :raises CertificateNotAllowed: the certificate is missing or is for another host.
+    etcd reads one list and ignores its issuer. So does kvd, unless a certificate's own
+    issuer has a list too.
+
+    :raises CertificateNotAllowed: a certificate is revoked.
     """
-    presented = connection.get_peer_certificate(as_cryptography=True)
-    if presented is None or not is_valid_for_host(presented, host):
-        owner = display_name(presented) if presented else "an unknown server"
-        raise CertificateNotAllowed(
-            f"the certificate of {owner} is not valid for host {host}"
-        )
+    if not revoked or (leaf := connection.get_peer_certificate()) is None:
+        return
+    for presented in (leaf, *(connection.get_peer_cert_chain() or ())):
+        try:
+            certificate = presented.to_cryptography()
+            own = revoked.get(normalize_name(certificate.issuer))
+        except PARSE_ERRORS:
+            raise CertificateNotAllowed("a certificate cannot be parsed") from None
+        lists = revoked.values() if own is None else (own,)
+        if any(certificate.serial_number in listed for listed in lists):
+            name = display_name(certificate)
+            raise CertificateNotAllowed(f"certificate of {name}: {REVOKED}")
 
 
 def error_text(error: BaseException) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Final
@@ -34,6 +34,7 @@ class CertificateReloader:
     :param now: returns the current time as a timezone-aware datetime.
     :param interval_seconds: how often to check the files for changes.
     :param renew: called once a day. Returns true if it has renewed any certificates.
+    :param diagnose: returns the warnings to log about a port's newly loaded files.
     """
 
     _log = Logger()
@@ -43,6 +44,7 @@ class CertificateReloader:
     _now: Callable[[], datetime]
     _interval_seconds: float
     _renew: Callable[[], bool] = lambda: False
+    _diagnose: Callable[[TlsPort], Iterable[str]] = lambda _: ()
     _logged_problems: dict[str, Sequence[str]] = attrs.field(factory=dict, init=False)
     _timers: Timers = attrs.field(init=False)
 
@@ -57,6 +59,8 @@ class CertificateReloader:
         """
         Check for expiring certificates now, and start polling the files for changes.
         """
+        for port in self._ports.values():
+            self._warn_if_unusable(port)
         self._timers.every(_DAY_SECONDS, self._run_daily_expiry_check, now=True)
         self._timers.every(self._interval_seconds, self.reload)
 
@@ -92,6 +96,11 @@ class CertificateReloader:
                     port_name=port_name,
                 )
                 self._warn_if_expiring(port_name, port)
+                self._warn_if_unusable(port)
+
+    def _warn_if_unusable(self, port: TlsPort) -> None:
+        for line in self._diagnose(port):
+            self._log.warn("{line}", line=line)
 
     def warn_about_expiry(self) -> None:
         """Log certificates and revocation lists that expire soon or have expired."""

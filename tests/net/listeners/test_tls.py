@@ -9,13 +9,13 @@ import attrs
 import pytest
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.testing import MemoryReactorClock
-from twisted.logger import globalLogPublisher
+from twisted.logger import capturedLogs, formatEvent, globalLogPublisher
 
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.certificate_names import certificate_hosts
 from kvd.net.listeners.tls import TlsManager
-from kvd.net.tls.certificates import issue, make_ca
+from kvd.net.tls.certificates import CLIENT, SERVER, issue, make_ca
 from kvd.net.tls.material import utc_now
 from kvd.net.tls.settings import tls_settings
 from tests.certificates import make_certificates
@@ -240,3 +240,39 @@ def test_srv_discovered_peers_are_verified_against_the_domain_unless_a_ca_is_set
     make_certificates([str(tmp_path / "tls")])
     known = attrs.evolve(config, peer_trusted_ca_file=str(tmp_path / "tls" / "ca.pem"))
     assert make_port_tls(known).connect("https://10.0.0.1:2380")._host == "10.0.0.1"
+
+
+@pytest.mark.parametrize(
+    ("port", "certificate", "warning"),
+    [
+        ("", {}, None),
+        ("peer_", {}, None),
+        ("", {"usage": SERVER}, None),
+        ("", {"usage": CLIENT}, "own.pem: its extended key usage lacks serverAuth"),
+        ("peer_", {"usage": SERVER}, "its extended key usage lacks clientAuth"),
+        ("", {"hosts": ["other"]}, "own.pem is not valid for the advertised host kvd"),
+        ("peer_", {"hosts": []}, "own.pem is not valid for the advertised host kvd"),
+        ("", {"not_before": utc_now() + timedelta(days=1)}, "own.pem is not yet valid"),
+    ],
+)
+def test_member_names_its_own_unusable_certificate_at_startup(
+    config, tmp_path, port, certificate, warning
+):
+    authority = make_ca("CA", now=utc_now(), days=90)
+    own = issue(
+        authority, "own", now=utc_now(), days=90, **{"hosts": ["kvd"]} | certificate
+    )
+    files = {
+        "cert_file": ("own.pem", own.certificate_pem),
+        "key_file": ("own.key", own.key_pem),
+        "trusted_ca_file": ("ca.pem", authority.certificate_pem),
+    }
+    advertised = "initial_advertise_peer_urls" if port else "advertise_client_urls"
+    options = {advertised: ("https://kvd:1",)}
+    for option, (name, data) in files.items():
+        (tmp_path / name).write_bytes(data)
+        options[port + option] = str(tmp_path / name)
+    with capturedLogs() as events:
+        make_port_tls(attrs.evolve(config, **options)).start()
+    lines = [formatEvent(event) for event in events]
+    assert [warning in line for line in lines] == ([True] if warning else []), lines

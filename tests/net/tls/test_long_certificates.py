@@ -1,20 +1,19 @@
 """Tests with a certificate of thousands of names, which any client could present."""
 
-from types import SimpleNamespace
-
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
-from OpenSSL import crypto
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from OpenSSL import SSL, crypto
 
 from kvd.net.certificate_names import display_name, normalize_name
-from kvd.net.tls.contexts import _make_verify_callback
-from kvd.net.tls.rejections import SELF_SIGNED_ERROR
+from kvd.net.tls.rejections import VerifiedConnection
+from kvd.net.tls.trust import Trust
 from tests.net.tls.test_same_name_issuer import NOW
 from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
+SELF_SIGNED_ERROR = SSL.X509VerificationCodes.ERR_DEPTH_ZERO_SELF_SIGNED_CERT
 NAMES = 3000  # OpenSSL accepts up to 100 KiB of certificates before verifying them
 
 
@@ -41,14 +40,13 @@ def test_verifying_a_huge_certificate_does_not_block_the_reactor(
     certificate, error, ok
 ):
     assert len(certificate.tbs_certificate_bytes) > 80_000
-    known = SimpleNamespace(
-        authorities=[certificate], revoked={(normalize_name(certificate.issuer), 2)}
-    )
-    verify = _make_verify_callback(known)
+    revoked = {normalize_name(certificate.issuer): frozenset({2})}
+    trust = Trust(ExtendedKeyUsageOID.CLIENT_AUTH, (certificate,), revoked)
+    connection = VerifiedConnection(SSL.Context(SSL.TLS_METHOD))
     shown = crypto.X509.from_cryptography(certificate)
 
     def handshake():
-        assert verify(None, shown, error, 0, ok) == ok
+        assert trust._verify(connection, shown, error, 0, ok) == ok
         assert display_name(shown.to_cryptography())
 
     assert iteration_ms(handshake) < ITERATION_MAX_MS

@@ -29,7 +29,6 @@ def certificates():
     made.put("locked.key", locked)
     made.put("rubbish", b"rubbish")
     made.put("huge", b" " * (FILE_BYTES_MAX + 1))
-    made.put("other-crl.pem", revoke(made.other_ca, [], now=NOW))
     return made
 
 
@@ -83,15 +82,6 @@ def certificates():
                 )
             ],
         ),
-        (
-            {"crl_file": "other-crl.pem", "trusted_ca_file": "ca.pem"},
-            [
-                (
-                    "client-crl-file: other-crl.pem contains a CRL issued by "
-                    "CN=another CA, which is not in trusted-ca-file"
-                )
-            ],
-        ),
     ],
 )
 def test_each_invalid_tls_file_is_reported_once(certificates, options, lines):
@@ -108,14 +98,14 @@ def test_multiple_pem_crls_and_a_single_der_crl_are_read(certificates):
     )
     certificates.put("both.pem", both)
     found = read_material(TlsSettings(crl_file="both.pem"), certificates.read)
-    assert {serial for _, serial in found.revoked} == {
+    assert set().union(*found.revoked.values()) == {
         first.serial_number,
         second.serial_number,
     }
     der = x509.load_pem_x509_crl(revoke(certificates.ca, [first], now=NOW))
     certificates.put("one.der", der.public_bytes(serialization.Encoding.DER))
     found = read_material(TlsSettings(crl_file="one.der"), certificates.read)
-    assert {serial for _, serial in found.revoked} == {first.serial_number}
+    assert set().union(*found.revoked.values()) == {first.serial_number}
 
 
 @pytest.mark.parametrize("option", ["trusted_ca_file", "cert_file", "crl_file"])

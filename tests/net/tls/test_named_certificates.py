@@ -49,7 +49,7 @@ def certificates():
 
 GOOD = ["client", "both", "no usage", "with middle"]
 BAD = {
-    "server only": "certificate of dora: its key usage does not allow this purpose",
+    "server only": "certificate of dora: its extended key usage lacks clientAuth",
     "expired": "certificate of emil: it has expired",
     "not yet": "certificate of frida: it is not yet valid",
     "other CA": "certificate of gero: it is signed by an untrusted CA",

@@ -72,7 +72,7 @@ def test_outbound_connection_verifies_the_server_hostname(certificates):
         tls_session = TlsSession(server(certificates), client_port, host=host)
         assert tls_session.received in ([], ["gone"])
         assert handshake_error(tls_session) == (
-            "TLS handshake failed: the certificate of server is not valid for host "
+            "TLS handshake failed: certificate of server: it is not valid for host "
             f"{host}"
         )
 
@@ -653,3 +653,22 @@ def test_outbound_connection_presents_and_reloads_its_own_certificate(certificat
     certificates.put("out.key", certificates.read("server.key"))
     with pytest.raises(ConfigError, match=r"client-key-file: out\.key does not match"):
         port.load()
+
+
+def test_serial_number_on_another_cas_list_counts_only_without_an_own_list():
+    certificates, clock = Certificates(), Clock()
+    client = certificates.add("client", certificates.issue("anna", usage=CLIENT))
+    foreign = revoke(certificates.other_ca, [client.certificate], now=NOW)
+    settings = certificates.settings(
+        "server", trusted_ca_file="ca.pem", crl_file="crl.pem"
+    )
+    client_port = certificates.port(
+        certificates.settings("client", trusted_ca_file="ca.pem"), clock
+    )
+    for own, output in (
+        (b"", []),
+        (revoke(certificates.ca, [], now=NOW), [b"echo hello"]),
+    ):
+        certificates.put("crl.pem", foreign + own)
+        session = TlsSession(certificates.port(settings, clock), client_port)
+        assert session.end().output == output

@@ -13,7 +13,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.task import Clock
 
 from kvd.net.tls.certificates import CertificateWithKey, revoke
-from kvd.net.tls.same_name_issuer import is_signed_by_trusted_ca
 from tests.net.tls.helpers import NOW, Certificates, TlsSession
 
 NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "home")])
@@ -34,7 +33,9 @@ def usage(*, signs):
     )
 
 
-def same_name_certificate(signer, *extensions, key=None, begins=-1, days=5):
+def same_name_certificate(
+    signer, *extensions, key=None, begins=-1, days=5, digest=hashes.SHA256
+):
     """Create a certificate whose subject equals its issuer, with no key identifiers."""
     key = key or ec.generate_private_key(ec.SECP256R1())
     building = (
@@ -48,7 +49,7 @@ def same_name_certificate(signer, *extensions, key=None, begins=-1, days=5):
     )
     for extension in extensions:
         building = building.add_extension(extension, critical=extension is not HOSTS)
-    return CertificateWithKey(building.sign(signer or key, hashes.SHA256()), key)
+    return CertificateWithKey(building.sign(signer or key, digest()), key)
 
 
 class SameNameCa:
@@ -111,21 +112,12 @@ def test_dates_and_key_usage_are_checked_for_a_certificate_named_like_its_ca(cli
     )
 
 
-def test_sha1_signature_is_not_trusted():
+def test_weak_signature_is_not_trusted():
     home = SameNameCa()
-    certificate = same_name_certificate(home.ca.key).certificate
-
-    class Signed:
-        """A fake SHA-1 certificate, since cryptography can no longer create one."""
-
-        signature_hash_algorithm = hashes.SHA1()
-
-        def verify_directly_issued_by(self, authority):
-            certificate.verify_directly_issued_by(authority)
-
-    authorities = [home.ca.certificate]
-    assert is_signed_by_trusted_ca(certificate, authorities, now=NOW)
-    assert not is_signed_by_trusted_ca(Signed(), authorities, now=NOW)
+    assert (
+        home.connect_with(same_name_certificate(home.ca.key, digest=hashes.SHA224))
+        == []
+    )
 
 
 def test_certificate_named_like_its_ca_is_rejected_if_either_is_revoked():

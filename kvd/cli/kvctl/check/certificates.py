@@ -204,12 +204,10 @@ def handshake(url: str, files: TlsFiles) -> HandshakeResult:
         verify_error = error_text(error)
     except (OSError, ValueError) as error:
         return HandshakeResult(error=error_text(error))
-    unverified = files.context()
-    unverified.check_hostname = False
-    unverified.verify_mode = ssl.CERT_NONE
     try:
         return HandshakeResult(
-            _fetch_peer_certificate(url, files, unverified), verify_error
+            _fetch_peer_certificate(url, files, files.unverified_context()),
+            verify_error,
         )
     except (OSError, ValueError, _EndpointUnreachable):
         return HandshakeResult(error=verify_error)
@@ -220,11 +218,13 @@ def _fetch_peer_certificate(
 ) -> bytes:
     endpoint = parse_endpoint(url)
     name = files.server_name or endpoint.server_name
-    try:
-        plain = socket.create_connection(
-            (endpoint.host, endpoint.port), HANDSHAKE_SECONDS
-        )
-    except OSError as error:
-        raise _EndpointUnreachable from error
-    with plain, context.wrap_socket(plain, server_hostname=name) as secured:
+
+    def dial() -> socket.socket:
+        address = endpoint.host, endpoint.port
+        try:
+            return socket.create_connection(address, HANDSHAKE_SECONDS)
+        except OSError as error:
+            raise _EndpointUnreachable from error
+
+    with files.connect(dial, context, name) as secured:
         return secured.getpeercert(binary_form=True) or b""
