@@ -78,6 +78,7 @@ class UnavailableReason(Enum):
     NO_LEADER = "no leader"
     NO_SPACE = "free disk space is below disk-reserve-bytes"
     DISK_FULL = "the disk is full"
+    DISK_STALLED = "this member's disk is stalled; use another member"
     TOO_MANY_REQUESTS = "too many requests"
     FEATURE_LEVEL = "some members are too old to support this request; upgrade them"
 

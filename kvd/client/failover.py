@@ -58,6 +58,7 @@ class Failover:
 
         outcome                   read            write
         not sent, or a learner    next endpoint   next endpoint
+        a stalled disk            next endpoint   next endpoint
         overloaded (429)          back off and retry, then next endpoint
         no or partial response    next endpoint   OutcomeUnknown
         status 500 or higher      next endpoint   OutcomeUnknown

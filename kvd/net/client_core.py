@@ -35,6 +35,7 @@ _API_PATHS: Final = ("/v2", "/v2/keys", "/v3")
 _FIRST_BACKOFF_SECONDS: Final = 0.05
 _BACKOFF_SECONDS_MAX: Final = 2.0
 _UNAUTHENTICATED: Final = 16
+_DISK_STALLED: Final = b"disk is stalled; use another member"
 
 
 class Endpoint(NamedTuple):
@@ -217,6 +218,8 @@ def classify_response(status: int, body: bytes, retry_after: str = "") -> Verdic
         return Verdict.OVERLOADED
     # Require a gRPC status, because a v2 error can quote any key or value.
     if code and kind is ErrorKind.LEARNER:
+        return Verdict.NOT_APPLIED
+    if status >= 500 and _DISK_STALLED in body:
         return Verdict.NOT_APPLIED
     return Verdict.FINAL if status < 500 else Verdict.UNKNOWN
 

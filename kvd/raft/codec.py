@@ -22,13 +22,14 @@ A message is a header and a body (``docs/design/peer-protocol.rst``)::
     InstallSnapshot    snapshot meta
     TimeoutNow
     Propose            count:4, count x length:4, count x kind:1, all data,
-                       and a byte of value 1 unless the term is 0
+                       and unless the term is 0, marker:1 (1 first sent, 2 resent)
     ReadIndexRequest   context:8
     ReadIndexResponse  index:8 context:8
     LeadershipTransferRequest
                        target:8
     ConfigChangeRejected
                        reason:1 (zero-based in ConfigChangeRejection), the change
+    AppendReceipt      index:8
 
 The decoders raise :class:`PeerError`, and no other exception, for malformed input.
 """
@@ -78,6 +79,8 @@ _COUNT: Final = struct.Struct(">I")
 # Ends a Propose that is bound to a term. kvd 1.0 would ignore the term, but it rejects
 # a message with trailing bytes.
 _BOUND_MARKER: Final = b"\x01"
+# Takes its place in a resent Propose. kvd 2.0 might append that twice, but rejects it.
+_RESENT_MARKER: Final = b"\x02"
 
 _KINDS: Final = tuple(EntryKind)
 _CHANGES: Final = tuple(ConfigChangeKind)
@@ -332,7 +335,9 @@ def _encode_propose(message: m.Propose) -> bytes:
     count = len(proposals)
     lengths = struct.pack(f">I{count}I", count, *(len(data) for _, data in proposals))
     kinds = bytes([kind for kind, _ in proposals])
-    marker = _BOUND_MARKER if message.term else b""
+    marker = b""
+    if message.term:
+        marker = _RESENT_MARKER if message.is_resent else _BOUND_MARKER
     return b"".join((lengths, kinds, *(data for _, data in proposals), marker))
 
 
@@ -355,13 +360,16 @@ def _decode_propose(
         )
         if kind is EntryKind.CHANGE:
             decode_config_change(body)
+    marker = b""
     if term:
+        marker = bytes(data[offset : offset + 1])
         _require_valid(
-            bytes(data[offset : offset + 1]) == _BOUND_MARKER,
+            marker in (_BOUND_MARKER, _RESENT_MARKER),
             "a forwarded proposal has a term, but is not marked as bound to it",
         )
         offset += 1
-    return m.Propose(to, sender, term, tuple(zip(kinds, payloads, strict=True))), offset
+    proposals = tuple(zip(kinds, payloads, strict=True))
+    return m.Propose(to, sender, term, proposals, marker == _RESENT_MARKER), offset
 
 
 def _encode_change_rejected(message: m.ConfigChangeRejected) -> bytes:
@@ -448,6 +456,7 @@ _CODECS: Final[
     _make_fixed_size_codec(m.ReadIndexResponse),
     _make_fixed_size_codec(m.LeadershipTransferRequest, limited=False),
     (m.ConfigChangeRejected, _encode_change_rejected, _decode_change_rejected),
+    _make_fixed_size_codec(m.AppendReceipt),
 )
 _ENCODERS: Final = {
     kind: (number, encode) for number, (kind, encode, _) in enumerate(_CODECS, 1)

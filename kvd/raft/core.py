@@ -71,6 +71,20 @@ class Raft(State):
         """
         return self.leaving_at != 0
 
+    @property
+    def is_held_back_by_disk(self) -> bool:
+        """
+        True if this member cannot keep up with the commits until a disk write ends.
+
+        Only meaningful during a long write (``docs/design/disk-stalls.rst``).
+        """
+        log = self.log
+        return (
+            log.bytes_between(log.stable, self.commit) > self.config.unsaved_bytes_max
+            or self.announceable_commit_index < self.commit
+            or log.last < self.established
+        )
+
     def applied_bytes_after(self, after: int) -> int:
         """Return the size in bytes of the applied log entries above index ``after``."""
         return self.log.bytes_between(after, self.applied_index)
@@ -119,13 +133,17 @@ class Raft(State):
         """
         self.writable = writable
 
+    def enable_receipts(self) -> None:
+        """Allow sending ``AppendReceipt``, now that all members understand it."""
+        self.sends_receipts = True
+
     # -- Requests ----------------------------------------------------------------------
 
     def propose(self, proposals: Sequence[bytes], *, bound: bool = False) -> bool:
         """
         Append proposals to the Raft log, or on a follower forward them to the leader.
 
-        Forwarded proposals are never retransmitted.
+        Forwarded proposals may be lost; see :meth:`resend`.
 
         :param bound: guarantee that the proposals are appended in the current term or
             not at all. A leader that runs kvd 1.0 rejects such a message.
@@ -142,6 +160,18 @@ class Raft(State):
         term = self.term if bound else 0
         self.messages.append(Propose(self.leader, self.me, term, forwarded))
         return True
+
+    def resend(self, proposals: Sequence[bytes]) -> None:
+        """
+        Forward proposals again that are bound to this term, if there is a leader.
+
+        The leader's driver must filter out those that it has already accepted.
+        """
+        if self.leader not in (NOBODY, self.me):
+            forwarded = tuple([(EntryKind.NORMAL, data) for data in proposals])
+            self.messages.append(
+                Propose(self.leader, self.me, self.term, forwarded, is_resent=True)
+            )
 
     def propose_config_change(
         self, change: ConfigChange

@@ -26,6 +26,7 @@ from kvd.raft import (
 from kvd.raft.messages import (
     NOBODY,
     AppendEntries,
+    AppendReceipt,
     AppendResponse,
     ConfigChangeRejected,
     EntryKind,
@@ -87,6 +88,9 @@ def step(state: State, message: Message) -> None:
         case InstallSnapshot():
             if _is_from_leader(state, message):
                 snapshots.handle_install_snapshot(state, message)
+        case AppendReceipt():
+            if _is_current_term_response(state, message):
+                replication.handle_append_receipt(state, message)
         case RequestVote():
             if _check_election_message_term(state, message):
                 election.handle_request_vote(state, message)
@@ -131,7 +135,7 @@ def _log_implausible_term(state: State, message: Message) -> None:
 
 
 def _is_current_term_response(
-    state: State, message: AppendResponse | HeartbeatResponse
+    state: State, message: AppendResponse | AppendReceipt | HeartbeatResponse
 ) -> bool:
     """
     True if a peer's response is for the current term and this member is the leader.
@@ -206,8 +210,8 @@ def _handle_propose(state: State, message: Propose) -> None:
     """
     Append proposals that a follower forwarded.
 
-    Dropped proposals get no response. The follower proposes them again if the term
-    changes, or else the client's request times out.
+    Dropped proposals get no response. The follower notices that they are missing from
+    its log, and sends them again.
     """
     normal = [data for kind, data in message.proposals if kind is EntryKind.NORMAL]
     if normal and not _accept_forwarded(state, normal, message.term):

@@ -177,6 +177,19 @@ class AppendResponse(NamedTuple):
     hint_term: int
 
 
+class AppendReceipt(NamedTuple):
+    """
+    Asks the leader for more entries, although the follower's disk is behind.
+
+    :ivar index: the last index that matches in memory. It may be lost in a crash.
+    """
+
+    to: int
+    sender: int
+    term: int
+    index: int  # type: ignore[assignment]  # hides tuple.index, unused
+
+
 class Heartbeat(NamedTuple):
     """
     A leader's heartbeat, which carries its commit index.
@@ -240,12 +253,14 @@ class Propose(NamedTuple):
     Proposals that a follower forwards to the leader. They are never re-forwarded.
 
     :ivar term: the only term in which they may be appended, or 0 for any term.
+    :ivar is_resent: whether they were already sent in this term.
     """
 
     to: int
     sender: int
     term: int
     proposals: tuple[tuple[EntryKind, bytes], ...]
+    is_resent: bool = False
 
 
 class ReadIndexRequest(NamedTuple):
@@ -309,6 +324,7 @@ Message: TypeAlias = (
     | VoteResponse
     | AppendEntries
     | AppendResponse
+    | AppendReceipt
     | Heartbeat
     | HeartbeatResponse
     | InstallSnapshot
@@ -384,7 +400,7 @@ class Ready(ValueClass):
     :ivar persist: the next disk write. It is None while the previous one is in flight.
     :ivar messages: messages to send immediately, without waiting for the disk.
     :ivar restore: a durable snapshot to load before applying ``committed``.
-    :ivar committed: entries to apply in order. They are committed and locally durable.
+    :ivar committed: entries to apply in order. They may not be on the local disk yet.
     :ivar reads: confirmed reads, each to be served once its index has been applied.
     :ivar dropped_reads: contexts of reads that will never be confirmed, for example
         because the leader changed. The driver retries them with new contexts.
@@ -432,6 +448,7 @@ class RaftConfig:
     :ivar uncommitted_bytes_max: the size of uncommitted entries above which a leader
         rejects proposals.
     :ivar inflight_bytes_max: limit on unacknowledged bytes per follower.
+    :ivar unsaved_bytes_max: how far the log may run ahead of a slow local disk.
     :ivar snapshot_retry_ticks: timeout after which a snapshot transfer with no reported
         outcome counts as failed.
     :ivar strict_reconfig: reject a change that would leave too few reachable voters.
@@ -448,5 +465,6 @@ class RaftConfig:
     uncommitted_bytes_max: int = 256 << 20
     reads_pending_max: int = 65536
     inflight_bytes_max: int = 8 << 20
+    unsaved_bytes_max: int = 32 << 20
     snapshot_retry_ticks: int = 600
     strict_reconfig: bool = True

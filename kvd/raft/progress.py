@@ -42,6 +42,8 @@ class Progress:
     The leader's view of one member's log. The leader also tracks itself.
 
     :ivar match: the highest index known to be durable at the member.
+    :ivar received: the highest index that the member has reported to hold in memory.
+        It is only a hint for ``next``, because the member may lose those entries.
     :ivar next: the next index to send.
     :ivar paused: True in the PROBE state while the leader waits for a response.
     :ivar inflight: (last index, size) of each unacknowledged append, oldest first.
@@ -64,6 +66,7 @@ class Progress:
         "member_id",
         "next",
         "paused",
+        "received",
         "round",
         "sent_commit",
         "settled",
@@ -79,6 +82,7 @@ class Progress:
     def __init__(self, member_id: int, *, match: int, next_index: int) -> None:
         self.member_id = member_id
         self.match = match
+        self.received = 0
         self.next = next_index
         self.state = ProgressState.PROBE
         self.paused = False
@@ -116,7 +120,7 @@ class Progress:
         if self.state is ProgressState.SNAPSHOT:
             self.next = max(self.match, self.snapshot_index) + 1
         else:
-            self.next = self.match + 1
+            self.next = max(self.match, self.received) + 1
         self.snapshot_index = 0
         self._reset_state(ProgressState.PROBE)
         self.paused = paused
@@ -128,7 +132,7 @@ class Progress:
         This requires that the two logs are known to agree up to the match index.
         """
         self._reset_state(ProgressState.REPLICATE)
-        self.next = self.match + 1
+        self.next = max(self.match, self.received) + 1
 
     def become_snapshot(self, index: int) -> None:
         """Stop sending appends until the member has received a snapshot."""
@@ -160,15 +164,25 @@ class Progress:
 
         :returns: True if its match index advanced.
         """
-        inflight = self.inflight
-        while inflight and inflight[0][_LAST_INDEX] <= index:
-            self.inflight_bytes -= inflight.popleft()[_SIZE]
+        self._free_inflight(index)
         if index <= self.match:
             return False
         check_match_advance(self, index, last)
         self.match = index
         self.next = max(self.next, index + 1)
         return True
+
+    def record_receipt(self, index: int) -> None:
+        """Record that the member holds the log up to ``index``, but not durably."""
+        self.received = max(self.received, index)
+        if self.state is ProgressState.PROBE:
+            self.become_replicate()
+        self._free_inflight(index)
+
+    def _free_inflight(self, index: int) -> None:
+        inflight = self.inflight
+        while inflight and inflight[0][_LAST_INDEX] <= index:
+            self.inflight_bytes -= inflight.popleft()[_SIZE]
 
     def record_rejection(self, index: int, hint: int) -> bool:
         """
@@ -180,10 +194,12 @@ class Progress:
         if self.state is ProgressState.REPLICATE:
             if index <= self.match:
                 return False
+            self.received = min(self.received, hint)
             self.become_probe()
             return True
         if self.state is ProgressState.SNAPSHOT or self.next - 1 != index:
             return False
+        self.received = min(self.received, hint)
         self.next = max(min(index, hint + 1), self.match + 1)
         self.paused = False
         return True

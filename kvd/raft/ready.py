@@ -105,13 +105,14 @@ def _next_disk_write(state: State) -> PersistRequest | None:
 
 def _last_index_to_apply(state: State) -> int:
     """
-    Return the last index that is both committed and locally durable.
+    Return the last index that may be applied, whether or not it is locally durable.
 
+    A committed entry is on the disks of a quorum (``docs/design/disk-stalls.rst``).
     The result does not advance while a snapshot is being installed.
     """
     if state.log.offset > state.delivered_index:
         return state.delivered_index
-    return min(state.announceable_commit_index, state.log.stable)
+    return state.announceable_commit_index
 
 
 def _next_committed_entries(state: State) -> tuple[Entry, ...]:
@@ -135,6 +136,7 @@ def on_persisted(state: State, persist: PersistRequest) -> None:
         persist is state.persisting, "the completed Persist is not the one in progress"
     )
     state.persisting = None
+    state.is_persist_slow = False
     if persist.hard_state is not None:
         settled = state.announceable_commit_index
         state.durable_state = persist.hard_state

@@ -15,6 +15,7 @@ from kvd.raft.messages import (
     ENTRIES_MAX,
     NOBODY,
     AppendEntries,
+    AppendReceipt,
     AppendResponse,
     Entry,
     EntryKind,
@@ -204,6 +205,13 @@ def handle_append_response(state: State, message: AppendResponse) -> None:
     state.send_wanted = True
 
 
+def handle_append_receipt(state: State, message: AppendReceipt) -> None:
+    """Keep sending to a follower whose disk is behind. This never commits an entry."""
+    if message.index <= state.log.last:
+        state.progress[message.sender].record_receipt(message.index)
+        state.send_wanted = True
+
+
 def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
     """Process a heartbeat response, and retransmit if replication has stalled."""
     progress = state.progress[message.sender]
@@ -343,10 +351,27 @@ def _skip_existing_entries(state: State, message: AppendEntries) -> tuple[Entry,
 def acknowledge_append(state: State, leader: int, index: int) -> None:
     """
     Queue an acknowledgment of the entries up to ``index``, sent once they are durable.
+
+    If the disk is slow, also send a receipt at once, so that the leader keeps sending.
     """
-    state.after_sync.append(
-        AppendResponse(leader, state.me, state.term, index, False, 0, 0)
-    )
+    waiting, log = state.after_sync, state.log
+    if _responds_before_sync(state):
+        if log.bytes_between(log.stable, log.last) <= state.config.unsaved_bytes_max:
+            state.messages.append(AppendReceipt(leader, state.me, state.term, index))
+        # Keep one acknowledgment, instead of one for each append during a long stall.
+        if (
+            waiting
+            and isinstance(last := waiting[-1], AppendResponse)
+            and not last.rejected
+        ):
+            waiting[-1] = last._replace(index=max(index, last.index))
+            return
+    waiting.append(AppendResponse(leader, state.me, state.term, index, False, 0, 0))
+
+
+def _responds_before_sync(state: State) -> bool:
+    """True if the leader's flow control should not wait for this member's disk."""
+    return state.is_persist_slow and state.sends_receipts
 
 
 def _reject_append(state: State, message: AppendEntries) -> None:
@@ -361,7 +386,8 @@ def _reject_append(state: State, message: AppendEntries) -> None:
         min(message.prev_index, log.last), message.prev_term
     )
     hint_term = max(log.term(hint), 0)
-    state.after_sync.append(
+    queue = state.messages if _responds_before_sync(state) else state.after_sync
+    queue.append(
         AppendResponse(
             message.sender,
             state.me,

@@ -104,6 +104,8 @@ class State:
     :ivar send_wanted: True if the leader may have appends to send.
     :ivar last_rejected_sender: the last member whose term was rejected as too high.
     :ivar persisting: the disk write that is in flight.
+    :ivar is_persist_slow: True if that write was already in flight at the last tick.
+    :ivar sends_receipts: True if all members understand ``AppendReceipt``.
     :ivar submitted_state: the hard state that was last submitted for writing.
     :ivar durable_state: the hard state that is known to be on disk.
     """
@@ -168,6 +170,8 @@ class State:
         self.send_wanted = False
         self.last_rejected_sender = NOBODY
         self.persisting: PersistRequest | None = None
+        self.is_persist_slow = False
+        self.sends_receipts = False
 
     def randomize_election_timeout(self) -> None:
         """Pick a new random election timeout in [n, 2n) (Raft paper 5.2)."""

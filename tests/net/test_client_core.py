@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from kvd.errors import UnavailableReason
 from kvd.net.client_core import (
     ErrorKind,
     Verdict,
@@ -74,3 +75,9 @@ def test_every_error_kind_matches_an_error_of_the_server():
 def test_overload_backoff_is_capped_unless_the_server_requests_more():
     assert [backoff_seconds(count) for count in (0, 1, 9999)] == [0.05, 0.1, 2]
     assert backoff_seconds(0, "7") == 7
+
+
+def test_write_that_a_stalled_member_rejected_may_be_sent_to_another():
+    body = json.dumps({"message": UnavailableReason.DISK_STALLED.value}).encode()
+    assert classify_response(503, body) is Verdict.NOT_APPLIED
+    assert classify_response(412, body) is Verdict.FINAL  # It only quotes a value.

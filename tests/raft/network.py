@@ -134,6 +134,7 @@ class Member:
             ],
             randbelow=self.randbelow,
         )
+        self.raft.enable_receipts()
         self.process_ready()
 
     def crash(self):

@@ -10,6 +10,7 @@ from kvd.errors import PeerError
 from kvd.raft import codec
 from kvd.raft.messages import (
     AppendEntries,
+    AppendReceipt,
     AppendResponse,
     ConfigChange,
     ConfigChangeKind,
@@ -99,7 +100,9 @@ messages = st.one_of(
     ),
     installs(),
     st.builds(TimeoutNow, ids, ids, numbers),
-    st.builds(Propose, ids, ids, numbers, proposals),
+    st.builds(Propose, ids, ids, numbers, proposals, st.just(False)),
+    st.builds(Propose, ids, ids, numbers.filter(bool), proposals, st.just(True)),
+    st.builds(AppendReceipt, ids, ids, numbers, numbers),
     st.builds(ReadIndexRequest, ids, ids, numbers, numbers),
     st.builds(ReadIndexResponse, ids, ids, numbers, numbers, numbers),
     st.builds(LeadershipTransferRequest, ids, ids, numbers, ids),

@@ -98,7 +98,8 @@ class RandomFaultRun:
             member.propose(*[b"%d" % self.value] * self.random.choice((1, 1, 5)))
 
     def snapshot(self, member):
-        if member.up and member.state.applied_index > member.log.offset:
+        log = member.log
+        if member.up and log.offset < member.state.applied_index <= log.stable:
             member.snapshot(keep=self.random.choice((0, 2)))
 
     def cut(self, _):

@@ -9,6 +9,7 @@ from kvd.raft.log import ENTRY_OVERHEAD_BYTES
 from kvd.raft.messages import (
     ENTRIES_MAX,
     AppendEntries,
+    AppendReceipt,
     AppendResponse,
     EntryKind,
     HardState,
@@ -100,9 +101,8 @@ def test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable():
     member.propose(b"y")
     ack(member, 2, 3)
     assert member.raft.commit == at + 2, "a majority without the leader is enough"
-    assert member.applied[-1][0] == at + 1, "applied before it was durable here"
-    member.saved()
-    assert member.applied[-1][0] == at + 2
+    assert member.applied[-1][0] == at + 2, "applying does not wait for the local disk"
+    assert member.log.stable == at + 1
 
 
 def test_entries_overwritten_during_their_disk_write_are_not_counted_as_durable():
@@ -930,3 +930,48 @@ def test_heartbeats_are_sent_at_the_configured_interval_in_ticks():
         member.tick()
         sent.append(len(take_sent(member, Heartbeat)))
     assert sent == [0, 0, 2, 0, 0, 2, 0]
+
+
+def freeze_follower():
+    """Return a cluster, its leader, and a follower with a disk write in flight."""
+    network = Network((1, 2, 3), inflight_messages_max=2)
+    network.elect(1)
+    leader, frozen = network[1], network[2]
+    frozen.saves_at_once = False
+    leader.propose(b"first")
+    network.settle()
+    frozen.tick()
+    return network, leader, frozen
+
+
+def test_follower_with_a_frozen_disk_keeps_receiving_and_applying_entries():
+    network, leader, frozen = freeze_follower()
+    match = leader.state.progress[2].match
+    for _ in range(10):
+        leader.propose(b"x")
+        network.settle()
+    assert frozen.applied == leader.applied
+    assert leader.state.progress[2].match == match
+    assert len(frozen.state.after_sync) == 1
+    frozen.saved()
+    frozen.saved()
+    network.settle()
+    assert leader.state.progress[2].match == leader.log.last
+
+
+def test_leader_resends_entries_that_a_follower_received_but_lost_in_a_crash():
+    network, leader, frozen = freeze_follower()
+    leader.propose(b"x")
+    network.settle()
+    frozen.saves_at_once = True
+    frozen.start()
+    leader.raft.report_unreachable(2)
+    leader.tick(2)
+    network.settle()
+    assert frozen.applied == leader.applied
+
+
+def test_receipt_beyond_the_leaders_log_is_ignored():
+    _, leader, _ = freeze_follower()
+    leader.step(AppendReceipt(1, 2, leader.raft.term, leader.log.last + 1))
+    assert leader.state.progress[2].received == 0

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import attrs
 from twisted.logger import globalLogBeginner
 
-from tests.simulator.faults import FAILOVER_FAULTS, FORCED, NAMES
+from tests.simulator.faults import FAILOVER_FAULTS, FORCED, NAMES, STALL_FAULTS
 from tests.simulator.simulation import Report, plan_of, simulate
 from tests.simulator.triggers import TRIGGERS
 
@@ -30,6 +30,9 @@ COUNTED = (
     *TRIGGERS,
     *FORCED,
     *FAILOVER_FAULTS,
+    *STALL_FAULTS,
+    "applied_entries_lost",
+    "single_faults_checked",
     "failover_checked",
     "watch_resumed",
     "stopped",

@@ -7,8 +7,10 @@ from random import Random
 
 from kvd.testing.disk import SimulatedDisk, SimulatedFile
 from kvd.testing.files import Inode, SimulatedDirectory
+from kvd.testing.worker import SimulatedWorker
 
 _TAIL_BYTES = 80  # about one record, and less than a segment header
+_THAW_POLL_SECONDS = 0.05
 
 
 class FaultyDisk(SimulatedDisk):
@@ -22,11 +24,17 @@ class FaultyDisk(SimulatedDisk):
     :ivar failing_syncs: how many of the next file fsyncs fail with EIO.
     :ivar failing_reads: how many of the next reads fail with EIO.
     :ivar flips: the file, offset and mask of each flipped bit that was not repaired.
+    :ivar is_frozen: whether storage jobs wait until the disk is healed.
     """
 
     def __init__(self, random: Random) -> None:
         super().__init__(random)
         self.flips: list[tuple[Inode, int, int]] = []
+        self.is_frozen = False
+
+    def freeze(self) -> None:
+        """Make the job in progress, and all later ones, wait."""
+        self.is_frozen = True
 
     def flip_bit(self, random: Random) -> bool:
         """Flip a durable bit, often near the end of the WAL; False if there is none."""
@@ -64,6 +72,7 @@ class FaultyDisk(SimulatedDisk):
 
     def heal(self) -> None:
         super().heal()
+        self.is_frozen = False
         self.capacity = 1 << 40
         self.crash_in_directory = False
         self.failing_syncs = self.failing_reads = 0
@@ -119,6 +128,16 @@ class FaultyDisk(SimulatedDisk):
         if self.crash_in_directory and self._find_directory(path, path).steps:
             self.crash_after = 0
         super().sync_directory(path)
+
+
+class FreezableWorker(SimulatedWorker):
+    """A storage thread that hangs while its ``FaultyDisk`` is frozen."""
+
+    def _run(self) -> None:
+        if self._disk.is_frozen:
+            self._process.after(_THAW_POLL_SECONDS, self._run)
+        else:
+            super()._run()
 
 
 def copy_disk(disk: SimulatedDisk, other: SimulatedDisk) -> None:

@@ -73,9 +73,16 @@ class Nemesis:
 
     def start(self) -> None:
         self._wait()
+        if "frozen_disk" in self._names:
+            # One freeze is certain, so that it often overlaps the other faults.
+            self._cluster.timeline.after(4 * self._random.random(), self._freeze)
         if self._forced:
             seconds = FORCED_SECONDS_MAX * self._random.random()
             self._cluster.timeline.after(seconds, self._force)
+
+    def _freeze(self) -> None:
+        if not self.stopped:
+            self.inject("frozen_disk")
 
     def _force(self) -> None:
         """Force a new cluster once, as soon as it is possible."""
@@ -329,6 +336,25 @@ class Nemesis:
 
         return undo
 
+    def fault_frozen_disk(self) -> Undo | None:
+        """Freeze a disk. The power often fails first, with applied entries unsaved."""
+        machine = self._pick_leader_or_random()
+        if machine is None:
+            return None
+        disk = machine.disk
+        disk.freeze()
+        ending = self._random.choice(("thaw", "thaw", "power_cut", "power_cut_all"))
+
+        def undo() -> None:
+            run = machine.run
+            if ending != "thaw" and run is not None and run.ready:
+                is_ahead = run.raft.applied_index > run.core.log.stable
+                self._cluster.counts["applied_entries_lost"] += is_ahead
+                self._inject_at(machine, ending)
+            disk.is_frozen = False
+
+        return undo
+
     def fault_sync_error(self) -> Undo | None:
         machine = self._pick_leader_or_random()
         if machine is None:
@@ -442,11 +468,14 @@ FORCED = ("force_survivor", "force_by_mistake", "force_backup")
 FAILOVER_FAULTS = ("false_alarm", "late_forwards")
 """Faults that a third of the seeds have in addition to those that they draw."""
 
+STALL_FAULTS = ("frozen_disk",)
+"""Faults that three seeds in seven have in addition to those that they draw."""
+
 NAMES = tuple(
     name.removeprefix("fault_")
     for name in vars(Nemesis)
     if name.startswith("fault_")
-    and name.removeprefix("fault_") not in {*FORCED, *FAILOVER_FAULTS}
+    and name.removeprefix("fault_") not in {*FORCED, *FAILOVER_FAULTS, *STALL_FAULTS}
 )
 
 SINGLE_MEMBER_FAULTS = tuple(

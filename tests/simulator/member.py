@@ -34,6 +34,7 @@ from kvd.store.state_machine import StateMachine
 from kvd.testing.clock import Timer
 from tests.simulator import simulated_member
 from tests.simulator.disks import FaultyDisk, copy_disk
+from tests.simulator.invariants import Violated
 from tests.simulator.ledger import NEW, Ledger
 from tests.simulator.network import SimulatedTransport
 from tests.simulator.observed import ObservedApplier, ObservedPersistence
@@ -47,7 +48,12 @@ from tests.simulator.simulated_member import (
     record_of,
 )
 from tests.simulator.transport import DialingTransport
-from tests.simulator.upgrades import FIRST_RELEASE, FirstReleaseEvents
+from tests.simulator.upgrades import (
+    FIRST_RELEASE,
+    SECOND_RELEASE,
+    FirstReleaseEvents,
+    SecondReleaseEvents,
+)
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster
@@ -251,6 +257,12 @@ class CheckedRun(Run):
         super()._assemble(persistence, identity, log)
         if self.machine.feature_level_max <= FIRST_RELEASE:
             self.events = FirstReleaseEvents(self.node)
+        elif self.machine.feature_level_max <= SECOND_RELEASE:
+            self.events = SecondReleaseEvents(self.node)
+        ready = self.node.when_ready()
+        ready.addCallback(
+            self._check_caught_up, max(self.invariants.applied, default=0)
+        )
         self.rpcs = self._v3_services()
         self._identity = PeerIdentity(
             identity.member_id, identity.cluster_id, self.directory_id
@@ -264,6 +276,13 @@ class CheckedRun(Run):
         self._listener = self._start_listener(log, persistence)
         self._port.accept(self._listener.factory)
         self._beginning.finish()
+
+    def _check_caught_up(self, _: None, applied_before_start: int) -> None:
+        """Check that a member's clients see no older state than before its restart."""
+        applied = self.raft.applied_index
+        if applied < applied_before_start:
+            problem = f"serves at index {applied}, back from {applied_before_start}"
+            self.owner.report_problem(Violated(f"{self.member_id} {problem}"))
 
     def _v3_services(self) -> Rpcs:
         """Build the v3 RPC services that the simulated clients use."""

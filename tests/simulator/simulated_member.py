@@ -44,7 +44,7 @@ from kvd.testing.clock import SimulatedProcess
 from kvd.testing.worker import SimulatedWorker
 from tests.admission import ticking_clock
 from tests.simulator.clocks import DriftingClock
-from tests.simulator.disks import FaultyDisk
+from tests.simulator.disks import FaultyDisk, FreezableWorker
 from tests.simulator.network import SimulatedTransport
 
 if TYPE_CHECKING:
@@ -67,6 +67,8 @@ class Tuning:
     segment_bytes: int = 8192
     ahead_bytes: int = 1024
     append_bytes_max: int = 4096
+    unsaved_bytes_max: int = 1 << 20
+    forwarded_ids_max: int = 1 << 16
     disk_reserve_bytes: int = 1 << 16
     state_check_seconds: float = 0.0
     watch_matches_max: int = MATCHES_MAX
@@ -90,7 +92,7 @@ class Factories:
     node: Callable[..., Node] = Node
     disk: Callable[[Random], FaultyDisk] = FaultyDisk
     worker: Callable[[SimulatedProcess, FaultyDisk, Random], SimulatedWorker] = (
-        SimulatedWorker
+        FreezableWorker
     )
     open_storage: Callable[..., Deferred[OpenedStorage]] = open_storage
     persistence: Callable[[Persistence], Persistence] = lambda real: real
@@ -109,6 +111,7 @@ class Machine:
         self.data_dir = DATA_DIRECTORY
         self.disk = cluster.factories.disk(Random(f"{seed} disk 1 of {member_id}"))
         self.random = Random(f"{seed} member {member_id}")
+        self.sequences = Random(f"{seed} sequences of {member_id}")
         self.clock = DriftingClock(cluster.timeline, epoch_ns=EPOCH_NS)
         self.feature_level_max = NEWEST
         self.run: Run | None = None
@@ -281,6 +284,7 @@ class Run:
                 member_id=self.member_id,
                 election_ticks=tuning.election_ticks,
                 append_bytes_max=tuning.append_bytes_max,
+                unsaved_bytes_max=tuning.unsaved_bytes_max,
             ),
             hard_state=log.hard_state,
             snapshot=log.snapshot,
@@ -310,6 +314,7 @@ class Run:
                 request_timeout_seconds=tuning.request_timeout_seconds,
                 snapshot_count=tuning.snapshot_count,
                 catchup_entries=tuning.catchup_entries,
+                forwarded_ids_max=tuning.forwarded_ids_max,
                 disk_reserve_bytes=tuning.disk_reserve_bytes,
                 state_check_seconds=tuning.state_check_seconds,
                 promote_learners=tuning.promote_learners,
@@ -330,7 +335,7 @@ class Run:
             snapshot=log.snapshot,
             remotes=log.remotes,
             departing=pending_removals(log, self.raft),
-            sequence_start=machine.clock.wall_time_ns(),
+            sequence_start=machine.sequences.getrandbits(63),
             on_fatal=lambda error: self.owner.failed(self, error),
             on_removed=lambda reason: self.owner.left(self, reason),
         )

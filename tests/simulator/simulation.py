@@ -14,6 +14,7 @@ from tests.simulator.faults import (
     NAMES,
     SINGLE_MEMBER_FAULTS,
     SINGLE_MEMBER_FORCED,
+    STALL_FAULTS,
 )
 from tests.simulator.lasting_faults import PAUSE_SECONDS
 from tests.simulator.ledger import OLD
@@ -23,7 +24,7 @@ from tests.simulator.simulated_member import Tuning
 from tests.simulator.transport import encode_and_decode
 from tests.simulator.trial import Trial
 from tests.simulator.triggers import TRIGGERS
-from tests.simulator.upgrades import FIRST_RELEASE
+from tests.simulator.upgrades import FIRST_RELEASE, SECOND_RELEASE
 
 KINDS_MIN, KINDS_MAX = 3, 7
 FORCED_SHARE = 0.3
@@ -57,6 +58,8 @@ class SeedPlan:
     :ivar lasting: whether the run ends by checking availability during faults.
     :ivar delays: whether the run ends by checking slow disks and a paused member.
     :ivar failovers: whether the run ends by checking that failovers fail no request.
+    :ivar single_faults: whether the run ends by checking that a frozen disk and lost
+        forwards fail no request.
     :ivar first_level: the feature level of the release that a rolling upgrade replaces.
     :ivar has_replica: whether a read replica joins at the start. Clients choose it as
         often as any other member.
@@ -79,6 +82,7 @@ class SeedPlan:
     lasting: bool = False
     delays: bool = False
     failovers: bool = False
+    single_faults: bool = False
     first_level: int = OLD
     cloned: bool = False
     has_replica: bool = False
@@ -102,6 +106,8 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
     kinds.update(random.sample(tuple(TRIGGERS), random.choice((0, 1, 2, 3))))
     if seed % 3 == 0 and count > 1:
         kinds.update(FAILOVER_FAULTS)
+    if seed % 7 < 3:
+        kinds.update(STALL_FAULTS)
     forced = ""
     if random.random() < FORCED_SHARE:
         forced = random.choice(FORCED if count > 1 else SINGLE_MEMBER_FORCED)
@@ -130,18 +136,38 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         wire=seed % 16 == 0,
         grants=seed % 4 == 3,
         upgrades=seed % 4 == 1,
-        # kvd 1.0 does not bump the revision, as the checks of forced clusters require.
-        first_level=FIRST_RELEASE if seed % 8 == 5 and not forced else OLD,
+        first_level=_first_level(seed, is_forced=bool(forced)),
         v3=seed % 2 == 0,
         v3_grants=seed % 4 == 2,
         lasting=seed % 16 == 6 and not forced,
         cloned=seed % 5 == 4 and count > 1,
         has_replica=seed % 8 == 4,
     )
+    return _with_final_checks(plan)
+
+
+def _first_level(seed: int, *, is_forced: bool) -> int:
+    # kvd 1.0 does not bump the revision, as the checks of forced clusters require.
+    if seed % 8 == 5 and not is_forced:
+        return FIRST_RELEASE
+    return OLD if seed % 16 == 1 else SECOND_RELEASE
+
+
+def _with_final_checks(plan: SeedPlan) -> SeedPlan:
+    """Add availability checks to a plan, or else limits that may fail requests."""
+    seed = plan.seed
     outlasts_pause = plan.tuning.request_timeout_seconds > PAUSE_SECONDS
-    if forced or not outlasts_pause:
+    if outlasts_pause and not plan.forced:
+        return attrs.evolve(
+            plan,
+            delays=seed % 4 == 2,
+            failovers=seed % 4 in {0, 1},
+            single_faults=seed % 4 == 3,
+        )
+    if plan.lasting or seed % 5 < 2:
         return plan
-    return attrs.evolve(plan, delays=seed % 4 == 2, failovers=seed % 4 in {0, 1})
+    tuning = attrs.evolve(plan.tuning, unsaved_bytes_max=600, forwarded_ids_max=3)
+    return attrs.evolve(plan, tuning=tuning)
 
 
 @attrs.frozen(kw_only=True)

@@ -26,6 +26,7 @@ from tests.simulator.linearizability import (
     keys_not_linearizable,
 )
 from tests.simulator.member import CheckedRun
+from tests.simulator.single_faults import SingleFaultChecker
 from tests.simulator.upgrades import Upgrades
 from tests.simulator.v3_auth_client import V3AuthClient
 from tests.simulator.v3_clients import V3Client, V3WatchingClient
@@ -217,6 +218,9 @@ class Trial:
             self._wait("members to catch up", self._members_lag)
         elif self._plan.failovers:
             FailoverChecker(cluster, Random(f"{self._seed} failovers")).check()
+            self._wait("members to catch up", self._members_lag)
+        elif self._plan.single_faults:
+            SingleFaultChecker(cluster, Random(f"{self._seed} single faults")).check()
             self._wait("members to catch up", self._members_lag)
 
     def _retry_at_leader(

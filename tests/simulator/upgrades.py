@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvd.raft.messages import Message, Propose
+from kvd.raft.messages import AppendReceipt, Message, Propose
 from kvd.replica.node.node import Node
 from tests.simulator.ledger import NEW
 
@@ -21,8 +21,12 @@ FIRST_RELEASE = 4
 """The feature level of kvd 1.0."""
 
 
-class FirstReleaseEvents:
-    """Makes a node react to its transport as kvd 1.0 does."""
+SECOND_RELEASE = 5
+"""The feature level of kvd 2.0."""
+
+
+class SecondReleaseEvents:
+    """Makes a node react to its transport as kvd 2.0 does."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -31,9 +35,19 @@ class FirstReleaseEvents:
         return getattr(self._node, name)
 
     def message_received(self, message: Message) -> None:
+        """Drop receipts and resent proposals, which kvd 2.0 cannot decode."""
+        is_resent = type(message) is Propose and message.is_resent
+        if type(message) is not AppendReceipt and not is_resent:
+            self._node.message_received(message)
+
+
+class FirstReleaseEvents(SecondReleaseEvents):
+    """Makes a node react to its transport as kvd 1.0 does."""
+
+    def message_received(self, message: Message) -> None:
         """Drop a proposal that is bound to a term, which kvd 1.0 cannot decode."""
         if type(message) is not Propose or not message.term:
-            self._node.message_received(message)
+            super().message_received(message)
 
     def peer_down(self, member_id: int) -> None:
         """Do nothing, because kvd 1.0 does not detect crashes."""

@@ -46,7 +46,8 @@ class Availability:
     leader, and their streams are closed after three. The client then fails over to
     another member, which may be on the majority side of a network partition. Rejecting
     calls at once would fail the clients of a crashed leader, because they reconnect
-    during the election.
+    during the election. A member whose disk is stalled counts as having no leader,
+    because its watches receive no events.
 
     A permanent learner serves only status requests, snapshots and serializable ranges.
 
@@ -61,6 +62,7 @@ class Availability:
         self._clock = context.clock
         self._election_seconds = context.config.election_timeout / 1000
         self._has_leader = False
+        self._is_stalled = False
         self._leader_lost_at = -inf
         self._call: IDelayedCall | None = None
         self._streams: dict[_RequireLeaderStream, None] = {}
@@ -68,6 +70,7 @@ class Availability:
     def start(self) -> None:
         """Start tracking whether this member has a leader."""
         self._member.on_leader_changed(self._on_leader_changed)
+        self._member.on_stall_changed(self._on_stall_changed)
         self._on_leader_changed(self._member.status().leader)
 
     def stop(self) -> None:
@@ -128,10 +131,15 @@ class Availability:
             raise
         return stream
 
+    def _on_stall_changed(self, is_stalled: bool) -> None:
+        self._is_stalled = is_stalled
+        self._on_leader_changed(self._member.status().leader)
+
     def _on_leader_changed(self, leader: int) -> None:
-        if self._has_leader and not leader:
+        has_leader = leader != 0 and not self._is_stalled
+        if self._has_leader and not has_leader:
             self._leader_lost_at = self._clock.seconds()
-        self._has_leader = leader != 0
+        self._has_leader = has_leader
         if self._has_leader:
             self.stop()
         elif self._call is None:

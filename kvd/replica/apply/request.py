@@ -28,6 +28,9 @@ _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">BQQqB")
 _ID: Final = struct.Struct(">QQ")
 
+REQUEST_ID_END: Final = 1 + _ID.size
+"""The length of the prefix that identifies an encoded request."""
+
 
 class RequestId(ValueClass):
     """A unique request ID: the proposing member's ID and a sequence number."""

@@ -195,8 +195,6 @@ class Driver:
         # receive them only once the removed member can safely shut down; see
         # acknowledge_member_removals.
         self._withheld_removals: list[tuple[RequestId, AppliedResult]] = []
-        self.wal_write_count = 0  # The number of completed WAL writes.
-        self.last_wal_write_seconds = 0.0
         self.applied_term = 0
         # The last Raft index that the continuous backup has uploaded, or None if it has
         # no timeline. Later entries are kept in memory for it.
@@ -319,7 +317,7 @@ class Driver:
     def _run_ready_loop(self, may_propose: bool) -> None:
         raft = self.raft
         for _ in range(READY_ROUNDS_MAX):
-            # Raft never resends a forwarded proposal that the send queue has dropped.
+            # A full send queue would drop the forwarded proposals.
             if (
                 may_propose
                 and self._proposals.has_queued_proposals
@@ -395,8 +393,6 @@ class Driver:
         )
 
     def _on_wal_write_done(self, failure: Failure | None) -> None:
-        self.wal_write_count += 1
-        self.last_wal_write_seconds = self.wal_write_seconds
         persist, self._saving = self._saving, None
         finished, self._save_finished = self._save_finished, None
         if failure is not None:

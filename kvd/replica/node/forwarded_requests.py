@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from kvd.errors import InvariantViolated, PeerError, RequestError
 from kvd.raft.codec import decode_config_change
@@ -22,7 +23,12 @@ from kvd.replica.apply.request import (
 )
 from kvd.replica.node.disk_space import DiskSpaceGuard
 
-SEEN_MAX = 65_536
+_PROCESS_SHIFT: Final = 32
+"""
+Sequence numbers that differ above this bit are treated as those of different processes.
+
+Each process starts at a random 63-bit number, which may be below its predecessor's.
+"""
 
 
 class ForwardedRequests:
@@ -30,8 +36,9 @@ class ForwardedRequests:
     Filters the proposals that followers forward, dropping duplicates by request ID.
 
     A message that is delivered twice must not execute a request twice, or execute one
-    that was rejected the first time. The last ``SEEN_MAX`` IDs are remembered. A
-    request that is proposed again in a later term is not a duplicate.
+    that was rejected the first time. The last ``seen_max`` IDs are remembered, and an
+    older request always counts as a duplicate. A request that is proposed again in a
+    later term is not a duplicate (``docs/design/failover.rst``).
 
     :param disk_space: tracks the free space on this member's disk.
     :param hold: queues requests until they can be passed to a leader.
@@ -41,20 +48,31 @@ class ForwardedRequests:
     def __init__(
         self,
         *,
+        seen_max: int,
         disk_space: DiskSpaceGuard,
         hold: Callable[[Propose], None],
         send: Callable[[Sequence[Message]], None],
     ) -> None:
+        self._seen_max = seen_max
         self._disk_space = disk_space
         self._hold = hold
         self._send = send
         self._seen: OrderedDict[tuple[int, int, int], None] = OrderedDict()
+        # The highest sequence number that was evicted from _seen, by member, process
+        # and term. It has at most two items for each time that a peer has started.
+        self._evicted: dict[tuple[int, int, int], int] = {}
+        self._term = 0
 
     def __len__(self) -> int:
         return len(self._seen)
 
     def admit(
-        self, message: Propose, *, is_transferring: bool, in_doubt: bool = False
+        self,
+        message: Propose,
+        *,
+        term: int,
+        is_transferring: bool,
+        in_doubt: bool = False,
     ) -> Propose | None:
         """
         Return the forwarded proposals that Raft should receive now, or None if none.
@@ -67,9 +85,17 @@ class ForwardedRequests:
         Requests that are bound to a term are never queued here, because only their
         sender may pass them to another leader.
 
+        :param term: this member's current term.
         :param in_doubt: this process was paused, so another leader may have been
             elected. Requests other than membership changes are then queued too.
         """
+        if term != self._term:
+            self._term = term
+            self._evicted = {
+                (member_id, process, bound_to): sequence
+                for (member_id, process, bound_to), sequence in self._evicted.items()
+                if not bound_to
+            }
         kept, rejected = [], []
         for kind, data in self._unseen_proposals(message):
             reason = None
@@ -83,6 +109,8 @@ class ForwardedRequests:
                 )
             elif reason is not ConfigChangeRejection.NO_SPACE:
                 kept.append((kind, data))
+            else:
+                self.forget_dropped(message._replace(proposals=((kind, data),)))
         if rejected:
             self._send(rejected)
         if not kept:
@@ -96,6 +124,14 @@ class ForwardedRequests:
             self._hold(admitted)
             return None
         return admitted
+
+    def forget_dropped(self, message: Propose) -> None:
+        """Let the sender resend admitted proposals that were not appended after all."""
+        for kind, data in message.proposals:
+            if message.term and kind is EntryKind.NORMAL:
+                request_id = peek_request_id(data)
+                attempt = (request_id.member_id, request_id.sequence, message.term)
+                self._seen.pop(attempt, None)
 
     def _unseen_proposals(self, message: Propose) -> list[tuple[EntryKind, bytes]]:
         """
@@ -125,10 +161,18 @@ class ForwardedRequests:
                 raise PeerError(
                     f"cannot decode a request forwarded by a peer: {error}"
                 ) from error
-            attempt = (request_id.member_id, request_id.sequence, message.term)
-            if attempt not in seen:
+            member_id, sequence = request_id.member_id, request_id.sequence
+            attempt = (member_id, sequence, message.term)
+            source = (member_id, sequence >> _PROCESS_SHIFT, message.term)
+            if attempt not in seen and sequence > self._evicted.get(source, -1):
                 seen[attempt] = None
                 fresh.append((kind, data))
-        while len(seen) > SEEN_MAX:
-            seen.popitem(last=False)
+        while len(seen) > self._seen_max:
+            self._evict_oldest()
         return fresh
+
+    def _evict_oldest(self) -> None:
+        (member_id, sequence, term), _ = self._seen.popitem(last=False)
+        if term in (0, self._term):
+            source = (member_id, sequence >> _PROCESS_SHIFT, term)
+            self._evicted[source] = max(sequence, self._evicted.get(source, 0))

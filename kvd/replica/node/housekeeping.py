@@ -32,12 +32,6 @@ How often to record on disk how far the WAL is known to be fsynced.
 Recovery uses that position to tell corruption from a torn write.
 """
 
-TRANSFER_PAUSE_ELECTIONS = 10
-"""
-How many election timeouts a leader with a full or stuck disk waits between attempts to
-transfer leadership.
-"""
-
 
 class Housekeeping:
     """
@@ -47,9 +41,6 @@ class Housekeeping:
 
     :param propose: proposes a request, like :meth:`kvd.replica.node.node.Node.propose`.
     :param submit: proposes a request without waiting for its result.
-    :param wal_write_seconds: returns the duration of the WAL write in flight, or 0.
-    :param yield_leadership: called if the leader's disk is nearly full or stuck.
-        Returns whether another member can take over.
     :param published: called once, when the entry that publishes this member's name and
         URLs has been applied.
     """
@@ -62,8 +53,6 @@ class Housekeeping:
         propose: Callable[[str, bytes], Deferred[AppliedResult]],
         submit: Callable[[str, bytes], None],
         published: Callable[[], None],
-        wal_write_seconds: Callable[[], float],
-        yield_leadership: Callable[[], bool],
         failed: Callable[[Failure], None],
     ) -> None:
         self._context = context
@@ -74,16 +63,11 @@ class Housekeeping:
         self._propose = propose
         self._submit = submit
         self._published = published
-        self._wal_write_seconds = wal_write_seconds
-        self._yield_leadership = yield_leadership
         self._running = False
         self._timers = Timers(self._clock, failed)
         self._raising = False
         self._is_publishing = False
         self._has_published = False
-        self._is_stuck = False
-        self._logged_no_successor = False
-        self._next_transfer = 0.0
 
     def _is_leader(self) -> bool:
         return self._context.raft.role is RaftRole.LEADER
@@ -94,9 +78,6 @@ class Housekeeping:
         self._timers.every(self._settings.expiry_seconds, self._propose_expirations)
         self._timers.every(
             self._settings.disk_check_seconds, self._check_disk, now=True
-        )
-        self._timers.every(
-            self._settings.election_timeout_seconds, self._step_down_if_disk_unhealthy
         )
         self._timers.every(
             SYNC_MARKER_SECONDS, self._context.persistence.write_sync_marker
@@ -216,60 +197,3 @@ class Housekeeping:
         return self._context.persistence.free_bytes().addCallback(
             self._disk_space.record_free_space
         )
-
-    @property
-    def is_disk_writable(self) -> bool:
-        """
-        Whether the local disk is responsive and has free space.
-
-        Heartbeat responses report this to the leader, which prefers such members when
-        it transfers leadership. The condition is stricter than the one that makes a
-        leader step down, so that a new leader does not step down again soon.
-        """
-        return (
-            not self._disk_space.is_low
-            and self._wal_write_seconds() <= self._settings.election_timeout_seconds
-        )
-
-    def _step_down_if_disk_unhealthy(self) -> None:
-        """
-        Transfer leadership if the local disk is full or stuck and a peer's is not.
-
-        If all disks are full, leadership stays here. Otherwise it would rotate
-        endlessly, with a WAL write on every member for each new term. Attempts are
-        spaced out, in case the successor cannot lead for another reason and this member
-        is re-elected.
-        """
-        self._detect_stuck_wal_write()
-        if not self._is_leader() or not (self._disk_space.is_low or self._is_stuck):
-            self._logged_no_successor = False
-            return
-        now = self._clock.seconds()
-        if now < self._next_transfer:
-            return
-        if self._yield_leadership():
-            pause = TRANSFER_PAUSE_ELECTIONS * self._settings.election_timeout_seconds
-            self._next_transfer = now + pause
-        elif not self._logged_no_successor:
-            self._logged_no_successor = True
-            _log.warn(
-                "cannot transfer leadership, because no other member is known to have "
-                "a working disk with free space; this member remains the leader"
-            )
-
-    def _detect_stuck_wal_write(self) -> None:
-        """
-        Log an error when a WAL write has taken longer than the request timeout.
-
-        Nothing is applied while the write is stuck, so local clients time out and the
-        in-memory log grows.
-        """
-        seconds = self._wal_write_seconds()
-        was_stuck = self._is_stuck
-        self._is_stuck = seconds > self._settings.request_timeout_seconds
-        if self._is_stuck and not was_stuck:
-            _log.error(
-                "a write to the WAL has been in progress for {seconds:.0f} s; check "
-                "the disk",
-                seconds=seconds,
-            )

@@ -25,8 +25,8 @@ class LeaderContact:
     """
     Tracks whether this member's view of the leader, and its connection, can be trusted.
 
-    A proposal is handed to Raft only once per term. If it goes into a dead connection
-    and the leader stays the same, its client waits for the request timeout.
+    A proposal that goes into a dead connection is resent late, or below feature level
+    6 not at all, and its client cannot be told that it had no effect.
     That is likely after the process was paused, or the connection to the leader failed.
     Proposals then wait in the outbox until a probe, which can be retried safely, has
     reached the leader and a quorum has confirmed it::

@@ -7,33 +7,58 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.raft.messages import NOBODY
 from kvd.raft.progress import ProgressState
-from kvd.raft.status import RaftStatus
+from kvd.raft.quorum import majority
+from kvd.raft.status import ProgressStatus, RaftStatus
 from kvd.replica.node.driver import Driver
 
 
-def choose_successor(status: RaftStatus, *, writable: bool = False) -> int:
+def choose_successor(status: RaftStatus) -> int:
     """
     Return the best target for a leadership transfer, or 0 if there is none.
 
     That is the responsive voter with the longest log, other than the leader. Members
     that are low on disk space or need a snapshot are chosen last.
-
-    :param writable: return 0 instead of choosing such a member.
     """
-    candidates = [
-        (
-            progress.writable and progress.state != ProgressState.SNAPSHOT.value,
-            progress.match,
-            progress.member_id,
-        )
+    best = max(
+        _responsive_voters(status),
+        key=lambda voter: (_can_lead(voter), voter.match, voter.member_id),
+        default=None,
+    )
+    return NOBODY if best is None else best.member_id
+
+
+def choose_writable_successor(status: RaftStatus, *, can_save: bool) -> int:
+    """
+    Return the successor of a leader with a full or stuck disk, or 0 if it must stay.
+
+    It must stay unless a quorum can save its votes. The election would otherwise leave
+    no leader to confirm reads and lease renewals, which need no disk.
+
+    :param can_save: whether the leader could save its own vote.
+    """
+    voters = _responsive_voters(status)
+    # A voter that is low on disk space is not writable, but still saves.
+    saving = [v for v in voters if v.writable or v.match == status.last_index]
+    has_quorum = len(saving) + can_save >= majority(len(status.configuration.voters))
+    if has_quorum and any(_can_lead(voter) for voter in voters):
+        return choose_successor(status)
+    return NOBODY
+
+
+def _responsive_voters(status: RaftStatus) -> list[ProgressStatus]:
+    return [
+        progress
         for progress in status.progress
         if progress.recently_active
         and progress.member_id in status.configuration.voters
         and progress.member_id != status.member_id
     ]
-    can_write, _, best = max(candidates, default=(False, 0, 0))
-    return best if can_write or not writable else 0
+
+
+def _can_lead(voter: ProgressStatus) -> bool:
+    return voter.writable and voter.state != ProgressState.SNAPSHOT.value
 
 
 def run_leadership_transfer(

@@ -179,17 +179,25 @@ class LinearizableReads:
         scheduler.switch_flow(previous)
 
     def expire(
-        self, *, before: float, reason: Callable[[float], UnavailableReason]
+        self,
+        *,
+        before: float,
+        reason: Callable[[float], UnavailableReason],
+        spare_leadership_checks: bool = False,
     ) -> None:
         """
         Time out the reads that started before ``before``, and drop canceled reads.
+
+        :param spare_leadership_checks: keep the reads that do not wait for apply.
         """
         late: list[_PendingRead] = []
 
         def filter_unexpired(waiters: list[_PendingRead]) -> list[_PendingRead]:
             kept = []
             for waiter in waiters:
-                if waiter.result.called or waiter.started_at <= before:
+                is_spared = spare_leadership_checks and not waiter.needs_apply
+                is_late = waiter.started_at <= before and not is_spared
+                if waiter.result.called or is_late:
                     late.append(waiter)
                 else:
                     kept.append(waiter)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final
 
 from twisted.internet.defer import Deferred, fail, gatherResults, succeed
@@ -47,6 +48,7 @@ from kvd.replica.apply.request import (
 )
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.corruption_check import CorruptionCheck
+from kvd.replica.node.disk_health import DiskHealth
 from kvd.replica.node.disk_space import MEMBERSHIP, DiskSpaceGuard
 from kvd.replica.node.driver import Driver, DriverCallbacks
 from kvd.replica.node.forwarded_requests import ForwardedRequests
@@ -63,14 +65,15 @@ from kvd.replica.node.leadership_transfer import (
     run_leadership_transfer,
 )
 from kvd.replica.node.linearizable_reads import LinearizableReads
+from kvd.replica.node.lost_forwards import LostForwards
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.promotion import LearnerPromoter
 from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.replica.node.readiness import Readiness
-from kvd.replica.node.slow_disk import SlowDiskDetector
 from kvd.replica.node.snapshots import Snapshotter
 from kvd.replica.node.timeout_reasons import TimeoutReasons
+from kvd.store.membership.feature_level import APPEND_RECEIPTS
 from kvd.store.membership.members import MemberRecord
 
 _log: Final = Logger(__name__)
@@ -121,6 +124,7 @@ class Node:
         self._on_removed = on_removed
         self._leader_callbacks: list[Callable[[int], None]] = []
         self._compaction_callbacks: list[Callable[[], None]] = []
+        self._stall_callbacks: list[Callable[[bool], None]] = []
         self._stopping = False
         self._transfers = 0  # The number of leadership transfers in progress.
         self._data_loss_reported_since: float | None = None
@@ -180,6 +184,7 @@ class Node:
         """Create the components that handle forwarded proposals and RPCs from peers."""
         clock = self._clock
         self._forwarded = ForwardedRequests(
+            seen_max=self._settings.forwarded_ids_max,
             disk_space=self.disk_space,
             hold=lambda message: self.proposals.enqueue_forwarded(
                 message, now=clock.seconds()
@@ -197,15 +202,17 @@ class Node:
             propose=self.propose,
             submit=self._propose_without_waiting,
             published=self._readiness.mark_member_published,
-            wal_write_seconds=lambda: self.driver.wal_write_seconds,
-            yield_leadership=self._transfer_leadership_to_writable_member,
             failed=self._on_failure,
         )
-        self._slow_disk = SlowDiskDetector(
+        self._disk_health = DiskHealth(
             context,
             driver=self.driver,
-            traffic=self.traffic,
+            disk_space=self.disk_space,
             transfer=self.transfer_leadership,
+            on_stall_changed=self._stall_changed,
+        )
+        self._lost_forwards = LostForwards(
+            context, driver=self.driver, proposals=self.proposals, reads=self.reads
         )
         self.corruption_check = CorruptionCheck(
             context,
@@ -294,6 +301,11 @@ class Node:
         return self._raft.role is RaftRole.LEADER
 
     @property
+    def is_stalled(self) -> bool:
+        """Whether a stuck disk makes this member reject writes and quorum reads."""
+        return self._disk_health.is_stalled
+
+    @property
     def leader_id(self) -> int:
         """The ID of the leader as known to this member, or 0 if there is none."""
         return self._raft.leader
@@ -331,8 +343,8 @@ class Node:
         :param body: the encoded request, at most ``request_bytes_max`` bytes.
         :raises RequestError: the request is too large.
         :raises Unavailable: the request timed out (and may still take effect), the
-            member is stopping, disk space is low, or the cluster's feature level is too
-            low.
+            member is stopping or stalled, disk space is low, or the cluster's feature
+            level is too low.
         """
         request_id = self.proposals.next_request_id()
         try:
@@ -384,6 +396,8 @@ class Node:
         reason = None
         if self._stopping or self._membership.is_leaving:
             reason = UnavailableReason.STOPPED
+        elif self.is_stalled:
+            reason = UnavailableReason.DISK_STALLED
         elif self.timeout_reasons.was_process_just_paused(now=self._clock.seconds()):
             reason = UnavailableReason.TIMED_OUT
         elif not self._applier.is_request_supported(machine, body):
@@ -466,6 +480,10 @@ class Node:
     def _request_read_index(self, *, needs_apply: bool) -> Deferred[int]:
         if self._stopping or self._membership.is_leaving:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
+        if needs_apply and self.is_stalled:
+            return fail(
+                Unavailable(UnavailableReason.DISK_STALLED, may_take_effect=False)
+            )
         try:
             result = self.reads.wait_for_read_index(
                 now=self._clock.seconds(), needs_apply=needs_apply
@@ -506,6 +524,10 @@ class Node:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
         if self.timeout_reasons.was_process_just_paused(now=now):
             return fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
+        if self.is_stalled:
+            return fail(
+                Unavailable(UnavailableReason.DISK_STALLED, may_take_effect=False)
+            )
         known = self._cluster.member(change.member_id)
         if (
             change.kind is ConfigChangeKind.ADD_VOTER
@@ -641,6 +663,10 @@ class Node:
         """
         self._leader_callbacks.append(callback)
 
+    def on_stall_changed(self, callback: Callable[[bool], None]) -> None:
+        """Register a callback that receives :attr:`is_stalled` whenever it changes."""
+        self._stall_callbacks.append(callback)
+
     def on_log_compacted(self, callback: Callable[[], None]) -> None:
         """
         Register a callback that runs whenever the in-memory Raft log is compacted.
@@ -667,17 +693,9 @@ class Node:
         now = self._clock.seconds()
         self.traffic.record_received(message, now=now)
         if type(message) is Propose:
-            if self.timeout_reasons.was_process_just_paused(now=now):
-                return
-            fresh = self._forwarded.admit(
-                message,
-                is_transferring=self._raft.is_transferring_leadership,
-                in_doubt=not self.driver.leader_contact.may_send_proposals(now=now),
-            )
-            if fresh is None:
-                return
-            message = fresh
-        elif type(message) is ConfigChangeRejected:
+            self._on_forwarded_proposals(message, now)
+            return
+        if type(message) is ConfigChangeRejected:
             self._on_config_change_rejected(message)
             return
         self.driver.run_guarded(partial(self._raft.step, message))
@@ -685,6 +703,23 @@ class Node:
             # Raft did not accept the received snapshot, so delete its file.
             self._persistence.discard_received_snapshot(message.meta)
         self.driver.wake()
+
+    def _on_forwarded_proposals(self, message: Propose, now: float) -> None:
+        if self.timeout_reasons.was_process_just_paused(now=now):
+            return
+        raft = self._raft
+        fresh = self._forwarded.admit(
+            message,
+            term=raft.term,
+            is_transferring=raft.is_transferring_leadership,
+            in_doubt=not self.driver.leader_contact.may_send_proposals(now=now),
+        )
+        if fresh is not None:
+            accepted = raft.log.last + len(raft.held)
+            self.driver.run_guarded(partial(raft.step, fresh))
+            if raft.log.last + len(raft.held) == accepted:
+                self._forwarded.forget_dropped(fresh)
+            self.driver.wake()
 
     def _on_config_change_rejected(self, message: ConfigChangeRejected) -> None:
         """
@@ -713,6 +748,7 @@ class Node:
         self.traffic.record_unreachable(member_id)
         if member_id == self._raft.leader:
             self.driver.leader_contact.mark_leader_unreachable()
+            self._lost_forwards.mark_leader_unreachable()
         self.driver.run_guarded(partial(self._raft.report_unreachable, member_id))
         self.driver.wake()
 
@@ -783,16 +819,19 @@ class Node:
         self.driver.acknowledge_member_removals(self._raft.applied_index)
         self._on_removed(reason)
 
-    def _transfer_leadership_to_writable_member(self) -> bool:
-        """
-        Transfer leadership to a member with a writable disk; False if there is none.
-        """
-        if self._raft.is_transferring_leadership or self._raft.is_being_removed:
-            return True
-        target = choose_successor(self._raft.status(), writable=True)
-        if target:
-            self.transfer_leadership(target)
-        return target != 0
+    def _stall_changed(self) -> None:
+        if self.is_stalled:
+            # The pending writes may still take effect, as after any other timeout.
+            self.proposals.expire(
+                before=inf, reason=lambda _: UnavailableReason.TIMED_OUT
+            )
+            self.reads.expire(
+                before=inf,
+                reason=lambda _: UnavailableReason.DISK_STALLED,
+                spare_leadership_checks=True,
+            )
+        for callback in self._stall_callbacks:
+            callback(self.is_stalled)
 
     # -- Ticks -------------------------------------------------------------------------
 
@@ -810,11 +849,13 @@ class Node:
         self.reads.retry_unconfirmed_reads(
             requested_before=now - self._settings.election_timeout_seconds / 2
         )
-        self._raft.report_disk_health(writable=self._housekeeping.is_disk_writable)
+        self._lost_forwards.tick()
+        self._disk_health.tick()
+        if self._cluster.feature_level >= APPEND_RECEIPTS:
+            self._raft.enable_receipts()
         self.driver.run_guarded(self._raft.tick)
         self.driver.wake()
         self._housekeeping.tick()
-        self._slow_disk.tick()
         self._readiness.tick()
         self._membership.tick()
         self.corruption_check.tick()

@@ -281,6 +281,22 @@ class ProposalTracker:
                 self._retained[sequence] = request
                 self._retained_bytes = size
 
+    def oldest_retained_arrival(self, term: int) -> float | None:
+        """Return when the oldest request in flight in ``term`` arrived, if any."""
+        if self._retained_term == term:
+            for arrived_at, _ in self._retained.values():
+                return arrived_at
+        return None
+
+    def retained_sequences(self) -> list[int]:
+        """Return the sequence numbers of the requests in flight, oldest first."""
+        return list(self._retained)
+
+    def retained_requests(self, sequences: list[int], term: int) -> list[bytes]:
+        """Return those of the given requests that are still in flight in ``term``."""
+        retained = self._retained if self._retained_term == term else {}
+        return [retained[number][_DATA] for number in sequences if number in retained]
+
     def awaits_earlier_term(self, term: int) -> bool:
         """
         Return whether requests from before ``term`` may have to be proposed again.

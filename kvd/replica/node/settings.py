@@ -45,6 +45,7 @@ class NodeSettings:
     :ivar catchup_bytes: the size limit of those entries. A large store raises it.
     :ivar proposals_pending_max: the maximum number of requests awaiting a result.
     :ivar outbox_bytes_max: the size limit of the requests that are not yet proposed.
+    :ivar forwarded_ids_max: how many IDs of forwarded requests the leader remembers.
     :ivar promote_learners: whether the leader promotes learners that have caught up.
     :ivar cluster_size: the intended number of voters that the member publishes, or 0
         without autopilot.
@@ -69,6 +70,7 @@ class NodeSettings:
     catchup_bytes: int = 8 << 20
     proposals_pending_max: int = 20_000
     outbox_bytes_max: int = 256 << 20
+    forwarded_ids_max: int = 65_536
     request_bytes_max: int = 12 << 20
     promote_learners: bool = True
     cluster_size: int = 0

@@ -7,6 +7,7 @@ from typing import Final
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -22,6 +23,7 @@ _log: Final = Logger(__name__)
 # Histogram buckets for the duration of a snapshot, the same as etcd's.
 SAVE_SECONDS = exponential_bounds(0.001, 14)
 NO_SPACE_RETRY_SECONDS = 60.0
+WAL_POLL_SECONDS: Final = 0.01
 BATCH_SECONDS_MAX = 0.01
 SHORT_BATCH_SECONDS: Final = 0.001
 """
@@ -99,6 +101,7 @@ class Snapshotter:
         self._on_saved = on_saved
         self._failed = failed
         self._running: Deferred[None] | None = None
+        self._running_index = 0
         self._aborted = False
         # The timer that abandons an unfinished snapshot. Set once the member is
         # stopping.
@@ -200,6 +203,7 @@ class Snapshotter:
         Start writing a snapshot; ``chunks`` lazily encodes the state at ``meta.index``.
         """
         self._aborted = False
+        self._running_index = meta.index
         self._running = Deferred.fromCoroutine(self._write_snapshot(meta, chunks))
         self._running.addErrback(self._failed)
 
@@ -222,7 +226,8 @@ class Snapshotter:
         """
         if self._running is None:
             return succeed(None)
-        if finish and not self._aborted:
+        # The WAL does not grow after a stop, so it must already cover the snapshot.
+        if finish and not self._aborted and self._is_covered_by_wal():
             _log.info(
                 "waiting up to {seconds:g} s for the current snapshot to finish "
                 "before stopping",
@@ -234,6 +239,15 @@ class Snapshotter:
         else:
             self._aborted = True
         return completion_of(self._running)
+
+    def _is_covered_by_wal(self) -> bool:
+        """
+        Return whether the entries of the snapshot in progress are in the WAL.
+
+        They may have been applied earlier. Recovery treats a snapshot that is ahead of
+        the WAL as corruption.
+        """
+        return self._running_index <= self._raft.log.stable
 
     def _abandon_snapshot(self) -> None:
         _log.warn(
@@ -290,6 +304,8 @@ class Snapshotter:
                     return
                 size += len(batch)
                 await writer.write(batch)
+            while not self._is_covered_by_wal() and not self.is_aborted():
+                await deferLater(self._clock, WAL_POLL_SECONDS)
             if self.is_aborted():
                 await writer.abort()
                 return

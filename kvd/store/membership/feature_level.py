@@ -12,6 +12,7 @@ level  features added
        hashed login tokens;
        ``max-learners``; autopilot's member attributes and demotions; read replicas;
        claims on a backup archive; forwarded proposals that are bound to a term
+6      append receipts; forwarded proposals that are resent in the same term
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -47,5 +48,9 @@ ARCHIVE_CLAIMS: Final = 5
 
 BOUND_PROPOSALS: Final = 5
 
-NEWEST: Final = IMPORTS
+APPEND_RECEIPTS: Final = 6
+
+RESENT_PROPOSALS: Final = 6
+
+NEWEST: Final = 6
 """The highest feature level that this release supports."""

@@ -33,6 +33,9 @@ class Member:
     def on_leader_changed(self, callback):
         self.changed = callback
 
+    def on_stall_changed(self, callback):
+        self.stall_changed = callback
+
 
 class Requests:
     """The service's side of a stream."""
@@ -227,3 +230,14 @@ def test_learner_serves_serializable_ranges(availability):
     for other in (RangeRequest(), PutRequest()):
         with pytest.raises(RequestRejected):
             call(restricted, other)
+
+
+def test_stalled_member_closes_streams_that_require_a_leader(availability):
+    outlet = Outlet()
+    availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
+    availability._member.stall_changed(True)
+    availability._member.changed(2)
+    availability._clock.advance(3)
+    assert outlet.ends == [NO_LEADER]
+    availability._member.stall_changed(False)
+    assert availability.rpcs[UNARY].unary(REQUIRES_LEADER, b"a") == b"aa"

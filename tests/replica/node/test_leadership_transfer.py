@@ -5,9 +5,12 @@ import pytest
 
 from kvd.raft.messages import Configuration, RaftRole
 from kvd.raft.status import ProgressStatus, RaftStatus
-from kvd.replica.node.housekeeping import TRANSFER_PAUSE_ELECTIONS
+from kvd.replica.node.disk_health import TRANSFER_PAUSE_ELECTIONS
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.replica.node.leadership_transfer import choose_successor
+from kvd.replica.node.leadership_transfer import (
+    choose_successor,
+    choose_writable_successor,
+)
 from kvd.store.v2.commands import Command, Op, encode_command
 
 from .fakes import World
@@ -65,8 +68,27 @@ def test_leader_prefers_a_successor_with_free_disk_space_to_one_with_a_longer_lo
 def test_member_with_a_full_disk_is_chosen_as_successor_unless_that_is_disallowed():
     status = status_of(other(2, writable=False), other(5))
     assert choose_successor(status) == 2
-    assert choose_successor(status, writable=True) == 0
+    assert choose_writable_successor(status, can_save=True) == 0
     assert choose_successor(status_of()) == 0
+
+
+@pytest.mark.parametrize(
+    ("others", "can_save", "expected"),
+    [
+        ([{}, {"match": 8}], False, 2),
+        ([{}, {"writable": False}], False, 2),  # It is only low on disk space.
+        ([{}, {"writable": False, "match": 8}], False, 0),
+        ([{}, {"writable": False, "match": 8}], True, 2),
+        ([{}, {"recently_active": False}], False, 0),
+        ([{"writable": False}, {"writable": False}], True, 0),
+    ],
+)
+def test_leader_resigns_only_if_a_quorum_can_save_its_votes(others, can_save, expected):
+    status = attrs.evolve(
+        status_of(other(2, **others[0]), other(3, **others[1]), other(5)),
+        configuration=Configuration(frozenset((1, 2, 3)), frozenset((5,))),
+    )
+    assert choose_writable_successor(status, can_save=can_save) == expected
 
 
 def record_leader_changes(world):
@@ -83,7 +105,7 @@ def put(one, path="/k"):
 def test_leader_keeps_leadership_and_warns_once_when_all_disks_are_full(log_lines):
     world = World(3).start()
     leader, changes = world.leader, record_leader_changes(world)
-    stays = "warn cannot transfer leadership, because no other member"
+    stays = "warn cannot transfer leadership, because too few other members"
 
     def output():
         return sum(line.startswith(stays) for line in log_lines)
@@ -147,7 +169,8 @@ def test_full_disk_does_not_change_the_target_of_a_leadership_transfer_in_progre
     world.run_until(lambda: leader.node.status().out_of_space)
     # Start the transfer just before the leader checks its disk.
     leader.node.transfer_leadership(target.member_id)
-    leader.node._transfer_leadership_to_writable_member()
+    leader.node._disk_health._next_transfer = 0.0
+    leader.node._disk_health.tick()
     assert leader.node.status().raft.transferring_to == target.member_id
     assert roomy.node.status().raft.leader == leader.member_id
 

@@ -395,11 +395,8 @@ def test_forwarded_membership_change_is_deduplicated():
     assert leader.node.status().raft.last_index == before + 1
 
 
-def test_cache_of_request_ids_for_deduplicating_forwarded_proposals_is_bounded(
-    monkeypatch,
-):
-    monkeypatch.setattr("kvd.replica.node.forwarded_requests.SEEN_MAX", 3)
-    world = World(3).start()
+def test_cache_of_request_ids_for_deduplicating_forwarded_proposals_is_bounded():
+    world = World(3, forwarded_ids_max=3).start()
     for n in range(10):
         world.result(put(world.followers[0], f"/k{n}", "v"))
     assert len(world.leader.node._forwarded) <= 3
@@ -565,8 +562,8 @@ def test_leader_with_a_full_disk_steps_down_and_drops_forwarded_writes():
 
 def test_leader_with_a_stuck_disk_transfers_leadership():
     """
-    Its heartbeats continue, so it would otherwise stay leader without applying
-    anything.
+    Its heartbeats continue, so it would otherwise stay leader, and block membership
+    changes.
     """
     world = World(3).start()
     leader = world.leader
@@ -582,7 +579,7 @@ def test_leader_with_a_stuck_disk_transfers_leadership():
     for one in world.followers:
         if one is not leader:
             assert isinstance(world.result(put(one, "/a", "3")), AppliedResult)
-    assert world.result(result).may_take_effect
+    assert isinstance(world.result(result), AppliedResult)
 
 
 def test_single_member_stays_leader_with_a_stuck_disk():
@@ -1617,3 +1614,16 @@ def test_result_callback_runs_even_if_the_caller_stopped_waiting_for_the_proposa
     world.run(2.0)
     kinds = sorted(type(result).__name__ for result in results)
     assert kinds == ["Event", "Event", "MemberRecord"]
+
+
+def test_snapshot_is_not_committed_before_its_entries_are_in_the_wal():
+    world = World(3, snapshot_count=10).start()
+    slow = world.followers[0]
+    slow.disk.sync_seconds = 5.0
+    for number in range(20):
+        assert isinstance(world.result(put(slow, "/a", str(number))), AppliedResult)
+    world.run(1.0)
+    assert world.leader.node.snapshots.newest is not None
+    assert slow.node.snapshots.newest is None
+    world.run(10.0)
+    assert slow.node.snapshots.newest is not None

@@ -7,6 +7,8 @@ import re
 import pytest
 
 from kvd.frontend.v3.lease_clock import LeaseClock
+from kvd.raft import ready
+from kvd.raft.core import Raft
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.leader_contact import LeaderContact
 from kvd.replica.node.node import Node
@@ -28,6 +30,11 @@ def test_simulator_catches_bug_where_lease_renewals_wait_for_entries_to_be_appli
     monkeypatch,
 ):
     monkeypatch.setattr(Node, "confirm_leadership", Node.read_index)
+    # Make slow disks delay applying, as a backlog of entries would.
+    last = ready._last_index_to_apply
+    monkeypatch.setattr(
+        ready, "_last_index_to_apply", lambda state: min(last(state), state.log.stable)
+    )
     assert re.search("slow disks: a keep-alive", first_problem())
 
 
@@ -47,6 +54,7 @@ def test_simulator_finds_leases_that_do_not_expire_while_apply_is_lagging(
 
 def test_random_simulation_finds_writes_lost_after_a_process_pause(monkeypatch):
     monkeypatch.setattr(LeaderContact, "may_send_proposals", lambda _self, now: True)
+    monkeypatch.setattr(Raft, "resend", lambda *_: None)  # As below feature level 6.
     assert "a write that queued failed" in first_problem()
 
 
@@ -64,41 +72,15 @@ def write_for(world, seconds, run):
         world.run(0.1)
 
 
-def test_a_leader_with_a_slow_disk_transfers_leadership_once(log_lines):
+def test_slow_disk_at_the_leader_delays_no_write_and_causes_no_election():
     world, leader = settled_world()
     term = leader.raft.term
     leader.machine.disk.sync_seconds = 0.35
-    write_for(world, 20, leader)
-    assert world.cluster.leader() is not leader
-    assert world.cluster.leader().raft.term == term + 1
-    assert sum("check this member's disk" in line for line in log_lines) == 1
-
-
-def test_reelected_leader_with_a_slow_disk_delays_its_next_leadership_transfer():
-    world, leader = settled_world()
-    leader.machine.disk.sync_seconds = 0.15
-    write_for(world, 5, leader)
-    successor = world.cluster.leader()
-    assert successor is not leader
-    world.submit(successor, lambda run: run.node.transfer_leadership(leader.member_id))
-    world.until(lambda: leader.node.is_leader)
-    write_for(world, 15, leader)
-    assert leader.node.is_leader
-    write_for(world, 20, leader)
-    assert not leader.node.is_leader
-
-
-@pytest.mark.parametrize(
-    ("members", "slow_followers"), [(2, 0), (3, 1), (3, 2), (5, 2)]
-)
-def test_leader_with_a_slow_disk_stays_leader_unless_a_quorum_has_faster_disks(
-    members, slow_followers
-):
-    world, leader = settled_world(members)
-    term = leader.raft.term
-    for run in (leader, *world.others(leader)[:slow_followers]):
-        run.machine.disk.sync_seconds = 0.35
-    write_for(world, 15, leader)
+    for _ in range(50):
+        started_at = world.timeline.now
+        world.put(leader, "/load", "")
+        assert world.timeline.now - started_at < 0.02
+        world.run(0.1)
     assert leader.node.is_leader
     assert leader.raft.term == term
 

@@ -1,8 +1,9 @@
 """Failovers in mixed clusters, and a planted bug for each rule in failover.rst."""
 
+import attrs
 import pytest
 
-from kvd.raft import dispatch, election
+from kvd.raft import dispatch, election, replication
 from kvd.raft.core import Raft
 from kvd.replica.node import driver
 from kvd.replica.node.forwarded_requests import ForwardedRequests
@@ -12,7 +13,7 @@ from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.node import Node
 from kvd.replica.node.proposals import ProposalTracker
 from kvd.store.v2.commands import Op
-from tests.simulator.upgrades import FIRST_RELEASE
+from tests.simulator.upgrades import FIRST_RELEASE, SECOND_RELEASE
 
 from .test_mutants import MANY_SNAPSHOTS, NO_SNAPSHOTS, expect
 from .world import World
@@ -136,6 +137,70 @@ def test_simulator_finds_proposal_repeated_although_it_was_not_bound(monkeypatch
     propose = Raft.propose
     monkeypatch.setattr(Raft, "propose", lambda self, batch, **_: propose(self, batch))
     expect(TWICE, faults=("late_forwards", "transfer"), tuning=NO_SNAPSHOTS)
+
+
+# -- Lost forwards ---------------------------------------------------------------------
+
+SHORT_MEMORY = attrs.evolve(NO_SNAPSHOTS, forwarded_ids_max=3)
+
+
+def test_simulator_finds_lost_forward_that_is_not_resent(monkeypatch):
+    monkeypatch.setattr(Raft, "resend", do_nothing)
+    expect(
+        "lost forwards", faults=(), seconds=0.5, single_faults=True, tuning=NO_SNAPSHOTS
+    )
+
+
+def test_simulator_finds_leader_that_forgets_attempts_without_a_trace(monkeypatch):
+    monkeypatch.setattr(
+        ForwardedRequests, "_evict_oldest", lambda self: self._seen.popitem(last=False)
+    )
+    expect(TWICE, faults=("late_forwards",), tuning=SHORT_MEMORY)
+
+
+def test_simulator_finds_leader_that_does_not_check_resent_proposals(monkeypatch):
+    unseen = ForwardedRequests._unseen_proposals
+
+    def trust_the_origin(self, message):
+        fresh = unseen(self, message)
+        return list(message.proposals) if message.is_resent else fresh
+
+    monkeypatch.setattr(ForwardedRequests, "_unseen_proposals", trust_the_origin)
+    expect(TWICE, faults=("late_forwards", "drop"), tuning=NO_SNAPSHOTS)
+
+
+@pytest.mark.parametrize("is_forgotten", [True, False])
+def test_write_that_a_full_leader_dropped_is_appended_later(monkeypatch, is_forgotten):
+    world = settled_world()
+    if not is_forgotten:
+        monkeypatch.setattr(ForwardedRequests, "forget_dropped", do_nothing)
+    with monkeypatch.context() as patch:
+        patch.setattr(replication, "has_uncommitted_capacity", lambda *_: False)
+        results = world.begin(world.others(world.lead())[0], Op.SET, "/key")
+        world.run(1)
+    assert isinstance(world.until(lambda: results)[0], AppliedResult) == is_forgotten
+
+
+def test_write_that_waits_for_slow_disks_is_not_resent(monkeypatch):
+    world = settled_world()
+    resent = []
+    monkeypatch.setattr(Raft, "resend", lambda _, batch: resent.append(batch))
+    for machine in world.cluster.machines.values():
+        machine.disk.sync_seconds = 1.0
+    world.put(world.others(world.lead())[0], "/key", "value")
+    assert resent == []
+
+
+def test_write_is_not_resent_while_a_member_runs_kvd_2_0():
+    world = World(3)
+    world.machine(1).feature_level_max = SECOND_RELEASE
+    world.settle()
+    leader = move_leadership(world, 2)
+    world.network.cut(3, leader.member_id)
+    results = world.begin(world.member(3), Op.SET, "/key")
+    world.run(0.01)
+    world.heal()
+    assert world.until(lambda: results)[0].may_take_effect
 
 
 # -- Scenarios -------------------------------------------------------------------------

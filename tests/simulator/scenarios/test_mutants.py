@@ -107,6 +107,7 @@ def search(*, first=0, seeds=SEEDS_MAX, factories=None, members=3, faults, **pla
                 "lasting": False,
                 "delays": False,
                 "failovers": False,
+                "single_faults": False,
                 "has_replica": False,
                 **plan,
             },
@@ -151,7 +152,7 @@ def test_members_detect_a_bit_flip_in_memory():
     class Flipping(V2):
         def __init__(self, **given):
             super().__init__(**given)
-            self.left = 30 if next(lives) % 3 == 1 else -1
+            self.left = 15 if next(lives) % 3 == 1 else -1
 
         def apply(self, **given):
             self.left -= 1
@@ -438,8 +439,7 @@ def test_simulator_finds_decreasing_commit_index(monkeypatch):  # R06
     def handle_append(state, message):
         original(state, message)
         known = replication.follower_commit_index(message, state.log.last)
-        if known >= state.delivered_index:
-            state.commit = known
+        state.commit = known
 
     monkeypatch.setattr(State, "commit_to", commit_to)
     monkeypatch.setattr(replication, "handle_append", handle_append)

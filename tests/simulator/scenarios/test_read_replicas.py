@@ -76,7 +76,7 @@ def test_slow_read_replica_delays_no_write_and_catches_up_afterward(fault):
     else:
         replica.process.pause()
     assert seconds_for_writes() < 1.2 * usual
-    assert replica.node.applied_index <= leader.node.applied_index - 100
+    assert replica.raft.log.stable <= leader.node.applied_index - 100
     replica.machine.disk.job_seconds = 0.001
     replica.process.resume()
     world.settle()

@@ -1,0 +1,103 @@
+"""Reacts to a full or stuck local disk (``docs/design/disk-stalls.rst``)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from twisted.logger import Logger
+
+from kvd.raft.messages import RaftRole
+from kvd.replica.node.context import NodeContext
+from kvd.replica.node.disk_space import DiskSpaceGuard
+from kvd.replica.node.driver import Driver
+from kvd.replica.node.leadership_transfer import choose_writable_successor
+
+_log: Final = Logger(__name__)
+
+TRANSFER_PAUSE_ELECTIONS: Final = 10
+"""
+How many election timeouts a leader with a full or stuck disk waits between attempts to
+transfer leadership, in case the successor cannot lead for another reason.
+"""
+
+
+class DiskHealth:
+    """
+    Reports the state of the disk to the Raft core, and gives up leadership over it.
+
+    :param transfer: starts a leadership transfer to a member.
+    :param on_stall_changed: called whenever ``is_stalled`` changes.
+    :ivar is_stalled: whether a stuck disk keeps this member from serving requests.
+    """
+
+    def __init__(
+        self,
+        context: NodeContext,
+        *,
+        driver: Driver,
+        disk_space: DiskSpaceGuard,
+        transfer: Callable[[int], object],
+        on_stall_changed: Callable[[], None],
+    ) -> None:
+        self._raft = context.raft
+        self._clock = context.clock
+        self._settings = context.settings
+        self._driver = driver
+        self._disk_space = disk_space
+        self._transfer = transfer
+        self._on_stall_changed = on_stall_changed
+        self._is_stuck = False
+        self._logged_no_successor = False
+        self._next_transfer = 0.0
+        self._fit_to_lead_at = 0.0
+        self.is_stalled = False
+
+    def tick(self) -> None:
+        """Check the free space and the duration of the WAL write in flight."""
+        seconds = self._driver.wal_write_seconds
+        is_overdue = seconds > self._settings.election_timeout_seconds
+        is_low = self._disk_space.is_low
+        # This is stricter than the condition for resigning, so that a new leader does
+        # not resign again soon.
+        self._raft.report_disk_health(writable=not is_low and not is_overdue)
+        is_stalled = is_overdue and self._raft.is_held_back_by_disk
+        is_stuck = is_stalled or seconds > self._settings.request_timeout_seconds
+        if is_stuck and not self._is_stuck:
+            _log.error(
+                "a write to the WAL has been in progress for {seconds:.0f} s; check "
+                "the disk",
+                seconds=seconds,
+            )
+        self._is_stuck = is_stuck
+        if is_stalled != self.is_stalled:
+            self.is_stalled = is_stalled
+            if is_stalled:
+                _log.error("rejecting requests until the write to the WAL completes")
+            self._on_stall_changed()
+        now = self._clock.seconds()
+        if self._raft.role is not RaftRole.LEADER or not (is_low or is_stuck):
+            self._logged_no_successor = False
+            self._fit_to_lead_at = now
+        # Disks often fail together, so give the followers time to report theirs.
+        elif now - self._fit_to_lead_at > self._settings.election_timeout_seconds:
+            self._resign(now, can_save=not is_overdue)
+
+    def _resign(self, now: float, *, can_save: bool) -> None:
+        raft = self._raft
+        if (
+            now < self._next_transfer
+            or raft.is_transferring_leadership
+            or raft.is_being_removed
+        ):
+            return
+        if target := choose_writable_successor(raft.status(), can_save=can_save):
+            pause = TRANSFER_PAUSE_ELECTIONS * self._settings.election_timeout_seconds
+            self._next_transfer = now + pause
+            self._transfer(target)
+        elif not self._logged_no_successor:
+            self._logged_no_successor = True
+            _log.warn(
+                "cannot transfer leadership, because too few other members are known "
+                "to have a working disk with free space; this member remains the leader"
+            )

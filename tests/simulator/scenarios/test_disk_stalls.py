@@ -1,0 +1,240 @@
+"""Frozen disks: scenarios, and a planted bug for each rule in disk-stalls.rst."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from kvd.errors import CorruptionError, UnavailableReason
+from kvd.raft import ready, replication
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
+from kvd.raft.state import State
+from kvd.replica.node import disk_health
+from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.leadership_transfer import choose_successor
+from kvd.replica.node.readiness import Readiness
+from kvd.replica.node.snapshots import Snapshotter
+from kvd.replica.storage import persistence
+from kvd.store.membership.codec import encode_record
+from kvd.store.v2.commands import Op
+from tests.simulator.simulated_member import record_of
+from tests.simulator.upgrades import SECOND_RELEASE
+
+from .test_mutants import NO_SNAPSHOTS, expect
+from .world import World
+
+FROZEN = ("frozen_disk",)
+
+
+def expect_in_single_faults(pattern):
+    """Expect the checks at the end of a fault-free run to find a bug."""
+    expect(pattern, faults=(), seconds=0.5, single_faults=True, tuning=NO_SNAPSHOTS)
+
+
+# -- Planted bugs ----------------------------------------------------------------------
+
+
+def test_simulator_finds_member_that_waits_for_its_own_disk(monkeypatch):
+    last = ready._last_index_to_apply
+    monkeypatch.setattr(
+        ready, "_last_index_to_apply", lambda state: min(last(state), state.log.stable)
+    )
+    expect_in_single_faults("a frozen disk: a request took")
+
+
+def test_simulator_finds_follower_that_sends_no_receipts(monkeypatch):
+    monkeypatch.setattr(replication, "_responds_before_sync", lambda _: False)
+    expect_in_single_faults("a frozen disk: a request")
+
+
+def test_simulator_finds_leader_that_resigns_without_a_quorum(monkeypatch):
+    monkeypatch.setattr(
+        disk_health,
+        "choose_writable_successor",
+        lambda status, can_save: choose_successor(status),
+    )
+    expect_in_single_faults("too many frozen disks")
+
+
+def test_simulator_finds_receipt_that_counts_toward_a_commit(monkeypatch):
+    def commit_on_receipt(state, message):
+        state.progress[message.sender].record_ack(message.index, state.log.last)
+        replication.maybe_commit(state)
+
+    monkeypatch.setattr(replication, "handle_append_receipt", commit_on_receipt)
+    expect("no quorum holds it|leader completeness|EntriesLost", faults=FROZEN)
+
+
+def test_simulator_finds_restarted_member_that_serves_an_older_state(monkeypatch):
+    wait = Readiness.wait
+
+    def trust_the_old_record(self):
+        self._is_published = True
+        return wait(self)
+
+    monkeypatch.setattr(Readiness, "wait", trust_the_old_record)
+    expect("serves at index", faults=FROZEN)
+
+
+# -- Scenarios -------------------------------------------------------------------------
+
+
+def settled_world(members=3, *, old=(), **tuning):
+    world = World(members, request_timeout_seconds=7.0, **tuning)
+    for member_id in old:
+        world.machine(member_id).feature_level_max = SECOND_RELEASE
+    world.settle()
+    world.run(0.5)
+    return world, world.lead()
+
+
+def write(world, run, value=""):
+    results = world.begin(run, Op.SET, "/key", value)
+    return world.until(lambda: results)[0]
+
+
+def add_learner(world, run):
+    record = encode_record(record_of(9, learner=True))
+    change = ConfigChange(ConfigChangeKind.ADD_LEARNER, 9, record)
+    return world.submit(run, lambda run: run.node.reconfigure(change))
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_watcher_at_a_member_with_a_frozen_disk_receives_every_event(role):
+    world, leader = settled_world()
+    frozen = leader if role == "leader" else world.others(leader)[0]
+    events = world.watch(frozen, 0)
+    frozen.machine.disk.freeze()
+    for number in range(100):
+        world.put(frozen, "/key", str(number))
+        world.run(0.1)
+    assert [event.node.value for event in events] == [str(n) for n in range(100)]
+    assert not frozen.node.is_leader
+
+
+def test_sole_voter_acknowledges_nothing_that_its_disk_lacks():
+    world, leader = settled_world(1)
+    leader.machine.disk.freeze()
+    assert write(world, leader).may_take_effect
+    assert world.read(leader, "/key") is None
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_member_rejects_requests_beyond_the_bound_until_its_disk_recovers(role):
+    world, leader = settled_world(unsaved_bytes_max=2000)
+    frozen = leader if role == "leader" else world.others(leader)[0]
+    healthy = world.others(frozen)[0]
+    frozen.machine.disk.freeze()
+    for _ in range(200):
+        assert isinstance(write(world, healthy, "x" * 100), AppliedResult)
+        world.run(0.02)
+    size = frozen.raft.log.bytes_between(frozen.raft.log.stable, frozen.raft.log.last)
+    started_at = world.timeline.now
+    error = write(world, frozen)
+    assert (error.reason, error.may_take_effect) == (
+        UnavailableReason.DISK_STALLED,
+        False,
+    )
+    with pytest.raises(type(error), match="stalled"):
+        world.read(frozen, "/key")
+    assert world.timeline.now == started_at
+    for _ in range(20):
+        write(world, healthy, "x" * 100)
+    log = frozen.raft.log
+    assert log.bytes_between(log.stable, log.last) == size
+    frozen.machine.disk.heal()
+    world.settle()
+    world.run(0.2)
+    assert isinstance(write(world, frozen), AppliedResult)
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_membership_change_is_not_applied_before_its_commit_is_saved(
+    monkeypatch, is_planted
+):
+    world, leader = settled_world()
+    if is_planted:
+        commit = property(lambda state: state.commit)
+        monkeypatch.setattr(State, "announceable_commit_index", commit)
+    frozen = world.others(leader)[0]
+    frozen.machine.disk.freeze()
+    results = add_learner(world, leader)
+    world.until(lambda: results)
+    world.run(0.2)
+    assert frozen.raft.is_member(9) == is_planted
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_stopping_member_discards_a_snapshot_that_is_ahead_of_its_wal(
+    monkeypatch, is_planted
+):
+    world, leader = settled_world(snapshot_count=20)
+    if is_planted:
+        monkeypatch.setattr(Snapshotter, "_is_covered_by_wal", lambda _: True)
+        monkeypatch.setattr(persistence, "invariant", lambda *_: None)  # It checks too.
+    frozen = world.others(leader)[0]
+    frozen.machine.disk.freeze()
+    for _ in range(30):
+        write(world, leader)
+    frozen.process.after(0, world.cluster.stop, frozen)
+    world.run(0.1)
+    frozen.machine.disk.heal()
+    planted = pytest.raises(CorruptionError, match="snapshot's last entry")
+    with planted if is_planted else nullcontext():
+        world.until(lambda: not frozen.process.alive)
+        world.settle()
+
+
+def test_stalled_leader_still_confirms_lease_renewals():
+    world, leader = settled_world()
+    leader.machine.disk.freeze()
+    add_learner(world, leader)
+    world.until(lambda: leader.node.is_stalled)
+    results = world.submit(leader, lambda run: run.node.confirm_leadership())
+    assert world.until(lambda: results) == [leader.raft.commit]
+
+
+def test_pending_requests_fail_as_soon_as_a_member_stalls():
+    world, leader = settled_world()
+    frozen = world.others(leader)[0]
+    frozen.machine.disk.freeze()
+    add_learner(world, leader)
+    world.run(0.1)
+    writes = world.begin(frozen, Op.SET, "/key")
+    reads = world.submit(frozen, lambda run: run.node.read_index())
+    world.run(0.7)
+    assert writes[0].may_take_effect
+    assert reads[0].reason is UnavailableReason.DISK_STALLED
+
+
+def test_frozen_leader_resigns_early_if_it_blocks_a_membership_change():
+    world, leader = settled_world()
+    follower = world.others(leader)[0]
+    leader.machine.disk.freeze()
+    results = add_learner(world, follower)
+    world.run(1.5)
+    assert isinstance(results[0], AppliedResult)
+
+
+def test_frozen_follower_keeps_serving_after_a_reconnection():
+    world, leader = settled_world()
+    frozen = world.others(leader)[0]
+    frozen.machine.disk.freeze()
+    write(world, frozen)
+    world.isolate(frozen.member_id)
+    write(world, leader, "missed")
+    world.run(0.2)
+    world.heal()
+    assert world.read(frozen, "/key").node.value == "missed"
+
+
+def test_frozen_follower_of_a_mixed_cluster_stalls_once_the_window_is_full():
+    world, leader = settled_world(old=[1])
+    frozen = next(run for run in world.others(leader) if run.member_id != 1)
+    frozen.machine.disk.freeze()
+    assert isinstance(write(world, frozen), AppliedResult)
+    for _ in range(100):
+        write(world, leader)
+        world.run(0.01)
+    world.run(0.5)
+    assert not frozen.raft.sends_receipts
+    assert write(world, frozen).reason is UnavailableReason.DISK_STALLED

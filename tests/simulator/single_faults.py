@@ -1,0 +1,95 @@
+"""Checks on a healed cluster that one frozen disk or lossy link fails no request."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvd.store.membership.feature_level import APPEND_RECEIPTS, RESENT_PROPOSALS
+from kvd.store.v2.commands import Command, Op, encode_command
+from tests.simulator.failovers import FailoverChecker
+from tests.simulator.invariants import Violated
+from tests.simulator.member import CheckedRun
+
+FROZEN_REQUEST_SECONDS_MAX: Final = 0.1
+"""The longest that a request may take while one disk is frozen."""
+
+_DELETE: Final = encode_command(Command(Op.DELETE, "/nothing"))
+
+
+class SingleFaultChecker(FailoverChecker):
+    """Keeps requests in flight during one fault at a time."""
+
+    def check(self) -> None:
+        """
+        Check lost forwards, one frozen disk, and a frozen quorum.
+
+        :raises Violated: a request failed or waited for the frozen disk.
+        """
+        self._fault = "before a single fault"
+        leader = self._wait_for_stable_leader()
+        level = max(APPEND_RECEIPTS, RESENT_PROPOSALS)
+        voters = leader.raft.configuration.voters
+        if len(voters) < 3 or leader.cluster.feature_level < level:
+            return
+        for check in (
+            self._check_lost_forwards,
+            self._check_frozen_disk,
+            self._check_frozen_quorum,
+        ):
+            check(leader)
+            self._cluster.heal()
+            leader = self._wait_for_stable_leader()
+        self._cluster.counts["single_faults_checked"] += 1
+
+    def _write(self, run: CheckedRun) -> list[object]:
+        return self._start_request(run, lambda run: run.node.propose("v2", _DELETE))
+
+    def _read(self, run: CheckedRun) -> list[object]:
+        return self._start_request(run, lambda run: run.node.read_index())
+
+    def _expect_all(self, requests: list[list[object]], seconds: float) -> None:
+        if not self._cluster.run_while(lambda: not all(requests), seconds):
+            raise Violated(f"{self._fault}: a request took more than {seconds} s")
+        for (result,) in requests:
+            if isinstance(result, BaseException):
+                raise Violated(f"{self._fault}: a request failed: {result}")
+
+    def _check_lost_forwards(self, leader: CheckedRun) -> None:
+        """Lose a follower's messages to the leader, with or without a notification."""
+        self._fault = "lost forwards"
+        cluster = self._cluster
+        origin = self._random.choice(self._followers(leader))
+        link = cluster.network.link(origin.member_id, leader.member_id)
+        link.cut, link.drop = self._random.random() < 0.5, 1.0
+        writes = []
+        for _ in range(3):
+            writes.append(self._write(origin))
+            cluster.run(0.1 * self._random.random())
+        link.heal()
+        self._expect_all(writes, cluster.tuning.request_timeout_seconds)
+
+    def _check_frozen_disk(self, leader: CheckedRun) -> None:
+        """Freeze a disk until a leader would resign, and use every member meanwhile."""
+        self._fault = "a frozen disk"
+        cluster, tuning = self._cluster, self._cluster.tuning
+        runs = [leader, *self._followers(leader)]
+        self._random.choice((leader, self._random.choice(runs))).machine.disk.freeze()
+        seconds = tuning.request_timeout_seconds + 3 * tuning.election_seconds
+        until = cluster.timeline.now + seconds
+        while cluster.timeline.now < until:
+            requests = [self._write(self._random.choice(runs))]
+            requests += [self._read(run) for run in runs]
+            self._expect_all(requests, FROZEN_REQUEST_SECONDS_MAX)
+            cluster.run(tuning.tick_seconds)
+
+    def _check_frozen_quorum(self, leader: CheckedRun) -> None:
+        """Check that the leader stays if the other voters could not elect a new one."""
+        self._fault = "too many frozen disks for an election"
+        cluster, tuning = self._cluster, self._cluster.tuning
+        voters = leader.raft.configuration.voters
+        others = [run for run in self._followers(leader) if run.member_id in voters]
+        for run in (leader, *others[len(voters) // 2 :]):
+            run.machine.disk.freeze()
+        self._write(leader)
+        cluster.run(tuning.request_timeout_seconds + 3 * tuning.election_seconds)
+        self._expect_all([self._read(others[0])], FROZEN_REQUEST_SECONDS_MAX)
