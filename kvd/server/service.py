@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -36,6 +37,7 @@ from kvd.frontend.admin.metrics_port import (
 )
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED
+from kvd.net.http.port import LAST_REQUEST_SECONDS
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.service import PortService
 from kvd.replica.storage.data_dir import Identity
@@ -442,7 +444,10 @@ class KvdService(PortService):
             if components.web_ui is not None:
                 components.web_ui.stop()
         self.calls.close()
-        await self._client_ports.close()
+        is_serving = components is not None and components.site.is_open
+        await self._client_ports.close(accept_backlog=is_serving)
+        if is_serving and not self._failed:
+            await self._wait_for_handshakes()
         node_stopped = None
         if components is not None:
             if self._failed:
@@ -465,6 +470,15 @@ class KvdService(PortService):
             await self._storage.close()
         if self._audit_log is not None:
             await self._audit_log.close()
+
+    async def _wait_for_handshakes(self) -> None:
+        """Let clients finish their TLS handshakes, which a request follows at once."""
+        deadline = self.reactor.seconds() + LAST_REQUEST_SECONDS
+        while (
+            self._tls.client.pending_handshake_count
+            and self.reactor.seconds() < deadline
+        ):
+            await deferLater(self.reactor, 0.01)
 
     async def _transfer_leadership(self, components: Components) -> None:
         """Transfer leadership, so that the cluster need not wait for an election."""

@@ -65,6 +65,8 @@ class BasePort(Factory):
         self.is_open = False
         self.early: tuple[bytes, ...] = ()
         self.is_draining = False
+        # Whether a shutdown still keeps idle HTTP/1 connections open.
+        self.awaits_last_requests = False
         self.connections: set[PortConnection] = set()
         # Connections that were rejected or evicted because of ``connections-max``, but
         # have not closed yet.

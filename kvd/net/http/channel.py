@@ -224,14 +224,25 @@ class Http1Connection:
             self._reject_request(BadRequestError("408 Request Timeout"))
 
     def drain(self) -> None:
-        """Close gracefully: complete the request in flight, but end a watch early."""
-        self._close_after_response = True
+        """
+        Close gracefully: complete the request in flight, but end a watch early.
+
+        HTTP/1 can announce a close only in a response. A client whose next request is
+        already on its way could not tell whether that had been executed. While the port
+        awaits last requests, only a response with ``Connection: close`` therefore ends
+        the connection.
+        """
+        port = self._port
+        is_final = not port.awaits_last_requests
         if self._stream is not None:
+            self._close_after_response |= is_final
             self._stream.finish()
-        elif self._request is None:
+        elif self._request is not None:
+            self._close_after_response = True
+            if self._request.is_open_ended:
+                self._cancel_pending_response()
+        elif is_final and (self.is_idle or not (port.is_draining and port.is_open)):
             self._close()
-        elif self._request.is_open_ended:
-            self._cancel_pending_response()
 
     def abort(self) -> None:
         """
@@ -461,7 +472,10 @@ class Http1Connection:
         block = request.headers
         if unread:
             self._close_after_response = self._linger = True
-        elif not (block.keep_alive_http10 if request.is_http10 else block.keep_alive):
+        elif (
+            not (block.keep_alive_http10 if request.is_http10 else block.keep_alive)
+            or self._port.is_draining
+        ):
             self._close_after_response = True
         if self._port.deadlines:
             self._port.clear_timeout(self)
@@ -589,6 +603,10 @@ class Http1Connection:
         self._request = None
         self._stream = None
         if self._close_after_response:
+            # Closing a socket with unread requests resets it, which may discard this
+            # response before the client has read it.
+            if self._port.is_draining and self._parser.unparsed_bytes:
+                self._linger = True
             self._close()
         elif not self._is_processing:
             if self._can_start_request():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime
@@ -19,6 +20,9 @@ from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, OriginPolicy
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import CONNECT, RequestLine, redirect
+
+LAST_REQUEST_SECONDS: Final = 0.5
+"""How long a shutdown waits for one more request on an idle HTTP/1 connection."""
 
 
 class HttpPort(BasePort):
@@ -49,6 +53,7 @@ class HttpPort(BasePort):
         self._call_quota = SharedLimit(config.connections_max)
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
+        self._last_requests_call: IDelayedCall | None = None
         self.any_host = "*" in config.host_whitelist or not config.host_whitelist
         self.origins = OriginPolicy(config.cors)
         self._hosts = frozenset(host.encode("utf-8") for host in config.host_whitelist)
@@ -81,8 +86,9 @@ class HttpPort(BasePort):
         """
         Shut down gracefully, and fire when no connection or call remains.
 
-        In-flight requests complete, watches end and idle connections close. Anything
-        that remains after ``seconds`` is aborted.
+        In-flight requests complete, and watches end. An HTTP/1 connection may send one
+        more request within ``LAST_REQUEST_SECONDS``. Anything that remains after
+        ``seconds`` is aborted.
         """
         self.is_draining = True
         drained: Deferred[None] = Deferred()
@@ -90,12 +96,23 @@ class HttpPort(BasePort):
         self._drain_call = self.clock.callLater(
             seconds, self._abort_remaining_connections
         )
+        if self.is_open and seconds > LAST_REQUEST_SECONDS:
+            self.awaits_last_requests = True
+            self._last_requests_call = self.clock.callLater(
+                LAST_REQUEST_SECONDS, self._close_idle_connections
+            )
         for connection in list(self.connections):
             connection.drain()
         for call in list(self.calls):
             call.drain()
         self._finish_drain_if_idle()
         return drained
+
+    def _close_idle_connections(self) -> None:
+        self._last_requests_call = None
+        self.awaits_last_requests = False
+        for connection in list(self.connections):
+            connection.drain()
 
     def _abort_remaining_connections(self) -> None:
         self._drain_call = None
@@ -115,6 +132,9 @@ class HttpPort(BasePort):
         if self._drain_call is not None:
             self._drain_call.cancel()
             self._drain_call = None
+        if self._last_requests_call is not None:
+            self._last_requests_call.cancel()
+            self._last_requests_call = None
         if self._sweep_call is not None:
             self._sweep_call.cancel()
             self._sweep_call = None

@@ -218,8 +218,15 @@ class ListenerGroup:
         for port in self._open:
             port.startReading()
 
-    def close(self) -> Deferred[None]:
-        """Stop listening. The Deferred fires when the listening sockets are closed."""
+    def close(self, *, accept_backlog: bool = False) -> Deferred[None]:
+        """
+        Stop listening. The Deferred fires when the listening sockets are closed.
+
+        :param accept_backlog: pass waiting TCP connections to the factory first.
+        """
+        for port in self._open:
+            if isinstance(port, TcpListener):
+                port.accepts_backlog_at_close = accept_backlog
         for path in self._paths:
             restore_socket_file(path)
         self._paths.clear()

@@ -47,9 +47,11 @@ class TcpListener(tcp.Port):
     Twisted's own port accepts ever more connections per iteration while a burst lasts.
 
     :ivar is_ipv6_only: set it before listening, if another socket serves IPv4.
+    :ivar accepts_backlog_at_close: set it if the factory outlives this port.
     """
 
     is_ipv6_only = False
+    accepts_backlog_at_close = False
     _poll_set: PollSet | None = None
 
     def use_poll_set(self, poll_set: PollSet) -> None:
@@ -68,6 +70,18 @@ class TcpListener(tcp.Port):
         is_behind = self._poll_set is not None and self._poll_set.is_behind
         self.numberAccepts = ACCEPTS_WHILE_BEHIND if is_behind else ACCEPTS_MAX
         super().doRead()  # type: ignore[no-untyped-call]
+
+    def connectionLost(self, reason: Failure) -> None:
+        """
+        Accept the connections in the backlog, and close the listening socket.
+
+        Closing it would reset them, and their clients may already have sent a request.
+        """
+        if self.accepts_backlog_at_close:
+            self.disconnecting = False
+            self.numberAccepts = self.backlog
+            super().doRead()  # type: ignore[no-untyped-call]
+        super().connectionLost(reason)  # type: ignore[no-untyped-call]
 
 
 class IServerTransport(

@@ -425,7 +425,7 @@ def test_response_never_ends_in_the_middle_of_an_event(make_port, how):
     client.wire.client_reads()
     port.settle()
     assert event_values(client.output) == ([LONG], True)
-    assert client.end == ("open" if how == "too slow" else "closed")
+    assert client.end == ("closed" if how == "says no more" else "open")
     assert port.site.watches.watcher_count == 0
 
 

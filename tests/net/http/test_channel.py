@@ -9,6 +9,7 @@ from zope.interface import alsoProvides
 
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http.exchange import Response
+from kvd.net.http.port import LAST_REQUEST_SECONDS
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 HOST = "Host: kvd\r\n"
@@ -484,25 +485,49 @@ def test_requests_allowed_during_startup_are_served_before_the_member_is_ready(
 
 def test_drain_completes_in_flight_requests_and_closes_the_rest(port, read):
     busy = port.connect().send(put("/a", "value=1") + get())
-    idle, half = port.connect(), port.connect().send(get()[:9])
+    idle = port.connect()
     watching = port.connect().send(get("/v2/keys/x?wait=true"))
     gone: list[None] = []
     port.site.drain(5).addCallback(gone.append)
-    assert (idle.end, half.end, watching.end) == ("closed", "closed", "closed")
     assert watching.output.endswith(b"\r\n\r\n0\r\n\r\n")
     assert port.site.buildProtocol(None) is None
-    assert busy.end == "open"
     port.settle()
     (response,) = read(busy.output)
     assert response.status == 201
     assert response["Connection"] == "close"
-    assert busy.end == "closed"
-    for client in (idle, half, watching):
+    assert busy.end == "half", "a reset could discard the response"
+    port.clock.advance(LAST_REQUEST_SECONDS)
+    assert (idle.end, watching.end) == ("closed", "closed")
+    for client in (idle, watching):
         client.lose()
     assert not gone
     busy.lose()
     assert gone == [None]
     assert not port.clock.getDelayedCalls()
+
+
+@pytest.mark.parametrize("before", [b"", get(), get("/v2/keys/x?wait=true")])
+def test_drain_serves_the_request_that_is_on_its_way(port, read, before):
+    client = port.connect().send(before)
+    port.site.drain(5)
+    port.clock.advance(LAST_REQUEST_SECONDS / 2)
+    client.send(put("/a", "value=1"))
+    port.settle()
+    response = read(client.output)[-1]
+    assert (response.status, response["Connection"]) == (201, "close")
+    assert client.end == "closed"
+
+
+@pytest.mark.parametrize("sent", [9, -1])
+def test_drain_waits_for_the_rest_of_a_request(port, read, sent):
+    request = put("/a", "value=1")
+    client = port.connect().send(request[:sent])
+    port.site.drain(5)
+    port.clock.advance(2 * LAST_REQUEST_SECONDS)
+    client.send(request[sent:])
+    port.settle()
+    (response,) = read(client.output)
+    assert (response.status, client.end) == (201, "closed")
 
 
 def test_drain_aborts_connections_after_its_timeout(port):
