@@ -94,6 +94,7 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         self._close_waiters: list[Deferred[None]] = []
         self._lost = False
         self.closed = False
+        self.is_closed_by_peer = False
         self.close_reason = ""
         self.bytes_received = 0
 
@@ -320,6 +321,7 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         if self._lost:
             return
         if not self.closed:
+            self.is_closed_by_peer = True
             self._close(f"connection lost: {reason.getErrorMessage()}")
         if self._abort_call is not None and self._abort_call.active():
             self._abort_call.cancel()

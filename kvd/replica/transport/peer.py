@@ -33,6 +33,16 @@ from kvd.replica.transport.settings import PeerSettings
 REDIAL_SECONDS = 0.001
 """The time for an exiting peer to close its other sockets before it is dialed again."""
 
+UNANSWERED_SECONDS = 0.2
+"""
+How long that redial may stay unanswered, beyond the round trips of its handshake.
+
+A TCP proxy accepts the redial even if the peer behind it has crashed.
+"""
+
+HANDSHAKE_ROUND_TRIPS = 4
+"""The most round trips that TCP, TLS and the Hello need together."""
+
 QUIET_ROUNDS = 5
 """
 A warning is logged once connecting to each of a peer's URLs has failed this many times.
@@ -63,7 +73,8 @@ class Peer:
         once had a different data directory.
     :param unreachable: called when a message was dropped or the connection was lost.
     :param refused: called when dialing each of the peer's URLs has failed within a ping
-        interval. Dialing a peer that is only slow times out instead.
+        interval, or when the peer closed the connection and does not respond to the
+        redial. A peer that is only slow closes nothing, and dialing it times out.
     """
 
     _log = Logger()
@@ -91,6 +102,8 @@ class Peer:
         self._dialed_at = 0.0
         self._prompt_failures = 0  # Consecutive attempts that failed without delay.
         self._redialed_at = -inf  # When a lost connection was last redialed at once.
+        self._unanswered_call: IDelayedCall | None = None
+        self._round_trip_seconds = 0.0
         self._logged_reason = ""
         self._running = False
         self.counts = PeerTrafficCounters()
@@ -155,6 +168,7 @@ class Peer:
         Stop reconnecting, flush the queue and close the connection. Fires once closed.
         """
         self._running = False
+        self._cancel_unanswered_call()
         if self._retry_call is not None:
             self._retry_call.cancel()
             self._retry_call = None
@@ -187,6 +201,7 @@ class Peer:
 
     def _on_connected(self, connection: OutboundConnection) -> None:
         self._attempt = None
+        self._cancel_unanswered_call()
         self._prompt_failures = 0
         self._logged_reason = ""
         self._connected_since = self._clock.seconds()
@@ -199,13 +214,22 @@ class Peer:
         )
         connection.on_message = self._deliver
         connection.on_rpc = self._handle_rpc
-        connection.on_round_trip = self.counts.round_trip_seconds.observe
+        connection.on_round_trip = self._on_round_trip
         connection.on_closed = self._on_connection_lost
         self._log.info(
             "connected to member {member_id:x} at {url}",
             member_id=self.member_id,
             url=self.url,
         )
+
+    def _on_round_trip(self, seconds: float) -> None:
+        self._round_trip_seconds = seconds
+        self.counts.round_trip_seconds.observe(seconds)
+
+    def _cancel_unanswered_call(self) -> None:
+        call, self._unanswered_call = self._unanswered_call, None
+        if call is not None and call.active():
+            call.cancel()
 
     def _on_dial_failed(self, failure: Failure) -> None:
         self._attempt = None
@@ -263,7 +287,7 @@ class Peer:
             )
 
     def _on_connection_lost(self, why: str) -> None:
-        self.connection = None
+        lost, self.connection = self.connection, None
         now, since = self._clock.seconds(), self._connected_since
         self._connected_since = None
         # A short-lived connection counts as a failure, to prevent a reconnect storm.
@@ -286,4 +310,11 @@ class Peer:
         if now - self._redialed_at >= self._settings.backoff_max_seconds:
             # Find out at once whether the peer has crashed.
             self._redialed_at, seconds = now, REDIAL_SECONDS
+            if lost is not None and lost.is_closed_by_peer:
+                self._unanswered_call = self._clock.callLater(
+                    UNANSWERED_SECONDS
+                    + HANDSHAKE_ROUND_TRIPS * self._round_trip_seconds,
+                    self._refused,
+                    self.member_id,
+                )
         self._retry_call = self._clock.callLater(seconds, self._dial)
