@@ -21,7 +21,7 @@ from typing import Any
 import attrs
 
 from bench.table import BenchFailed
-from tests.servers import HOST, Server
+from tests.servers import HOST, Server, start_all
 
 FAULTS = {"crash": signal.SIGKILL, "restart": signal.SIGTERM, "silence": signal.SIGSTOP}
 HEADINGS = ("server", "pause ms", "spread", "failed", "at most")
@@ -50,10 +50,11 @@ class Failover:
 
 def measure(members: Sequence[Server], fault: str) -> Failover:
     """
-    Inject one of the ``FAULTS`` into the leader of a new cluster.
+    Start a cluster, and inject one of the ``FAULTS`` into its leader.
 
     :raises BenchFailed: an acknowledged put was lost, or a put was applied twice.
     """
+    start_all(members)
     time.sleep(SETTLE_SECONDS)
     name = members[0].leader_name()
     follower, *_, leader = sorted(members, key=lambda member: member.name == name)
