@@ -101,8 +101,6 @@ def test_a_lease_that_is_kept_alive_survives_a_leader_with_a_slow_disk(
         follower.fetch("/v2/keys/load", "PUT", "value=1")
 
     with background("etcdctl", *keep_alive) as client, slow_disk(leader, 1200):
-        # The followers commit without the leader's disk, so its apply always lags. They
-        # are not so much faster that it would transfer leadership.
         with (
             slow_disk(followers[0], 310),
             slow_disk(followers[1], 310),
@@ -113,8 +111,4 @@ def test_a_lease_that_is_kept_alive_survives_a_leader_with_a_slow_disk(
                 time.sleep(0.1)
         assert "alive" in etcdctl3(followers, "get", "kept")
         assert client.poll() is None, "the client gave up on its lease"
-        until(
-            lambda: write() or follower.leader_name() not in {None, "", leader_name},
-            "a leadership transfer",
-        )
-        assert "alive" in etcdctl3(followers, "get", "kept")
+        assert follower.leader_name() == leader_name

@@ -128,6 +128,7 @@ class Node:
         self._stopping = False
         self._transfers = 0  # The number of leadership transfers in progress.
         self._data_loss_reported_since: float | None = None
+        self._has_lost_messages = False  # On the way to the leader.
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
         self._readiness = Readiness(context.cluster)
@@ -749,6 +750,7 @@ class Node:
         if member_id == self._raft.leader:
             self.driver.leader_contact.mark_leader_unreachable()
             self._lost_forwards.mark_leader_unreachable()
+            self._has_lost_messages = True
         self.driver.run_guarded(partial(self._raft.report_unreachable, member_id))
         self.driver.wake()
 
@@ -837,18 +839,19 @@ class Node:
 
     def _tick(self) -> None:
         now = self._clock.seconds()
-        self.timeout_reasons.record_connected_peers(
-            self._transport.connected_peers(), now=now
-        )
+        connected = self._transport.connected_peers()
+        self.timeout_reasons.record_connected_peers(connected, now=now)
         before = now - self.request_timeout_seconds
         self.proposals.expire(before=before, reason=self.timeout_reasons.reason_for)
         self.reads.expire(before=before, reason=self.timeout_reasons.reason_for)
         self._leader_requests.tick(
             before=before, reason=self.timeout_reasons.reason_for
         )
-        self.reads.retry_unconfirmed_reads(
-            requested_before=now - self._settings.election_timeout_seconds / 2
-        )
+        overdue = now - self._settings.election_timeout_seconds / 2
+        if self._has_lost_messages and self._raft.leader in connected:
+            # Until now, requests may also have gone into the leader's dead connection.
+            self._has_lost_messages, overdue = False, now
+        self.reads.retry_unconfirmed_reads(requested_before=overdue)
         self._lost_forwards.tick()
         self._disk_health.tick()
         if self._cluster.feature_level >= APPEND_RECEIPTS:

@@ -181,6 +181,19 @@ def test_write_that_a_full_leader_dropped_is_appended_later(monkeypatch, is_forg
     assert isinstance(world.until(lambda: results)[0], AppliedResult) == is_forgotten
 
 
+def test_requests_resume_soon_after_an_outage_despite_a_long_election_timeout():
+    world = World(3, election_ticks=50, request_timeout_seconds=15.0)
+    world.settle()
+    origin = world.others(world.lead())[0]
+    world.isolate(origin.member_id)
+    write = world.begin(origin, Op.SET, "/key")
+    read = world.submit(origin, lambda run: run.node.read_index())
+    world.run(0.5)
+    world.heal()
+    world.run(0.5)
+    assert [type(result) for result in write + read] == [AppliedResult, int]
+
+
 def test_write_that_waits_for_slow_disks_is_not_resent(monkeypatch):
     world = settled_world()
     resent = []
