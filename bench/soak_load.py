@@ -26,7 +26,7 @@ from bench.soak_checker import (
     check_range_result,
     record_of,
 )
-from kvd.replica.node.forwarded_requests import SEEN_MAX
+from kvd.replica.node.settings import FORWARDED_IDS_MAX
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
 from tests.servers import HOST, Implementation, Server
@@ -334,7 +334,7 @@ class ControlPlane:
         await self.transfer_leadership(0)
         follower = self._members[1]
         write = partial(self._call_with_retries, follower, "KV/DeleteRange", key=b"0")
-        for _ in range(0, SEEN_MAX, WRITES):
+        for _ in range(0, FORWARDED_IDS_MAX, WRITES):
             await asyncio.gather(*(write() for _ in range(WRITES)))
 
     async def begin(self, tasks: asyncio.TaskGroup) -> None:

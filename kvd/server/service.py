@@ -57,6 +57,7 @@ from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 if TYPE_CHECKING:
     from kvd.server.autopilot.autopilot import Autopilot
 
+_POLL_SECONDS: Final = 0.01
 _DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 _REPAIR_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
@@ -460,6 +461,7 @@ class KvdService(PortService):
             await components.metrics_port.drain(_DRAIN_SECONDS)
             if components.uploader is not None:
                 await components.uploader.stop(is_graceful=not self._failed)
+            await self._wait_for_wal(components)
             await (node_stopped or components.node.stop())
         await self._peer_ports.close()
         await self._bootstrap.finish()
@@ -478,7 +480,14 @@ class KvdService(PortService):
             self._tls.client.pending_handshake_count
             and self.reactor.seconds() < deadline
         ):
-            await deferLater(self.reactor, 0.01)
+            await deferLater(self.reactor, _POLL_SECONDS)
+
+    async def _wait_for_wal(self, components: Components) -> None:
+        """Wait until the data directory has every write that this member has served."""
+        node = components.node
+        served = node.applied_index
+        while node.saved_index < served and not self._failed:
+            await deferLater(self.reactor, _POLL_SECONDS)
 
     async def _transfer_leadership(self, components: Components) -> None:
         """Transfer leadership, so that the cluster need not wait for an election."""

@@ -98,6 +98,21 @@ def test_sigterm_exits_with_status_0_and_a_restart_recovers_the_data(started, tm
     assert "Traceback" not in log_of(server)
 
 
+def test_sigterm_serves_the_requests_that_wait_in_the_tcp_backlog(started, tmp_path):
+    server = single_member(Implementation.KVD, tmp_path)
+    started.append(server)
+    start_all([server])
+    connections = [HTTPConnection("127.0.0.1", server.port) for _ in range(300)]
+    os.kill(server.pid, signal.SIGSTOP)
+    for connection in connections:
+        connection.request("POST", "/v3/kv/put", '{"key":"aw=="}')
+    os.kill(server.pid, signal.SIGTERM)
+    os.kill(server.pid, signal.SIGCONT)
+    for connection in connections:
+        with contextlib.closing(connection):
+            assert connection.getresponse().status == 200
+
+
 def test_sigterm_during_a_snapshot_lets_the_snapshot_finish_before_exit(
     started, tmp_path
 ):

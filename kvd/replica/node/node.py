@@ -330,6 +330,11 @@ class Node:
         return self._raft.applied_index
 
     @property
+    def saved_index(self) -> int:
+        """The last index in the WAL, which may be below the applied index."""
+        return self._raft.log.stable
+
+    @property
     def applied_term(self) -> int:
         """The Raft term of the last applied entry."""
         return self.driver.applied_term

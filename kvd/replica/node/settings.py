@@ -14,6 +14,9 @@ Such a request is still accepted on a nearly full disk, as long as a fraction of
 ``disk-reserve-bytes`` or of this value, whichever is less, is free.
 """
 
+FORWARDED_IDS_MAX: Final = 65_536
+"""How many IDs of forwarded requests a leader remembers, to recognize duplicates."""
+
 
 def required_free_bytes(reserve_bytes: int, divisor: int) -> int:
     """
@@ -70,7 +73,7 @@ class NodeSettings:
     catchup_bytes: int = 8 << 20
     proposals_pending_max: int = 20_000
     outbox_bytes_max: int = 256 << 20
-    forwarded_ids_max: int = 65_536
+    forwarded_ids_max: int = FORWARDED_IDS_MAX
     request_bytes_max: int = 12 << 20
     promote_learners: bool = True
     cluster_size: int = 0

@@ -219,6 +219,22 @@ def test_slow_disk_delays_writes_but_not_reads(member):
         member.slow_disk(-1)
 
 
+def test_graceful_stop_saves_the_writes_that_a_slow_disk_was_missing(cluster):
+    leader = cluster.wait_for_leader()
+    slow = next(member for member in cluster.members if member is not leader)
+    node, client = slow._host.parts.node, cluster.client()
+    slow.slow_disk(3.0)
+    for number in range(3):
+        cluster.result_of(client.set("/a", str(number)))
+    cluster.advance(0.1)
+    served = node.applied_index
+    assert node.saved_index < served
+
+    slow.stop()
+
+    assert node.saved_index >= served
+
+
 def test_watch_relists_after_the_event_history_is_cleared(cluster):
     client = cluster.client()
     first = cluster.result_of(client.set("/a", "1"))
