@@ -1411,7 +1411,7 @@ class Recorder:
 
     def __getattr__(self, method):
         response = self._answers.get(method)
-        if isinstance(response, bool):
+        if isinstance(response, int):
             return response
 
         def call(*arguments, **named):
@@ -1433,12 +1433,14 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
         "node",
         calls,
         is_leader=True,
+        applied_index=9,
+        saved_index=9,
         best_leadership_successor=lambda: 7,
         transfer_leadership=lambda _: succeed(handed),
     )
     service._components.v3_api = Recorder("v3 api", calls)
     service._components.web_ui = Recorder("page", calls)
-    service._components.site = Recorder("site", calls)
+    service._components.site = Recorder("site", calls, is_open=True)
     service._components.uploader = Recorder("backup", calls)
     service._components.metrics_port = Recorder("metrics", calls)
     service._components.transport = Recorder("transport", calls)
@@ -1454,7 +1456,7 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
         ("node.transfer_leadership", 7),
         ("v3 api.stop",),
         ("page.stop",),
-        ("clients.close",),
+        ("clients.close", ("accept_backlog", True)),
         ("site.drain", 5.0),
         ("metrics ports.close",),
         ("metrics.drain", 5.0),
