@@ -180,6 +180,8 @@ class Applier:
         if source is not None:
             self._apply_emulated_v2_writes(source)
             self._sync_feature_level()
+            machines = self._machines.values()
+            revision_bump.start_ceiling(request.time_ns, machines, self._cluster)
         return EntryResult(request_id, value)
 
     def _check_next_index(self, index: int) -> None:

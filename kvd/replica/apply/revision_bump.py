@@ -4,19 +4,21 @@ The log entry that raises the v3 revision and the v2 index after a restore.
 It also revokes the old cluster's tokens, and clears the alarms of its lost members.
 See ``docs/design/revisions-after-restore.rst``. The body is big-endian::
 
-    minimum:8 increment:8
+    minimum:8 increment:8 [1]      the last byte is present if use_ceiling is set
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from typing import Final
 
 from kvd.errors import ErrorCode, RequestError
+from kvd.store.membership.feature_level import REVISION_CEILING
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import StateMachine, has_revisions
+from kvd.store.v2.expiry import EARLIEST_NS
 
 NAME: Final = "revision-bump"
 """
@@ -25,32 +27,74 @@ The name that a revision bump request carries in place of a state machine's name
 The applier handles such requests itself, because they affect several state machines.
 """
 
+MARGIN_NS: Final = 300 * 10**9
+"""Allows for the difference between the clocks of two hosts."""
+
 _BODY: Final = struct.Struct(">QQ")
+_USE_CEILING: Final = b"\x01"
+_NS_PER_REVISION: Final = 100_000
 
 
-def encode_bump(*, minimum: int, increment: int) -> bytes:
+def revisions_in(duration_ns: int) -> int:
+    """Return how many revisions a cluster is assumed to use at most in some time."""
+    return duration_ns // _NS_PER_REVISION
+
+
+def start_ceiling(
+    time_ns: int, machines: Iterable[StateMachine], cluster: ClusterMachine
+) -> None:
+    """
+    Give a cluster its *revision ceiling*, once: a bound that rises with the wall clock.
+
+    All later copies of the cluster's data have the same ceiling. A recovery jumps to
+    it, and therefore ends above every earlier recovery, whichever copy each one used.
+    """
+    is_due = (
+        cluster.ceiling_offset is None and cluster.feature_level >= REVISION_CEILING
+    )
+    if is_due and time_ns >= EARLIEST_NS:
+        cluster.ceiling_offset = _highest(machines) - revisions_in(time_ns - MARGIN_NS)
+
+
+def _highest(machines: Iterable[StateMachine]) -> int:
+    return max([it.revision for it in machines if has_revisions(it)], default=0)
+
+
+def encode_bump(*, minimum: int, increment: int, use_ceiling: bool = False) -> bytes:
     """
     Encode the body of a revision bump entry.
 
     :param minimum: the highest revision or index that is known to have existed.
     :param increment: added to ``minimum``, or to a store's own revision if that is
         higher. With 0, the stores keep their revisions and their history.
+    :param use_ceiling: a store that is below the cluster's revision ceiling jumps to
+        that instead. This needs the feature level ``REVISION_CEILING``.
     """
-    return _BODY.pack(minimum, increment)
+    return _BODY.pack(minimum, increment) + _USE_CEILING * use_ceiling
 
 
 def apply_bump(
     body: bytes, time_ns: int, machines: Sequence[StateMachine], cluster: ClusterMachine
 ) -> Generator[None, None, object]:
     """Separate the state from the lost history, yielding after about 1 ms of work."""
-    if len(body) != _BODY.size:
+    use_ceiling = (
+        body[_BODY.size :] == _USE_CEILING and cluster.feature_level >= REVISION_CEILING
+    )
+    if len(body) != _BODY.size + use_ceiling:
         return RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable revision bump")
-    minimum, increment = _BODY.unpack(body)
+    minimum, increment = _BODY.unpack_from(body)
+    offset, clock = cluster.ceiling_offset, revisions_in(time_ns)
+    ceiling = offset + clock if use_ceiling and offset is not None else 0
     cluster.archive_claims = ()  # The old history keeps its backup archive.
     for machine in machines:
         if isinstance(machine, V3):
             machine.accounts.revoke_all_credentials(time_ns)
             machine.keep_alarms_of({record.member_id for record in cluster.members()})
         if increment and has_revisions(machine):
-            yield from machine.bump_revision(max(machine.revision, minimum) + increment)
+            known = max(machine.revision, minimum)
+            yield from machine.bump_revision(
+                ceiling if known < ceiling else known + increment
+            )
+    if offset is not None:
+        cluster.ceiling_offset = max(offset, _highest(machines) - clock)
     return None

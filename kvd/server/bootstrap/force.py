@@ -87,7 +87,8 @@ async def force_new_cluster(
         mark = attrs.evolve(mark, increment=config.bump_revision)
     requests = []
     if _needs_bump(recovered, cluster):
-        requests = revision_bump_requests(cluster, mark.encode_bump(time_ns), time_ns)
+        body = mark.encode_bump(time_ns, cluster.feature_level)
+        requests = revision_bump_requests(cluster, body, time_ns)
     hard_state, entries = recovered.hard_state, recovered.entries
     snapshot_index = recovered.snapshot.index if recovered.snapshot is not None else 0
     last_index = entries[-1].index if entries else snapshot_index

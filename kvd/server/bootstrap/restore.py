@@ -30,19 +30,17 @@ from kvd.replica.archive.encryption import (
 )
 from kvd.replica.archive.replay import LATEST, RecoveryTarget, ReplayedState, restore
 from kvd.replica.archive.stores import ArchiveError, ObjectStore, open_store
-from kvd.replica.archive.timelines import archive_exists, format_time, read_timelines
+from kvd.replica.archive.timelines import archive_exists, format_time
 from kvd.replica.storage.backup import create_data_dir_from_snapshot
 from kvd.replica.storage.contents import DataDirContents, read_contents
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import RealDisk
 from kvd.server.bootstrap.etcd_snapshot import load_etcd_snapshot
-from kvd.server.bootstrap.high_water import HighWaterMark, write_rate
+from kvd.server.bootstrap.high_water import HighWaterMark
 from kvd.store.mvcc.intervals import EVERYTHING
 
 _SAVED: Final = b"kvd-backup "
 _HEADER: Final = re.compile(rb"kvd-backup 1 (\d{1,20}) \w{8}\n")
-# How many of an archive's last uploads show its write rate.
-_SAMPLE_UPLOADS: Final = 10
 _ENTRIES_PER_CLEANUP: Final = 1000
 
 
@@ -148,16 +146,8 @@ def _load_archive(
     store: ObjectStore, source: Source, progress: Callable[[int, int], object]
 ) -> LoadedBackup:
     restored = restore(store, source.target, source.timeline, progress)
-    newest = read_timelines(store)[-1]
-    sample = [*newest.positions, newest.last][-_SAMPLE_UPLOADS:]
-    mark = HighWaterMark(
-        revision=restored.highest.revision,
-        time_ns=restored.highest.time_ns,
-        writes_per_second=write_rate(
-            sample[-1].log_index - sample[0].log_index,
-            sample[-1].time_ns - sample[0].time_ns,
-        ),
-    )
+    highest = restored.highest
+    mark = HighWaterMark(revision=highest.revision, time_ns=highest.time_ns)
     origin = f"timeline {restored.timeline} to {restored.point}"
     return LoadedBackup(restored.state, mark, origin)
 
@@ -178,7 +168,7 @@ def _load_directory(
                 progress(done, len(contents.entries))
     mark = HighWaterMark.from_log(contents.entries)
     if not mark.time_ns and contents.snapshot is not None:
-        mark = _mark_from_file_time(contents.snapshot.path)
+        mark = HighWaterMark.from_file(contents.snapshot.path)
     member_id = (contents.backup_of or contents.identity).member_id
     origin = f"the data of member {member_id:x} up to index {contents.last_index}"
     return LoadedBackup(state, mark, origin, contents.notes)
@@ -213,7 +203,7 @@ def _load_file(file: BinaryIO, source: Source) -> LoadedBackup:
         raise StorageError("the file is empty")
     if not first.startswith(_SAVED):
         state = load_etcd_snapshot(file, skip_checksum=source.skip_checksum)
-        mark = _mark_from_file_time(source.location)
+        mark = HighWaterMark.from_file(source.location)
         return LoadedBackup(state, mark, "the etcd snapshot")
     header = _HEADER.match(first)
     if header is None or header[0] != _encode_header(time_ns := int(header[1])):
@@ -222,10 +212,6 @@ def _load_file(file: BinaryIO, source: Source) -> LoadedBackup:
     state.load_snapshot(chain([first[header.end() :]], chunks))
     origin = f"the saved backup of {format_time(time_ns)}"
     return LoadedBackup(state, HighWaterMark(time_ns=time_ns), origin)
-
-
-def _mark_from_file_time(path: str) -> HighWaterMark:
-    return HighWaterMark(time_ns=os.stat(path).st_mtime_ns, may_be_older=True)
 
 
 def encode_saved_backup(

@@ -12,7 +12,8 @@ level  features added
        hashed login tokens;
        ``max-learners``; autopilot's member attributes and demotions; read replicas;
        claims on a backup archive; forwarded proposals that are bound to a term
-6      append receipts; forwarded proposals that are resent in the same term
+6      append receipts; forwarded proposals that are resent in the same term;
+       the revision ceiling
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -51,6 +52,8 @@ BOUND_PROPOSALS: Final = 5
 APPEND_RECEIPTS: Final = 6
 
 RESENT_PROPOSALS: Final = 6
+
+REVISION_CEILING: Final = 6
 
 NEWEST: Final = 6
 """The highest feature level that this release supports."""

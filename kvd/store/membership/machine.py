@@ -48,6 +48,8 @@ class ClusterMachine(V2WriteSourceBase):
         never decreases.
     :ivar archive_claims: the IDs of the claims with which the cluster proves that it
         owns its backup archive (``docs/design/backup.rst``).
+    :ivar ceiling_offset: the revision ceiling at time 0, or None if there is none yet
+        (``docs/design/revisions-after-restore.rst``).
     :param feature_level_max: the highest feature level that this member supports. Its
         only effect is that a higher level raises :class:`UpgradeRequired`.
     """
@@ -65,6 +67,7 @@ class ClusterMachine(V2WriteSourceBase):
         self.version = ""
         self.feature_level = FIRST
         self.archive_claims: tuple[str, ...] = ()
+        self.ceiling_offset: int | None = None
 
     # -- Queries -----------------------------------------------------------------------
 
@@ -327,6 +330,8 @@ class ClusterMachine(V2WriteSourceBase):
         }
         if self.archive_claims:
             document["archive"] = list(self.archive_claims)
+        if self.ceiling_offset is not None:
+            document["ceiling"] = self.ceiling_offset
         data = codec.dump_json(
             document | codec.feature_level_as_json(self.feature_level)
         )
@@ -359,6 +364,8 @@ class ClusterMachine(V2WriteSourceBase):
                     records = [codec.record_from_json(document) for document in members]
                     removed_ids = frozenset(int(id_, 16) for id_ in removed)
                     claim_ids = codec.claim_ids_from_json(others.get("archive", []))
+                    ceiling = others.get("ceiling")
+                    offset = None if ceiling is None else int(str(ceiling))
                 case _:
                     raise StorageError("the snapshot's cluster section is corrupt")
         except (RequestError, ValueError, TypeError):
@@ -370,6 +377,7 @@ class ClusterMachine(V2WriteSourceBase):
             self.version = decided
             self.feature_level = feature_level
             self.archive_claims = claim_ids
+            self.ceiling_offset = offset
             self._writes.clear()
 
         return install_state

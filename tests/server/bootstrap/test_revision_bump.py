@@ -1,6 +1,7 @@
 """A restore never lowers the v3 revision or v2 index, or lets a watch skip changes."""
 
 import json
+from itertools import permutations
 
 import attrs
 import pytest
@@ -79,6 +80,38 @@ def test_the_same_backup_can_be_restored_twice(harness):
     back_up_member(harness, "/second")
     restore_and_check(harness, "/first")
     restore_and_check(harness, "/second")
+
+
+@pytest.mark.parametrize(
+    "order", list(permutations(["/morning", "/noon", "/data"])), ids="".join
+)
+def test_each_recovery_exceeds_the_last_one_whatever_the_age_of_its_data(
+    harness, order
+):
+    for backup in ("/morning", "/noon"):
+        back_up_member(harness, backup)
+        harness.time_ns += 6 * 3600 * SECOND
+        write(harness)
+    for data_dir in order:
+        restore_and_check(harness, data_dir)
+
+
+def test_data_from_before_a_recovery_exceeds_the_recoveries_after_it(harness):
+    back_up_member(harness, "/before")
+    restore_and_check(harness, "/data")
+    restart(harness, CONFIG)
+    restore_and_check(harness, "/data")
+    restore_and_check(harness, "/before")
+
+
+def test_ceiling_follows_a_bump_that_went_beyond_it(harness):
+    restart(harness, attrs.evolve(RESTORED, data_dir="/data", bump_revision=10**9))
+    back_up_member(harness, "/older")
+    harness.time_ns += 3600 * SECOND
+    write(harness)
+    back_up_member(harness, "/newer")
+    restore_and_check(harness, "/older")
+    restore_and_check(harness, "/newer")
 
 
 @pytest.mark.parametrize("clock_step_seconds", [0, -3600])
