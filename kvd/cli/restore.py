@@ -22,7 +22,7 @@ from kvd.cli.kvctl.table import SOURCE_OPTIONS
 from kvd.config import BUMP_REVISION_MAX
 from kvd.config.values import AutoOrInteger
 from kvd.errors import StorageError, UpgradeRequired
-from kvd.replica.archive.replay import LATEST, RecoveryTarget
+from kvd.replica.archive.planner import LATEST, RecoveryTarget
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.storage.data_dir import StorageSettings
 from kvd.server.bootstrap.restore import create_data_dir

@@ -4,6 +4,7 @@ Tests that data directories written by earlier releases can be opened.
 Each archive in ``data`` holds a snapshot and the WAL after it, with the same keys.
 ``0.1`` was written by commit 2da07360, the last 0.1.0 commit without v3 users, and
 ``1.0.0`` by that release. ``1.0.0-backup`` is the output of its ``kvd backup``.
+``2.0.0-archive`` is an encrypted continuous backup that spans a restart.
 """
 
 from __future__ import annotations
@@ -63,3 +64,16 @@ def test_data_directory_written_by_an_earlier_release_is_fully_readable(
         member.restart()
         assert value(member, b"new") == b"new"
         assert value(member, b"count") == b"6"
+
+
+@pytest.mark.parametrize(
+    ("flags", "color"), [([], b"blue"), (["--to-revision=3"], b"green")]
+)
+def test_archive_written_by_the_previous_release_is_restored(tmp_path, flags, color):
+    unpack = ["tar", "-xz", "--no-same-owner", "-C", tmp_path, "-f"]
+    subprocess.run([*unpack, DATA / "2.0.0-archive.tar.gz"], check=True)
+    (tmp_path / "key").write_text("ab" * 32)
+    paths = [f"--data-dir={tmp_path}/data", f"--backup-key-file={tmp_path}/key"]
+    assert restore.main([f"{tmp_path}/archive", *paths, *flags]) == 0
+    with MemberProcess(directory=tmp_path) as member:
+        assert value(member, b"color") == color

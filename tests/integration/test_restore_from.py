@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +14,7 @@ from tests.polling import until
 from tests.servers import Implementation, call_v3, cluster, kill_all
 
 ROOT = ("root", "secret")
+STARTED = "starting member"
 
 
 def start(members):
@@ -30,10 +34,12 @@ def lose_all_data(members):
         shutil.rmtree(member.location.directory)
 
 
+def has_logged(members, text):
+    return any(text in (m.location.directory / "log").read_text() for m in members)
+
+
 def wait_for_log(members, text):
-    until(
-        lambda: any(text in (m.location.directory / "log").read_text() for m in members)
-    )
+    until(lambda: has_logged(members, text))
 
 
 @pytest.fixture
@@ -65,13 +71,22 @@ def test_empty_cluster_waits_beside_its_archive_until_restore_from_is_set(member
 
     start(members)
     wait_for_log([first], "set restore-from")
-    assert not first.healthy()
+    assert not has_logged(members, STARTED)
     # A StatefulSet restarts only its last pod, and then waits for it to be ready.
     last.stop()
     last.options["restore-from"] = last.options["backup-url"]
     last.start()
     wait_ready(members)
-    wait_for_log(members, "took over the backup archive")
+    assert has_logged(members, STARTED)
+    wait_for_log(members, "taking over the archive in 90 s")
+    kvctl = [
+        Path(sys.executable).with_name("kvctl"),
+        "-C",
+        last.url,
+        "-u",
+        ":".join(ROOT),
+    ]
+    subprocess.run([*kvctl, "backup", "take-over"], check=True)
     with sync.Client([first.url]) as client, pytest.raises(ClientError, match="user"):
         client.put("key", "anonymous")
     with sync.Client([first.url], auth=ROOT) as client:
@@ -89,7 +104,7 @@ def test_restore_from_an_empty_archive_never_starts_an_empty_cluster(members, tm
         member.options["restore-from"] = f"file://{tmp_path}/misspelled"
     start(members)
     wait_for_log(members, "waiting: cannot restore")
-    assert not any(member.healthy() for member in members)
+    assert not has_logged(members, STARTED)
 
 
 def test_leftover_restore_from_is_not_preferred_to_the_backup_url(members, tmp_path):
@@ -101,7 +116,7 @@ def test_leftover_restore_from_is_not_preferred_to_the_backup_url(members, tmp_p
         member.options["restore-from"] = f"file://{tmp_path}/older"
     start(members)
     wait_for_log(members[-1:], "set restore-from to that URL")
-    assert not any(member.healthy() for member in members)
+    assert not has_logged(members, STARTED)
 
     lose_all_data(members)
     shutil.rmtree(tmp_path / "archive")
@@ -109,21 +124,16 @@ def test_leftover_restore_from_is_not_preferred_to_the_backup_url(members, tmp_p
     wait_ready(members)
 
 
-def test_drill_leaves_the_archive_to_a_cluster_that_writes_to_it(members, tmp_path):
+def test_drill_leaves_the_archive_to_an_idle_cluster(members, tmp_path):
     start(members)
     wait_for_log(members, "started backup timeline")
     (drill,) = cluster(Implementation.KVD, tmp_path / "drill", 1)
     drill.options = members[0].options | drill.options
     drill.options["restore-from"] = drill.options["backup-url"]
-
-    def decision():
-        client.put("key", "production")
-        log = (drill.location.directory / "log").read_text()
-        return [text for text in ("not taking over", "took over") if text in log]
-
     try:
-        with sync.Client([members[0].url]) as client:
-            drill.start()
-            assert until(decision) == ["not taking over"]
+        drill.start()
+        drill.wait_ready()
+        wait_for_log([drill], "not taking over the archive")
+        assert not list(drill.location.directory.rglob("take-over"))
     finally:
         kill_all([drill])

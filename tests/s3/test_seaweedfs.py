@@ -75,10 +75,14 @@ def call(server, method, **message):
     return json.loads(body) if status == 200 else None
 
 
+@pytest.mark.parametrize("is_encrypted", [False, True])
 def test_lost_cluster_is_restored_from_s3_and_a_watching_client_resynchronizes(
-    url, tmp_path
+    url, tmp_path, is_encrypted
 ):
-    servers = cluster(Implementation.KVD, tmp_path, 3, **{"backup-url": url})
+    (tmp_path / "key").write_text("ab" * 32)
+    key = {"backup-key-file": f"{tmp_path}/key"} if is_encrypted else {}
+    archive = [url, *(f"--{name}={path}" for name, path in key.items())]
+    servers = cluster(Implementation.KVD, tmp_path, 3, **{"backup-url": url}, **key)
     first = servers[0]
     acknowledged, stop, seen = {}, threading.Event(), []
 
@@ -106,7 +110,7 @@ def test_lost_cluster_is_restored_from_s3_and_a_watching_client_resynchronizes(
         for thread in threads:
             thread.start()
         until(lambda: len(acknowledged) > 500 and seen)
-        assert "matches" in run("kvctl", "-C", first.url, "backup", "verify", url)
+        assert "matches" in run("kvctl", "-C", first.url, "backup", "verify", *archive)
         leader = next(it for it in servers if it.name == first.leader_name())
         leader.kill()
         leader.start()
@@ -118,7 +122,7 @@ def test_lost_cluster_is_restored_from_s3_and_a_watching_client_resynchronizes(
         for server in servers:
             shutil.rmtree(server.options["data-dir"])
 
-        run("kvd", "restore", url, "--data-dir", first.options["data-dir"])
+        run("kvd", "restore", *archive, "--data-dir", first.options["data-dir"])
         first.options["force-new-cluster"] = True
         first.start()
         first.wait_ready()
@@ -132,7 +136,7 @@ def test_lost_cluster_is_restored_from_s3_and_a_watching_client_resynchronizes(
         until(lambda: isinstance(seen[-1], Relisted), "the watcher to recover")
         assert {kv.key for kv in seen[-1].kvs} == restored
         run("kvctl", "-C", first.url, "backup", "take-over")
-        assert "matches" in run("kvctl", "-C", first.url, "backup", "verify", url)
+        assert "matches" in run("kvctl", "-C", first.url, "backup", "verify", *archive)
     finally:
         stop.set()
         kill_all(servers)

@@ -12,11 +12,13 @@ import time
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from itertools import takewhile
 from os.path import exists, isfile, islink
 from pathlib import Path
 from typing import Final, NamedTuple
+
+import attrs
 
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.errors import CommandError
@@ -25,14 +27,12 @@ from kvd.cli.kvctl.transport import ClientRequest, EndpointResponse
 from kvd.errors import StorageError, UpgradeRequired
 from kvd.replica.apply.sections import SectionReader
 from kvd.replica.archive.encryption import load_key
-from kvd.replica.archive.replay import (
-    LATEST,
-    RecoveryTarget,
-    Restored,
-    restore,
-)
+from kvd.replica.archive.planner import LATEST, Catalog, RecoveryTarget
+from kvd.replica.archive.replay import Progress, Restored, restore
+from kvd.replica.archive.retries import RetryingStore
 from kvd.replica.archive.stores import (
     ArchiveError,
+    ArchiveUnreachable,
     ObjectStore,
     write_atomically,
 )
@@ -43,6 +43,7 @@ from kvd.replica.archive.timelines import (
     find_defect,
     read_timelines,
     save_snapshot,
+    timeline_names,
 )
 from kvd.server.bootstrap.restore import (
     LoadedBackup,
@@ -54,6 +55,7 @@ from kvd.store.state_machine import run_to_completion
 
 CATCH_UP_SECONDS: Final = 15
 """How long ``verify`` waits for the backup archive to catch up with the cluster."""
+_PROGRESS_SECONDS: Final = 10
 
 
 class _BackupDownload(NamedTuple):
@@ -110,8 +112,8 @@ def save(context: Context) -> None:
     with _as_command_error(), progress_bar(context, "saving", None) as progress:
         if context.is_empty("backup-key-file"):  # such as an unset shell variable
             raise ArchiveError("--backup-key-file is empty; omit it to save plaintext")
-        key = load_key(context.string_flag("backup-key-file"))
-        store = Source(where, key).open_archive() if "://" in where else None
+        source = _source(context, where)
+        store = source.open_archive() if "://" in where else None
         # The final rename would replace /dev/stdout or /dev/null, not write to it.
         if islink(where) or (exists(where) and not isfile(where)):
             raise ArchiveError(f"{where} is not a regular file; name a file or a URL")
@@ -130,7 +132,7 @@ def save(context: Context) -> None:
 
         if store is None:
             try:
-                chunks = encode_saved_backup(upload_parts(), point.time_ns, key)
+                chunks = encode_saved_backup(upload_parts(), point.time_ns, source.key)
                 write_atomically(Path(where), chunks)
             except OSError as error:
                 raise CommandError(f"{where}: {error.strerror}") from None
@@ -160,26 +162,28 @@ def list_timelines(context: Context) -> None:
     Print the range of history that can be restored from each backup in an archive.
     """
     (url,) = context.args
-    with _as_command_error():
-        key = load_key(context.string_flag("backup-key-file"))
-        if (store := Source(url, key).open_archive()) is None:
-            raise ArchiveError(f"{url} is not an archive; try kvctl backup verify")
-        timelines = _read_timelines(store)
     rows = [("TIMELINE", "FROM", "TO", "STATE")]
-    for timeline in timelines:
-        if timeline.chain:
-            state = find_defect(store, timeline) or "ok"
-            end = timeline.chain[-1].position.point
-            rows.append((timeline.name, str(timeline.start_point), str(end), state))
-        else:
-            rows.append((timeline.name, "-", "-", "no base snapshot"))
+    with _as_command_error():
+        if (store := _source(context, url).open_archive()) is None:
+            raise ArchiveError(f"{url} is not an archive; try kvctl backup verify")
+        for timeline in _read_timelines(context, store):
+            if timeline.chain:
+                state = find_defect(store, timeline) or "ok"
+                start, end = timeline.start_point, timeline.chain[-1].position.point
+                rows.append((timeline.name, str(start), str(end), state))
+            else:
+                rows.append((timeline.name, "-", "-", "no base snapshot"))
     context.print_lines(*align_columns(rows))
 
 
-def _read_timelines(store: ObjectStore) -> list[BackupTimeline]:
-    if not (found := read_timelines(store)):
+def _read_timelines(context: Context, store: ObjectStore) -> Iterator[BackupTimeline]:
+    done = 0
+    with progress_bar(context, "listing", len(timeline_names(store))) as progress:
+        for done, timeline in enumerate(read_timelines(store), 1):
+            progress(done)
+            yield timeline
+    if not done:
         raise ArchiveError("the archive holds no backup; check its URL")
-    return found
 
 
 def verify(context: Context) -> int:
@@ -199,16 +203,20 @@ def verify(context: Context) -> int:
         if not context.is_set("offline"):
             try:
                 _compare_with_cluster(context, store)
+            except ArchiveUnreachable:
+                raise
             except ArchiveError as error:
                 warn_once(f"Error: {error}")
                 status = 1
-        timelines = _read_timelines(store)
+        timelines = _read_timelines(context, store)
         # The empty name stands for a restore without options.
         pending = ["", *(timeline.name for timeline in timelines if timeline.chain)]
         while pending:
             name = pending.pop(0)
             try:
                 _, point, replayed, _ = _restore(context, store, LATEST, name)
+            except ArchiveUnreachable:
+                raise
             except ArchiveError as error:
                 warn_once(f"Error: {error}")
                 status = 1
@@ -220,11 +228,11 @@ def verify(context: Context) -> int:
     return status
 
 
-def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
+def _compare_with_cluster(context: Context, store: RetryingStore) -> None:
     cluster_id, point, chunks = _download(context, "checksum")
     expected = b"".join(chunks)
     for _ in range(CATCH_UP_SECONDS):
-        found = read_timelines(store)
+        found = Catalog(store).near(LATEST, spares=1)
         # A backup that is just starting never covers an earlier state.
         if found and found[-1].start_point.log_index > point.log_index:
             cluster_id, point, chunks = _download(context, "checksum")
@@ -251,10 +259,16 @@ def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
 
 
 def _restore(
-    context: Context, store: ObjectStore, target: RecoveryTarget, timeline: str = ""
+    context: Context, store: RetryingStore, target: RecoveryTarget, timeline: str = ""
 ) -> Restored:
     with progress_bar(context, timeline or "replaying", None) as progress:
-        return restore(store, target, timeline, progress)
+        replay = partial(restore, store, target, timeline, progress)
+        return store.confirm_corruption(replay)
+
+
+def _source(context: Context, location: str) -> Source:
+    key = load_key(context.string_flag("backup-key-file"))
+    return Source(location, key, notify=lambda line: context.warn(f"Warning: {line}"))
 
 
 def source_from_flags(context: Context, location: str) -> Source:
@@ -263,9 +277,8 @@ def source_from_flags(context: Context, location: str) -> Source:
 
     :raises ArchiveError: the key file is invalid.
     """
-    return Source(
-        location,
-        load_key(context.string_flag("backup-key-file")),
+    return attrs.evolve(
+        _source(context, location),
         wal_dir=context.string_flag("backup-wal-dir"),
         skip_checksum=context.is_set("skip-hash-check"),
     )
@@ -274,7 +287,21 @@ def source_from_flags(context: Context, location: str) -> Source:
 def load(context: Context, source: Source) -> LoadedBackup:
     """Run :func:`load_backup` with a progress bar, and print its warnings."""
     with progress_bar(context, "loading", None) as progress:
-        backup = load_backup(source, progress)
+        is_shown = context.streams.err.isatty()
+        backup = load_backup(source, progress if is_shown else _log_progress(context))
     for note in backup.notes:
         context.warn(f"Warning: {note}")
     return backup
+
+
+def _log_progress(context: Context) -> Progress:
+    """Report progress with an occasional line, where a bar cannot be shown."""
+    due_at = time.monotonic() + _PROGRESS_SECONDS
+
+    def report(done: int, total: int | None, step: str) -> None:
+        nonlocal due_at
+        if total and time.monotonic() >= due_at:
+            due_at = time.monotonic() + _PROGRESS_SECONDS
+            context.warn(f"{step}: {100 * done // total}%")
+
+    return report

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from kvd.replica.archive.stores import ArchiveError, ObjectStore
+from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ObjectStore
 
 MAGIC: Final = b"kvd-aes1"
 BLOCK_BYTES: Final = 1 << 20
@@ -57,15 +57,15 @@ class BackupKey:
     def encrypt(self, chunks: Iterable[bytes], name: str = "") -> Iterator[bytes]:
         """Encrypt a stream, so that it can be decrypted only under the same name."""
         salt = secrets.token_bytes(_SALT_BYTES)
-        cipher, numbers, pending = self._cipher(salt, name), count(), bytearray()
+        cipher, numbers, pending = self._cipher(salt, name), count(), b""
         yield MAGIC + bytes.fromhex(self.key_id) + salt
         for chunk in chunks:
-            pending += chunk
-            while len(pending) >= BLOCK_BYTES:
-                block = bytes(pending[:BLOCK_BYTES])
-                del pending[:BLOCK_BYTES]
-                yield cipher.encrypt(_nonce(next(numbers)), block, None)
-        yield cipher.encrypt(_nonce(next(numbers)), bytes(pending), None)
+            rest = memoryview(pending + chunk)  # Slicing a view copies nothing.
+            while len(rest) >= BLOCK_BYTES:
+                yield cipher.encrypt(_nonce(next(numbers)), rest[:BLOCK_BYTES], None)
+                rest = rest[BLOCK_BYTES:]
+            pending = bytes(rest)
+        yield cipher.encrypt(_nonce(next(numbers)), pending, None)
 
     def decrypt(self, read: Callable[[int], bytes], name: str = "") -> Iterator[bytes]:
         """
@@ -178,9 +178,11 @@ class EncryptingStore:
             names.append(name)
         return names
 
-    def list_objects(self, directory: str) -> list[str]:
-        names = self._store.list_objects(directory + self._suffix)
-        if not names:
+    def list_objects(
+        self, directory: str, after: str = "", limit: int | None = None
+    ) -> list[str]:
+        names = self._store.list_objects(directory + self._suffix, after, limit)
+        if not names and not after:
             self.list_directories()  # Fails if the directory exists under another key.
         if self._key is None:
             return names
@@ -203,7 +205,7 @@ class EncryptingStore:
             return b"".join(blocks)
         except ArchiveError:
             # The directory's name has shown that the key is right.
-            raise ArchiveError(f"{name} is truncated or corrupt") from None
+            raise ArchiveCorrupt(f"{name} is truncated or corrupt") from None
 
     def put(self, directory: str, name: str, data: bytes) -> None:
         if self._key is not None:

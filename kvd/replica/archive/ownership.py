@@ -24,7 +24,7 @@ from kvd.raft.messages import Entry
 from kvd.replica.archive import claims, timelines
 from kvd.replica.archive.claims import NO_CLAIM, ArchiveClaim, generation_of
 from kvd.replica.archive.source import BackupSource
-from kvd.replica.archive.stores import ArchiveError, ObjectStore
+from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import BackupTimeline, Position
 from kvd.replica.storage.worker import Worker
 from kvd.store.membership.codec import encode_archive_claims_request
@@ -47,11 +47,23 @@ class NotOwner(ArchiveError):
     """The cluster must not write to the archive until the operator hands it over."""
 
 
-def _not_owner(reason: str) -> NotOwner:
+def _not_owner(reason: str, *, is_behind: bool = False) -> NotOwner:
+    if is_behind:
+        return NotOwner(
+            f"{reason}, and has newer data. This cluster is not backed up. If it has "
+            "lost its data, stop it and run kvd restore. Otherwise change its "
+            "backup-url, or hand the archive over "
+            "(docs/operations/disaster-recovery.rst, Restoring a cluster)"
+        )
     return NotOwner(
         f"{reason}. This cluster is not backed up. If it should own the archive, run "
         "kvctl backup take-over; otherwise change its backup-url"
     )
+
+
+def valid_claim(store: ObjectStore) -> str:
+    """Return the ID of an archive's valid claim, or ``NO_CLAIM``."""
+    return next((claim.id for claim in claims.read_claims(store)), NO_CLAIM)
 
 
 def check_shared_archive(store: ObjectStore, claim_id: str) -> None:
@@ -94,7 +106,7 @@ def _survey(store: ObjectStore) -> _Survey:
             break
         found.last = max(found.last or timeline.last, timeline.last)
         if timeline.is_intact:
-            with suppress(ArchiveError):
+            with suppress(ArchiveCorrupt):
                 for link in timeline.chain[1:][-1:]:
                     found.entries = timelines.read_log_segment(store, name, link)
                 found.timeline = timeline
@@ -177,26 +189,28 @@ class Tenure:
                 )
             return None
         if head.id not in self._own_ids:
-            raise self._foreign(head)
+            raise self._foreign(head, found.last)
         if (found.last and source.contradicts(found.last)) or (
             timeline and source.contradicts(timeline.last, found.entries)
         ):
             # Remember the verdict, since compacting the Raft log removes the evidence.
             await self._replicate([])
-            raise self._foreign(head)
+            raise self._foreign(head, found.last)
         await self._add_claim(generation_of(head.id), head.id)
         return timeline
 
-    async def defend(self) -> None:
+    async def defend(self, on_lost: Callable[[], None]) -> None:
         """
         Check this leader's claim, and renew it if it was lost or a clone succeeded it.
 
+        :param on_lost: called first if the claim is no longer the valid one.
         :raises NotOwner: the archive has been handed over to another cluster.
         """
         found = await self.call(partial(claims.read_claims, self._store))
         head = found[0].id if found else NO_CLAIM
         if head == self.claim:
             return
+        on_lost()
         # A real successor would have ended this term. If a quorum still confirms it,
         # then the successor runs on a copy of this cluster's data.
         await self.confirm()
@@ -220,10 +234,15 @@ class Tenure:
         await self._add_claim(generation, found.head.id if found.head else NO_CLAIM)
         _log.warn("took over the backup archive as generation {n}", n=generation)
 
-    def _foreign(self, head: ArchiveClaim) -> NotOwner:
+    def _foreign(self, head: ArchiveClaim, last: Position | None = None) -> NotOwner:
         is_copy = head.cluster_id == self._source.node.cluster_id
         owner = "another history of cluster" if is_copy else "cluster"
-        return _not_owner(f"the archive belongs to {owner} {head.cluster_id:x}")
+        own = self._source.position()
+        is_behind = last is not None and (
+            last.revision > own.revision or last.v2_index > own.v2_index
+        )
+        reason = f"the archive belongs to {owner} {head.cluster_id:x}"
+        return _not_owner(reason, is_behind=is_behind)
 
     async def _survey(self) -> _Survey:
         clock = self._source.clock

@@ -2,34 +2,29 @@
 Point-in-time recovery: rebuilds the state machines from a backup archive.
 
 The archive consists of timelines, each a base snapshot and the Raft entries after it.
-This module chooses the timeline that contains the recovery target, and replays it.
+This module replays the timeline that the planner chooses.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import pairwise
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
-import attrs
-
-from kvd.errors import KvdError, RequestError
+from kvd.errors import KvdError, PeerError, RequestError, StorageError
 from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.request import decode_request, split_request_id_from_change
-from kvd.replica.archive.stores import ArchiveError, ObjectStore
+from kvd.replica.archive.planner import LATEST, RecoveryTarget, Route, plan_restore
+from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import (
     CLOCK_TOLERANCE_NS,
-    BackupTimeline,
     Position,
     RestorePoint,
-    format_time,
-    prefetch_in_threads,
+    prefetch,
     read_base_snapshot,
     read_log_segment,
-    read_timelines,
 )
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
@@ -37,10 +32,9 @@ from kvd.store.state_machine import IncrementalApply, run_to_completion
 from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
-# A position in a (sort key, point) pair.
-_POINT: Final = 1
+Progress: TypeAlias = Callable[[int, int | None, str], object]
+"""Called with the steps done, their total if it is known, and what is being done."""
 
-_UNWATCHED_NS_MAX: Final = 600 * 10**9
 _GARBAGE_STEP: Final = 10_000
 
 
@@ -78,35 +72,13 @@ class ReplayedState:
             self.v3.collect_garbage(_GARBAGE_STEP)
 
 
-@attrs.frozen
-class RecoveryTarget:
-    """
-    The point to restore to: the latest state, or a given time, revision or Raft index.
-
-    :ivar field: the ``RestorePoint`` field that must reach ``value``: ``time_ns``,
-        ``revision`` or ``log_index``. It is empty for the latest state.
-    """
-
-    field: str = ""
-    value: int = 0
-
-    def __str__(self) -> str:
-        if self.field == "time_ns":
-            return format_time(self.value)
-        return f"{self.field.replace('_', ' ')} {self.value}"
-
-
-LATEST: Final = RecoveryTarget()
-
-
 class Restored(NamedTuple):
     """
     The result of :func:`restore`.
 
     :ivar point: the point that ``state`` has reached.
     :ivar timeline: the name of the timeline that was replayed.
-    :ivar highest: the last point with the highest revision in the whole archive. Its
-        revision is the v2 index if that is higher.
+    :ivar highest: as in the :class:`Plan`.
     """
 
     state: ReplayedState
@@ -115,166 +87,35 @@ class Restored(NamedTuple):
     highest: RestorePoint
 
 
-class _Route(NamedTuple):
-    """A way to reach a target: a timeline, and the last upload that is needed."""
-
-    timeline: BackupTimeline
-    stop: Position
-
-
 def restore(
     store: ObjectStore,
     target: RecoveryTarget = LATEST,
     timeline: str = "",
-    progress: Callable[[int, int], object] = lambda *_: None,
+    progress: Progress = lambda *_: None,
 ) -> Restored:
     """
     Rebuild the state at a recovery target. This blocks, and only reads the archive.
 
     :param timeline: the name of the only timeline to consider, or empty for all.
-    :param progress: called with the number of uploads replayed, and their total.
-    :raises ArchiveError: the target is ambiguous, or cannot be reached. The message
-        names the last point that can.
+    :raises ArchiveCorrupt: an object is missing or corrupt. Only this error names the
+        last point that can be restored.
+    :raises ArchiveError: the target is ambiguous or not covered, or a request failed.
+    :raises UpgradeRequired: the archive needs a newer release.
     """
-    if not (everything := read_timelines(store)):
-        raise ArchiveError("the archive holds no backup; check its URL")
-    found = [it for it in everything if timeline in {"", it.name}]
-    if not found:
-        raise ArchiveError(
-            f"the archive has no timeline {timeline}; see kvctl backup list"
-        )
-    highest = max(
-        it.end._replace(revision=max(it.last.revision, it.last.v2_index))
-        for it in everything
-    )
-    errors = []
-    for route in _find_routes(found, target):
+    progress(0, None, "listing the archive")
+    plan, errors = plan_restore(store, target, timeline), []
+    for route in plan.routes:
         try:
             state, point = _replay(store, route, target, progress)
-        except ArchiveError as error:
+        except ArchiveCorrupt as error:
             errors.append(str(error))
         else:
-            return Restored(state, point, route.timeline.name, highest)
-    raise ArchiveError(errors[0] if errors else _describe_gap(found, target))
-
-
-def _describe_gap(timelines: Sequence[BackupTimeline], target: RecoveryTarget) -> str:
-    earlier = [
-        (value, position.point)
-        for timeline in timelines
-        for position in timeline.positions
-        if (value := getattr(position, target.field)) < target.value
-    ]
-    return f"the archive does not cover {target}; " + (
-        f"the last point before it is {max(earlier)[_POINT]}"
-        if earlier
-        else "it starts later"
-    )
-
-
-def _find_routes(
-    timelines: Sequence[BackupTimeline], target: RecoveryTarget
-) -> list[_Route]:
-    """Return the equivalent routes to a target, the shortest first."""
-    if target.field == "time_ns":
-        return _routes_to_time(timelines, target.value)
-    if target.field != "revision":
-        generation = timelines[-1].generation
-        timelines = [it for it in timelines if it.generation == generation]
-    if target != LATEST:
-        timelines = [
-            it
-            for it in timelines
-            if it.chain
-            and getattr(it.start_point, target.field)
-            <= target.value
-            <= getattr(it.end, target.field)
-        ]
-    _require_one_history(timelines)
-    routes = []
-    for timeline in reversed(timelines):
-        beyond = [it for it in timeline.positions if _is_sufficient(it, target)]
-        routes.append(_Route(timeline, min(beyond, default=timeline.last)))
-    if sufficient := [it for it in routes if _is_sufficient(it.stop, target)]:
-        return sufficient
-    # Insist on the newest state even if its timeline is broken, so that replay reports
-    # that. An older, intact timeline would silently lose writes.
-    routes.sort(key=lambda it: it.stop, reverse=True)
-    return [it for it in routes if it.stop.log_index == routes[0].stop.log_index]
-
-
-def _is_sufficient(position: Position, target: RecoveryTarget) -> bool:
-    """Return whether no entry after a position belongs to a revision or an index."""
-    if target.field == "revision":
-        return position.revision > target.value
-    return target != LATEST and position.log_index >= target.value
-
-
-def _require_one_history(timelines: Sequence[BackupTimeline]) -> None:
-    for one, other in pairwise(timelines):
-        # Saved backups have no lineage, and a re-created cluster has the same ID.
-        has_regressed = not other.generation and other.last < one.last
-        is_same_owner = (
-            one.generation == other.generation and one.cluster_id == other.cluster_id
-        )
-        if has_regressed or not is_same_owner:
-            raise ArchiveError(
-                f"timelines {one.name} and {other.name} hold different histories; "
-                "choose one with --timeline (see kvctl backup list)"
-            )
-
-
-def _routes_to_time(timelines: Sequence[BackupTimeline], time_ns: int) -> list[_Route]:
-    """Find the one moment at which a leader's clock showed a time."""
-    watched, unwatched = [], []
-    for timeline in timelines:
-        positions = timeline.positions
-        watched += [_Route(timeline, it) for it in positions if it.time_ns == time_ns]
-        for before, after in pairwise(positions):
-            if before.time_ns < time_ns <= after.since_ns:
-                watched.append(_Route(timeline, before))
-            elif before.time_ns < time_ns < after.time_ns:
-                if after.since_ns and after.has_same_clock(before):
-                    watched.append(_Route(timeline, after))
-                elif not after.since_ns and _is_in_time_order(
-                    before, after, timeline.generation, timelines
-                ):
-                    unwatched.append(_Route(timeline, after))
-    routes = watched or unwatched
-    _require_one_history([route.timeline for route in routes])
-    for one, other in pairwise(watched):
-        if not one.stop.has_same_clock(other.stop):
-            raise ArchiveError(
-                f"a clock was wrong, and showed {format_time(time_ns)} both near "
-                f"revision {one.stop.revision} and near revision "
-                f"{other.stop.revision}; use --to-revision"
-            )
-    return routes[::-1]
-
-
-def _is_in_time_order(
-    before: Position,
-    after: Position,
-    generation: int,
-    timelines: Sequence[BackupTimeline],
-) -> bool:
-    """
-    Return whether the times of a generation confirm an interval that nobody watched.
-
-    Such an interval spans a restart or a failover. A wrong clock may have caused its
-    length if it is long, or if it overlaps the times before or after it.
-    """
-    return after.time_ns - before.time_ns <= _UNWATCHED_NS_MAX and not any(
-        (it < before and it.time_ns > before.time_ns + CLOCK_TOLERANCE_NS)
-        or (it > after and it.time_ns < after.time_ns - CLOCK_TOLERANCE_NS)
-        for timeline in timelines
-        if timeline.generation == generation
-        for it in timeline.positions
-    )
+            return Restored(state, point, route.timeline.name, plan.highest)
+    raise ArchiveCorrupt(errors[0])
 
 
 def _read_uploads(
-    store: ObjectStore, route: _Route
+    store: ObjectStore, route: Route
 ) -> Iterator[tuple[Position, list[Entry]]]:
     """Yield the position and the entries of each upload, starting with the base."""
     timeline = route.timeline
@@ -282,7 +123,7 @@ def _read_uploads(
     yield timeline.chain[0].position, []
     entries: list[Entry] = []
     read = partial(read_log_segment, store, timeline.name)
-    for link, segment in zip(links, prefetch_in_threads(read, links), strict=True):
+    for link, segment in zip(links, prefetch(read, links), strict=True):
         entries += segment
         if link.position.time_ns:
             yield link.position, entries
@@ -291,15 +132,19 @@ def _read_uploads(
 
 def _replay(
     store: ObjectStore,
-    route: _Route,
+    route: Route,
     target: RecoveryTarget,
-    progress: Callable[[int, int], object],
+    progress: Progress,
 ) -> tuple[ReplayedState, RestorePoint]:
     """Follow a route, and return the state and the point that it leads to."""
     timeline, state, reached = route.timeline, ReplayedState(), Position(0)
     total = sum(position <= route.stop for position in timeline.positions)
+
+    def on_part(done: int, parts: int) -> None:
+        progress(done, parts, "loading the base snapshot")
+
     try:
-        state.load_snapshot(read_base_snapshot(store, timeline))
+        state.load_snapshot(read_base_snapshot(store, timeline, on_part))
         for done, (position, entries) in enumerate(_read_uploads(store, route), 1):
             index, time_ns = position.log_index, position.time_ns
             if position == route.stop:
@@ -310,22 +155,25 @@ def _replay(
             for entry in entries[: index - reached.log_index]:
                 state.apply(entry)
             state.free_memory()
-            progress(done, total)
+            progress(done, total, "replaying the log")
             point = RestorePoint(
                 state.v3.revision, state.applier.applied_index, time_ns
             )
             if index == position.log_index and point[:2] != position.point[:2]:
-                raise ArchiveError(f"replaying it does not lead to {position.point}")
+                raise ArchiveCorrupt(f"replaying it does not lead to {position.point}")
             if position == route.stop:
                 return state, point
             reached = position
         else:
-            raise ArchiveError(f"the segment after index {index} is missing")
+            raise ArchiveCorrupt(f"the segment after index {index} is missing")
     except KvdError as error:
+        # Advice to settle for an earlier point is only right if this one is lost.
+        if not isinstance(error, ArchiveCorrupt | StorageError | PeerError):
+            raise
         advice = "choose an earlier timeline with --timeline (see kvctl backup list)"
         if reached.time_ns:
             advice = f"the last point that can be restored from it is {reached.point}"
-        raise ArchiveError(f"timeline {timeline.name}: {error}; {advice}") from None
+        raise ArchiveCorrupt(f"timeline {timeline.name}: {error}; {advice}") from None
     # Only applying an entry shows whether it ends a revision, and that cannot be
     # undone. Start again, now that the index is known.
     del state

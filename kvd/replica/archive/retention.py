@@ -12,6 +12,7 @@ from kvd.replica.archive.stores import ObjectStore
 from kvd.replica.archive.timelines import (
     BackupTimeline,
     TimelineName,
+    find_defect,
     read_timeline,
     timeline_names,
     verify_objects,
@@ -21,7 +22,9 @@ VERIFIED_TIMELINES_MIN: Final = 2
 """How many later timelines must pass verification before one is deleted."""
 
 
-def delete_expired(store: ObjectStore, claim_id: str, cutoff_ms: int) -> Iterator[str]:
+def delete_expired(
+    store: ObjectStore, claim_id: str, cutoff_ms: int, defects: dict[str, str]
+) -> Iterator[str]:
     """
     Delete the timelines that no restore to the cutoff or later needs; yield each name.
 
@@ -31,6 +34,8 @@ def delete_expired(store: ObjectStore, claim_id: str, cutoff_ms: int) -> Iterato
 
     :param claim_id: the caller's claim. Nothing is deleted unless it is still valid.
     :param cutoff_ms: the start of the retention period, in the archive's running time.
+    :param defects: the results of recent downloads by timeline, with ``""`` for a good
+        one. This function reuses and adds to them.
     """
     names = [it for it in timeline_names(store) if TimelineName.parse(it).generation]
     old = [it for it in names if TimelineName.parse(it).elapsed_ms <= cutoff_ms]
@@ -42,7 +47,7 @@ def delete_expired(store: ObjectStore, claim_id: str, cutoff_ms: int) -> Iterato
     if not expired:
         return
     # Verifying means downloading, so stop as soon as there are enough timelines.
-    is_restorable = partial(_is_restorable, store)
+    is_restorable = partial(_is_restorable, store, defects)
     successor = next(filter(is_restorable, map(read, reversed(old[1:]))), None)
     if successor is None:
         return
@@ -65,5 +70,11 @@ def delete_expired(store: ObjectStore, claim_id: str, cutoff_ms: int) -> Iterato
         yield timeline.name
 
 
-def _is_restorable(store: ObjectStore, timeline: BackupTimeline) -> bool:
-    return timeline.is_intact and not verify_objects(store, timeline)
+def _is_restorable(
+    store: ObjectStore, defects: dict[str, str], timeline: BackupTimeline
+) -> bool:
+    if find_defect(store, timeline):
+        return False
+    if timeline.name not in defects:
+        defects[timeline.name] = verify_objects(store, timeline)
+    return not defects[timeline.name]

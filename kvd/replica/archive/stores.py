@@ -6,13 +6,14 @@ import configparser
 import os
 import re
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from functools import cached_property
 from importlib.util import find_spec
+from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from kvd.base.fsync import fsync
 from kvd.errors import KvdError
@@ -21,34 +22,52 @@ from kvd.replica.storage.disk import RealDisk
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
 
+T = TypeVar("T")
+
 _URL: Final = re.compile(r"file://(/.+)|s3://([a-z0-9][-a-z0-9._]+)((?:/[-\w.=]+)*)/?")
 _ERROR_BODY: Final = re.compile("[<{\n]")
 _ERROR_CODE: Final = re.compile(r"<Code>(\w++)</Code>")
 # The S3 client falls back to the EC2 metadata service if it has no other credentials.
 _METADATA_PATHS: Final = ("/latest/api/token", "/latest/meta-data/")
+_CLIENT_ERROR: Final = re.compile(r"status code: 4(?!08|09|29)")
+
+# A request is abandoned after this long without a response, and sent again with four
+# times the timeout. That tells a hung connection from a slow link.
+_STALL_SECONDS: Final = 5
+_UPLOAD_BYTES_PER_SECOND_MIN: Final = 64 << 10
+_LARGE_UPLOAD_BYTES: Final = 1 << 20
 
 
 class ArchiveError(KvdError):
-    """
-    A backup archive is unreachable, is corrupt, or lacks the requested restore point.
-    """
+    """A backup archive cannot be used as configured, or lacks the requested point."""
+
+
+class ArchiveUnreachable(ArchiveError):
+    """A request failed, and may succeed later. This says nothing about the data."""
+
+
+class ArchiveCorrupt(ArchiveError):
+    """The store responded, and an object that should exist is missing or corrupt."""
 
 
 class ObjectStore(Protocol):
     """
     Storage for a backup archive: immutable objects, grouped in flat directories.
 
-    All methods block, are thread-safe, and raise :class:`ArchiveError`.
+    All methods block, are thread-safe, and raise :class:`ArchiveUnreachable`, or a
+    plain :class:`ArchiveError` if the store rejects the request.
     """
 
     def list_directories(self) -> list[str]:
         """Return the names of the archive's top-level directories."""
 
-    def list_objects(self, directory: str) -> list[str]:
-        """Return the names of the objects in one directory of the backup archive."""
+    def list_objects(
+        self, directory: str, after: str = "", limit: int | None = None
+    ) -> list[str]:
+        """Return the first ``limit`` names after ``after`` in a directory, sorted."""
 
     def get(self, directory: str, name: str) -> bytes:
-        """Return the content of an object in the backup archive."""
+        """Return an object's content, or raise ``ArchiveCorrupt`` if it is missing."""
 
     def put(self, directory: str, name: str, data: bytes) -> None:
         """Store an object atomically and durably."""
@@ -78,8 +97,10 @@ def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore
 def _convert_file_errors() -> Iterator[None]:
     try:
         yield
-    except OSError as error:
+    except (PermissionError, NotADirectoryError, IsADirectoryError) as error:
         raise ArchiveError(str(error)) from None
+    except OSError as error:
+        raise ArchiveUnreachable(str(error)) from None
 
 
 def write_atomically(path: Path, chunks: Iterator[bytes]) -> None:
@@ -110,14 +131,18 @@ class DirectoryStore:
     def list_directories(self) -> list[str]:
         return self.list_objects("")
 
-    def list_objects(self, directory: str) -> list[str]:
+    def list_objects(
+        self, directory: str, after: str = "", limit: int | None = None
+    ) -> list[str]:
         with _convert_file_errors(), suppress(FileNotFoundError):
-            return os.listdir(self._root / directory)
+            names = os.listdir(self._root / directory)
+            return sorted(name for name in names if name > after)[:limit]
         return []
 
     def get(self, directory: str, name: str) -> bytes:
-        with _convert_file_errors():
+        with _convert_file_errors(), suppress(FileNotFoundError):
             return (self._root / directory / name).read_bytes()
+        raise ArchiveCorrupt(f"{name} is missing")
 
     def put(self, directory: str, name: str, data: bytes) -> None:
         with _convert_file_errors():
@@ -141,17 +166,28 @@ class BucketStore:
         self._bucket = bucket
         self._prefix = prefix
         self._environ = environ
+        self._clients: dict[int, S3Store] = {}  # by timeout, in seconds
+        self._large_upload_seconds = 0.0  # how long the last one took
 
-    @cached_property
-    def _s3_client(self) -> S3Store:
+    def _create_client(self, timeout_seconds: int) -> S3Store:
         from obstore.store import S3Store  # noqa: PLC0415 -- optional
 
+        config, environ = self._credentials_from_file(), self._environ
+        # A bucket with Object Lock rejects uploads without a checksum.
+        if environ.get("AWS_REQUEST_CHECKSUM_CALCULATION") != "when_required":
+            config["checksum_algorithm"] = "SHA256"
         return S3Store(
             self._bucket,
             prefix=self._prefix or None,
-            config=self._credentials_from_file(),
-            client_options={"allow_http": True},
-            retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=10)},
+            config=config,
+            client_options={
+                "allow_http": True,
+                # A download may take any time, as long as data keeps arriving.
+                "timeout": timedelta(days=1),
+                "read_timeout": timedelta(seconds=timeout_seconds),
+            },
+            # Only hide isolated errors. The callers decide how long to keep trying.
+            retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=2)},
         )
 
     def _credentials_from_file(self) -> S3Config:
@@ -173,53 +209,92 @@ class BucketStore:
             if parser.has_option(profile, key)
         }
 
-    @contextmanager
-    def _use_s3_client(self) -> Iterator[S3Store]:
-        try:
-            yield self._s3_client
-        except (KeyboardInterrupt, SystemExit):
-            raise
-        except BaseException as error:  # noqa: BLE001 -- a Rust panic is no Exception
-            # Create a new S3 client next time, in case the credentials file was
-            # replaced.
-            vars(self).pop("_s3_client", None)
-            # Report only the summary and the S3 error code, because the body of an
-            # error response can quote the request's credentials.
-            summary = _ERROR_BODY.split(str(error), maxsplit=1)[0].rstrip(": ")
-            # If the message quotes a URL with credentials, remove them.
-            if "@" in summary.partition("://")[2]:
-                before, _, rest = summary.partition("://")
-                summary = f"{before}://...@{rest.rpartition('@')[2]}"
-            if not isinstance(error, Exception):
-                summary += (
-                    "; check that AWS_ENDPOINT_URL is a complete URL, and that no AWS "
-                    "variable contains a newline"
-                )
-            elif any(path in summary for path in _METADATA_PATHS):
-                summary += (
-                    "; found no credentials, so set AWS_ACCESS_KEY_ID and "
-                    "AWS_SECRET_ACCESS_KEY, or check the host's IAM role"
-                )
-            codes = _ERROR_CODE.findall(str(error))
-            raise ArchiveError(": ".join([summary, *codes[:1]])) from None
+    def _request(self, send: Callable[[S3Store], T], upload_bytes: int = 0) -> T:
+        """Send a request, and repeat it with a longer timeout if it stalls."""
+        is_large, seconds = upload_bytes >= _LARGE_UPLOAD_BYTES, _STALL_SECONDS
+        seconds_max = 2 * _STALL_SECONDS + upload_bytes // _UPLOAD_BYTES_PER_SECOND_MIN
+        # The timeout includes the time to send the body, whose progress is unknown.
+        while is_large and seconds < min(2 * self._large_upload_seconds, seconds_max):
+            seconds *= 4
+        while True:
+            started = time.monotonic()
+            try:
+                client = self._clients.get(seconds) or self._create_client(seconds)
+                self._clients[seconds] = client
+                result = send(client)
+            except (KeyboardInterrupt, SystemExit):
+                raise
+            except BaseException as error:  # noqa: BLE001 -- a Rust panic is no Exception
+                # Start afresh, in case the credentials file was replaced.
+                self._clients = {}
+                if time.monotonic() - started < seconds or seconds >= seconds_max:
+                    raise _convert_s3_error(error) from None
+                seconds *= 4
+            else:
+                if is_large:
+                    self._large_upload_seconds = time.monotonic() - started
+                return result
 
     def list_directories(self) -> list[str]:
-        with self._use_s3_client() as client:
-            return list(client.list_with_delimiter()["common_prefixes"])
+        found = self._request(lambda client: client.list_with_delimiter())
+        return list(found["common_prefixes"])
 
-    def list_objects(self, directory: str) -> list[str]:
-        with self._use_s3_client() as client:
-            found = client.list(directory).collect()
-        return [item["path"].removeprefix(f"{directory}/") for item in found]
+    def list_objects(
+        self, directory: str, after: str = "", limit: int | None = None
+    ) -> list[str]:
+        def send(client: S3Store) -> list[str]:
+            offset = f"{directory}/{after}" if after else None
+            items = chain.from_iterable(client.list(directory, offset=offset))
+            return [item["path"].partition("/")[2] for item in islice(items, limit)]
+
+        return self._request(send)
 
     def get(self, directory: str, name: str) -> bytes:
-        with self._use_s3_client() as client:
-            return bytes(client.get(f"{directory}/{name}").bytes())
+        path = f"{directory}/{name}"
+
+        def send(client: S3Store) -> bytes | None:
+            try:
+                return bytes(client.get(path).bytes())
+            except FileNotFoundError as error:
+                # A proxy without a backend may also respond with status 404.
+                if "NoSuchKey" not in _ERROR_CODE.findall(str(error)):
+                    raise
+                return None
+
+        if (data := self._request(send)) is None:
+            raise ArchiveCorrupt(f"{name} is missing")
+        return data
 
     def put(self, directory: str, name: str, data: bytes) -> None:
-        with self._use_s3_client() as client:
-            client.put(f"{directory}/{name}", data, use_multipart=False)
+        path = f"{directory}/{name}"
+        self._request(lambda it: it.put(path, data, use_multipart=False), len(data))
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
-        with self._use_s3_client() as client:
-            client.delete([f"{directory}/{name}" for name in names])
+        self._request(lambda it: it.delete([f"{directory}/{name}" for name in names]))
+
+
+def _convert_s3_error(error: BaseException) -> ArchiveError:
+    # Report only the summary and the S3 error code, because the body of an error
+    # response can quote the request's credentials.
+    summary = _ERROR_BODY.split(str(error), maxsplit=1)[0].rstrip(": ")
+    # If the message quotes a URL with credentials, remove them.
+    if "@" in summary.partition("://")[2]:
+        before, _, rest = summary.partition("://")
+        summary = f"{before}://...@{rest.rpartition('@')[2]}"
+    if not isinstance(error, Exception):
+        return ArchiveError(
+            f"{summary}; check that AWS_ENDPOINT_URL is a complete URL, and that no "
+            "AWS variable contains a newline"
+        )
+    if any(path in summary for path in _METADATA_PATHS):
+        return ArchiveError(
+            f"{summary}; found no credentials, so set AWS_ACCESS_KEY_ID and "
+            "AWS_SECRET_ACCESS_KEY, or check the host's IAM role"
+        )
+    codes = _ERROR_CODE.findall(str(error))[:1]
+    is_rejected = isinstance(error, ValueError) or (
+        _CLIENT_ERROR.search(summary) and codes not in ([], ["RequestTimeout"])
+    )
+    return (ArchiveError if is_rejected else ArchiveUnreachable)(
+        ": ".join([summary, *codes])
+    )

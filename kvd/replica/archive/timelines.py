@@ -20,8 +20,9 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from functools import cache, partial
+from threading import Thread
 from typing import Final, NamedTuple, TypeVar, cast
 
 import attrs
@@ -29,7 +30,7 @@ import attrs
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import ENTRIES_MAX, AppendEntries, Entry
 from kvd.replica.archive import claims
-from kvd.replica.archive.stores import ArchiveError, ObjectStore
+from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ObjectStore
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -43,7 +44,11 @@ objects in the backup archive.
 CLOCK_TOLERANCE_NS: Final = 10**9
 """The largest difference between two clocks that still counts as agreement."""
 
-_DOWNLOADS_MAX: Final = 16
+# How many requests run at once: for small objects, and for parts or long listings.
+_SMALL_REQUESTS_MAX: Final = 16
+_LARGE_REQUESTS_MAX: Final = 4
+# A listing starts with one part, and then has the links in the order of their indexes.
+_FIRST_NAMES: Final = 20
 _NO_PARENT: Final = "0"
 _TIMELINE: Final = re.compile(r"\d{4}-\d{13}-[0-9a-f]+-[0-9a-f]{8}")
 _OLD_TIMELINE: Final = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]+-[0-9a-f]{8}")
@@ -223,17 +228,39 @@ def archive_exists(store: ObjectStore) -> bool:
     return bool(timeline_names(store))
 
 
+def _parse_links(
+    names: Iterable[str], all_claims: Sequence[claims.ArchiveClaim]
+) -> list[HashChainLink]:
+    is_disowned = cache(partial(claims.is_disowned, claims=all_claims))
+    links = map(HashChainLink.from_name, filter(_LINK.fullmatch, names))
+    return [link for link in links if not is_disowned(link.position.claim)]
+
+
+def read_first_position(
+    store: ObjectStore, all_claims: Sequence[claims.ArchiveClaim], name: str
+) -> Position | None:
+    """Return where a timeline starts, usually with one request, or None if empty."""
+    for limit in (_FIRST_NAMES, None):
+        links = _parse_links(store.list_objects(name, limit=limit), all_claims)
+        if positions := [it.position for it in links if it.position.time_ns]:
+            # Objects with the base's index are not listed in the order of their times.
+            first, start_ms = min(positions), TimelineName.parse(name).elapsed_ms
+            time_ns = first.time_ns - (first.elapsed_ms - start_ms) * 10**6
+            return first._replace(elapsed_ms=start_ms, time_ns=time_ns)
+    return None
+
+
+def extends_beyond(store: ObjectStore, index: int, name: str) -> bool:
+    """Return whether a timeline has entries after a Raft index, with one request."""
+    return any(map(_LINK.fullmatch, store.list_objects(name, f"{index + 1:020}")))
+
+
 def read_timeline(
     store: ObjectStore, all_claims: Sequence[claims.ArchiveClaim], name: str
 ) -> BackupTimeline:
     """List a timeline's objects, and find the chain that leads furthest."""
     names = store.list_objects(name)
-    is_disowned = cache(partial(claims.is_disowned, claims=all_claims))
-    links = [
-        link
-        for link in map(HashChainLink.from_name, filter(_LINK.fullmatch, names))
-        if not is_disowned(link.position.claim)
-    ]
+    links = _parse_links(names, all_claims)
     children: dict[str, list[HashChainLink]] = {}
     for link in links:
         children.setdefault(link.parent, []).append(link)
@@ -248,37 +275,56 @@ def read_timeline(
     while digest in by_digest:
         chain.append(by_digest.pop(digest))
         digest = chain[-1].parent
+    parts = sum(object_name.endswith(".part") for object_name in names)
+    if all_claims and not chain and not parts:
+        # A follower of kvd 2.0 could write here, although its leader used another URL.
+        known = {claim.id for claim in all_claims}
+        links = [link for link in links if link.position.claim in known]
     last = max(
         (link.position for link in links if link.position.time_ns), default=Position(0)
     )
-    parts = sum(object_name.endswith(".part") for object_name in names)
     return BackupTimeline(name, tuple(reversed(chain)), last, parts)
 
 
-def read_timelines(store: ObjectStore) -> list[BackupTimeline]:
-    """List every non-empty timeline, oldest first."""
+def read_timelines(store: ObjectStore) -> Iterator[BackupTimeline]:
+    """List every non-empty timeline, oldest first, without keeping them in memory."""
     names = timeline_names(store)
     read = partial(read_timeline, store, claims.read_claims(store))
-    return [it for it in prefetch_in_threads(read, names) if it.last.time_ns]
+    return (it for it in prefetch(read, names, _LARGE_REQUESTS_MAX) if it.last.time_ns)
 
 
-def prefetch_in_threads(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator[U]:
+def prefetch(
+    fetch: Callable[[T], U], items: Iterable[T], threads: int = _SMALL_REQUESTS_MAX
+) -> Iterator[U]:
     """Like ``map``, but run a bounded number of calls in advance, in threads."""
     pending: deque[Future[U]] = deque()
-    with ThreadPoolExecutor(_DOWNLOADS_MAX) as pool:
-        for item in items:
-            pending.append(pool.submit(fetch, item))
-            if len(pending) == _DOWNLOADS_MAX:
-                yield pending.popleft().result()
-        while pending:
+    for item in items:
+        pending.append(_run_in_thread(partial(fetch, item)))
+        if len(pending) == threads:
             yield pending.popleft().result()
+    while pending:
+        yield pending.popleft().result()
+
+
+def _run_in_thread(job: Callable[[], T]) -> Future[T]:
+    """Start a job that, unlike one in a thread pool, cannot delay an exit."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(job())
+        except BaseException as error:  # noqa: BLE001 -- raised in the caller's thread
+            future.set_exception(error)
+
+    Thread(target=run, name="kvd-backup-request", daemon=True).start()
+    return future
 
 
 def put_verified(store: ObjectStore, directory: str, name: str, data: bytes) -> None:
     """Store an object, and check that it can be read back."""
     store.put(directory, name, data)
     if store.get(directory, name) != data:
-        raise ArchiveError(f"{directory}/{name} differs from what was just written")
+        raise ArchiveCorrupt(f"{directory}/{name} differs from what was just written")
 
 
 class BaseSnapshotWriter:
@@ -357,49 +403,55 @@ def save_snapshot(
 def _read_manifest(store: ObjectStore, timeline: BackupTimeline) -> tuple[int, str]:
     """Return the number of parts and the checksum of a base snapshot."""
     if not timeline.chain:
-        raise ArchiveError("its base snapshot is missing")
+        raise ArchiveCorrupt("its base snapshot is missing")
     name = timeline.chain[0].name
     manifest = _MANIFEST.fullmatch(store.get(timeline.name, name))
     if manifest is None:
-        raise ArchiveError(f"{name} is corrupt, or from a newer kvd release")
+        raise ArchiveCorrupt(f"{name} is corrupt, or from a newer kvd release")
     if timeline.parts < int(manifest[1]):
-        raise ArchiveError("a part of its base snapshot is missing")
+        raise ArchiveCorrupt("a part of its base snapshot is missing")
     return int(manifest[1]), manifest[2].decode()
 
 
 def read_base_snapshot(
     store: ObjectStore,
     timeline: BackupTimeline,
-    map_parts: Callable[
-        [Callable[[int], bytes], range], Iterator[bytes]
-    ] = prefetch_in_threads,
+    progress: Callable[[int, int], object] = lambda *_: None,
+    threads: int = _LARGE_REQUESTS_MAX,
 ) -> Iterator[bytes]:
     """
     Download a base snapshot from the archive, yielding its parts in order.
 
-    :param map_parts: ``prefetch_in_threads``, or ``map`` to hold only one part in
-        memory at a time.
-    :raises ArchiveError: the snapshot is missing or corrupt. A checksum mismatch is
+    :param progress: called with the number of parts read, and their total.
+    :param threads: how many parts are downloaded, and held in memory, at a time.
+    :raises ArchiveCorrupt: the snapshot is missing or corrupt. A checksum mismatch is
         raised only after the last part.
     """
     parts, expected = _read_manifest(store, timeline)
     checksum = hashlib.sha256(timeline.chain[0].name.encode())
-    for part in map_parts(
-        lambda number: store.get(timeline.name, f"{number:08}.part"), range(parts)
-    ):
+    names = (f"{number:08}.part" for number in range(parts))
+    get = partial(store.get, timeline.name)
+    for done, part in enumerate(prefetch(get, names, threads), 1):
+        progress(done, parts)
         checksum.update(part)
         yield part
     if checksum.hexdigest() != expected:
-        raise ArchiveError("its base snapshot does not match its checksum")
+        raise ArchiveCorrupt("its base snapshot does not match its checksum")
+
+
+def find_base_defect(store: ObjectStore, timeline: BackupTimeline) -> str:
+    """Describe what a base snapshot lacks, without downloading it, or return ``""``."""
+    try:
+        _read_manifest(store, timeline)
+    except ArchiveCorrupt as error:
+        return str(error)
+    return ""
 
 
 def find_defect(store: ObjectStore, timeline: BackupTimeline) -> str:
-    """Describe the object that a timeline lacks, or return an empty string."""
-    try:
-        _read_manifest(store, timeline)
-    except ArchiveError as error:
-        return str(error)
-    return "" if timeline.is_intact else "a later segment is missing"
+    """Describe the object that a timeline lacks, or return ``""``."""
+    gap = "" if timeline.is_intact else "a later segment is missing"
+    return find_base_defect(store, timeline) or gap
 
 
 def verify_objects(store: ObjectStore, timeline: BackupTimeline) -> str:
@@ -409,9 +461,9 @@ def verify_objects(store: ObjectStore, timeline: BackupTimeline) -> str:
         _download_segment(store, timeline.name, link)
 
     try:
-        deque(read_base_snapshot(store, timeline, map), maxlen=0)
-        deque(prefetch_in_threads(verify_segment, timeline.chain[1:]), maxlen=0)
-    except ArchiveError as error:
+        deque(read_base_snapshot(store, timeline, threads=1), maxlen=0)
+        deque(prefetch(verify_segment, timeline.chain[1:]), maxlen=0)
+    except ArchiveCorrupt as error:
         return str(error)
     return ""
 
@@ -432,30 +484,36 @@ def upload_log_entries(
     :param parent: the backup's last object so far.
     :param position: the cluster's state after the entries.
     """
-    start = size = 0
-    for end, entry in enumerate(entries, 1):
+    runs = _split_entries(entries)
+
+    def encode(run: Sequence[Entry], end: Position) -> tuple[str, bytes]:
+        nonlocal parent
+        term, after = run[-1].term if run else 0, parent.position.log_index
+        data = encode_message(AppendEntries(0, 0, term, after, 0, tuple(run), 0))
+        parent = HashChainLink.for_archive_object(timeline, end, parent.digest, data)
+        return parent.name, data
+
+    def upload(segment: tuple[str, bytes]) -> None:
+        put_verified(store, timeline, *segment)
+
+    first = (
+        encode(it, Position(it[-1].index, claim=position.claim)) for it in runs[:-1]
+    )
+    deque(prefetch(upload, first, _LARGE_REQUESTS_MAX), maxlen=0)
+    # The last segment declares the upload complete, so it waits for all the others.
+    upload(encode(runs[-1], position))
+    return parent
+
+
+def _split_entries(entries: Sequence[Entry]) -> list[Sequence[Entry]]:
+    """Divide entries among segments. No entries make one empty segment."""
+    runs, start, size = [], 0, 0
+    for end, entry in enumerate(entries[:-1], 1):
         size += len(entry.data)
-        if (size >= OBJECT_BYTES or end - start == ENTRIES_MAX) and end < len(entries):
-            incomplete = Position(entry.index, claim=position.claim)
-            parent = _upload_log_segment(
-                store, timeline, parent, entries[start:end], incomplete
-            )
+        if size >= OBJECT_BYTES or end - start == ENTRIES_MAX:
+            runs.append(entries[start:end])
             start, size = end, 0
-    return _upload_log_segment(store, timeline, parent, entries[start:], position)
-
-
-def _upload_log_segment(
-    store: ObjectStore,
-    timeline: str,
-    parent: HashChainLink,
-    entries: Sequence[Entry],
-    position: Position,
-) -> HashChainLink:
-    term, after = entries[-1].term if entries else 0, parent.position.log_index
-    data = encode_message(AppendEntries(0, 0, term, after, 0, tuple(entries), 0))
-    link = HashChainLink.for_archive_object(timeline, position, parent.digest, data)
-    put_verified(store, timeline, link.name, data)
-    return link
+    return [*runs, entries[start:]]
 
 
 def read_log_segment(
@@ -464,7 +522,7 @@ def read_log_segment(
     """
     Download a log segment from the archive, verify it, and return its Raft entries.
 
-    :raises ArchiveError: the segment is missing, truncated or corrupt.
+    :raises ArchiveCorrupt: the segment is missing, truncated or corrupt.
     """
     data = _download_segment(store, timeline, link)
     return cast(AppendEntries, decode_message(data)).entries
@@ -474,5 +532,5 @@ def _download_segment(store: ObjectStore, timeline: str, link: HashChainLink) ->
     data = store.get(timeline, link.name)
     found = HashChainLink.for_archive_object(timeline, link.position, link.parent, data)
     if found != link:
-        raise ArchiveError(f"{link.name} is truncated or corrupt")
+        raise ArchiveCorrupt(f"{link.name} is truncated or corrupt")
     return data

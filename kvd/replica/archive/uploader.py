@@ -17,12 +17,18 @@ from twisted.logger import Logger
 from kvd.base.timers import Timers
 from kvd.errors import KvdError, Unavailable
 from kvd.replica.archive import timelines
-from kvd.replica.archive.claims import read_claims
-from kvd.replica.archive.ownership import NotOwner, Tenure, check_shared_archive
+from kvd.replica.archive.claims import generation_of
+from kvd.replica.archive.ownership import (
+    NotOwner,
+    Tenure,
+    check_shared_archive,
+    valid_claim,
+)
+from kvd.replica.archive.planner import LATEST, Catalog, find_routes
 from kvd.replica.archive.replay import proposal_time_ns
 from kvd.replica.archive.retention import delete_expired
 from kvd.replica.archive.source import BackupSource
-from kvd.replica.archive.stores import ArchiveError, ObjectStore
+from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import (
     CLOCK_TOLERANCE_NS,
     OBJECT_BYTES,
@@ -52,11 +58,17 @@ PRUNE_SECONDS: Final = 60.0
 How often the leader deletes expired timelines. It also waits this long after its claim,
 so that a clone is disowned before it deletes anything.
 """
-# The pause between two verifications of the current timeline is this multiple of the
-# time that the last one took, within these bounds.
-VERIFY_PAUSE_FACTOR: Final = 100
+# The current timeline is listed after a second for each of its objects, within these
+# bounds, so that the traffic does not grow with the timeline.
 VERIFY_SECONDS_MIN: Final = 10.0
-VERIFY_SECONDS_MAX: Final = 3600.0
+VERIFY_SECONDS_MAX: Final = 300.0
+DOWNLOAD_SECONDS: Final = 86_400.0
+"""How often the leader downloads and checks all objects of the current timeline."""
+UNREADABLE_CHECKS_MAX: Final = 3
+"""After this many checks that can list a timeline but not read it, it is replaced."""
+OVERDUE_SECONDS: Final = 10.0
+"""An upload that is still in flight after this long is reported as a failure."""
+BASE_RETRY_SECONDS_MAX: Final = 3600.0
 PART_SECONDS_MAX: Final = 120.0
 """
 The timeout for uploading one part of a base snapshot.
@@ -73,6 +85,7 @@ TIMELINE_LINKS_MAX: Final = 10_000
 # are larger than that snapshot by this many bytes.
 TIMELINE_LOG_BYTES_MAX: Final = 256 << 20
 
+_RECENT_TIMELINES: Final = 2
 _STATUS_RPC: Final = "backup-status"
 _TAKE_OVER_RPC: Final = "backup-take-over"
 _log: Final = Logger()
@@ -84,6 +97,7 @@ class _UploadCursor:
     How far the Raft entries that follow one base snapshot have been uploaded.
 
     :ivar is_verified: whether every object up to ``tip`` has been read back.
+    :ivar unreadable_checks: how many checks in a row have failed to read an object.
     :ivar current_ns: when this leader last saw the state of ``tip``, or 0 if never.
     :ivar bytes_left: how many more bytes of entries may be uploaded before a new base
         snapshot is due.
@@ -93,6 +107,7 @@ class _UploadCursor:
     tip: HashChainLink
     is_verified: bool = False
     is_broken: bool = False
+    unreadable_checks: int = 0
     current_ns: int = 0
     links: int = 1
     bytes_left: int = TIMELINE_LOG_BYTES_MAX
@@ -140,6 +155,9 @@ class Uploader:
         self._abandoned: BaseSnapshotWriter | None = None
         self._syncing, self._managing = _Task(), _Task()
         self._synced_at = self._check_claim_at = self._verify_at = self._prune_at = 0.0
+        self._download_at = self._sync_started_at = 0.0
+        self._is_outranked = False  # Whether a restore would yield another history.
+        self._known_defects: dict[str, str] = {}  # for delete_expired
         self._base_retry_seconds = RETRY_SECONDS
         self.failures = 0
 
@@ -148,12 +166,15 @@ class Uploader:
     def start(self) -> None:
         """Start both tasks, and serve the RPCs of the other members."""
         node, self._synced_at = self._node, self._clock.seconds()
+        # An idle cluster replaces its timeline once a day, so check it halfway.
+        self._download_at = self._synced_at + DOWNLOAD_SECONDS / 2
         node.on_leader_changed(lambda _: self._check_leadership())
         node.register_leader_rpc(_STATUS_RPC, lambda _: succeed(self._encode_status()))
         node.register_leader_rpc(
             _TAKE_OVER_RPC, lambda _: self._uploading.run(self._serve_take_over)
         )
         self._timers.every(UPLOAD_SECONDS, self._run_sync)
+        self._timers.every(UPLOAD_SECONDS / 4, self._check_backlog)
         self._timers.every(
             UPLOAD_SECONDS / 4,
             lambda: Deferred.fromCoroutine(self._run(self._managing, self._manage)),
@@ -244,13 +265,16 @@ class Uploader:
         except Unavailable:
             pass  # There is no quorum, or another leader. The node logs that itself.
         except KvdError as error:
-            self.failures += 1
             if task.error:
                 task.due_at = max(task.due_at, self._clock.seconds() + RETRY_SECONDS)
-            is_news = isinstance(error, NotOwner) and str(error) != task.error
-            if (is_news or not task.error) and self._timers.running:
-                _log.error("continuous backup failed: {error}", error=error)
-            task.error = str(error)
+            self._report(task, error)
+
+    def _report(self, task: _Task, error: KvdError) -> None:
+        self.failures += 1
+        is_news = isinstance(error, NotOwner) and str(error) != task.error
+        if (is_news or not task.error) and self._timers.running:
+            _log.error("continuous backup failed: {error}", error=error)
+        task.error = str(error)
 
     # -- Claiming the archive and uploading entries ------------------------------------
 
@@ -258,14 +282,29 @@ class Uploader:
         return self._uploading.run(self._run, self._syncing, self._sync)
 
     async def _sync(self) -> bool:
-        tenure = self._tenure
+        tenure, self._sync_started_at = self._tenure, self._clock.seconds()
         if tenure is None:
             await self._follow_leader()
-        else:
-            if not tenure.claim or self._clock.seconds() >= self._check_claim_at:
-                await self._claim(tenure)
-            await self._upload_entries(tenure)
+            return True
+        if not tenure.claim or self._clock.seconds() >= self._check_claim_at:
+            await self._claim(tenure)
+        await self._upload_entries(tenure)
         return True
+
+    def _check_backlog(self) -> None:
+        """Report an overdue upload, or start one early if a segment is already full."""
+        cursor, log = self._current, self._source.log
+        if self._tenure is None or self._syncing.error:
+            return
+        if self._uploading.locked:
+            if self._clock.seconds() > self._sync_started_at + OVERDUE_SECONDS:
+                error = ArchiveError("the archive is slow, or does not respond")
+                self._report(self._syncing, error)
+            return
+        last = self._node.applied_index
+        index = cursor.tip.position.log_index if cursor else last
+        if log.bytes_between(index, last) >= OBJECT_BYTES:
+            self._run_sync().addErrback(self._on_bug)
 
     def _encode_status(self) -> bytes:
         cursor = self._current
@@ -294,10 +333,11 @@ class Uploader:
         tenure = self._tenure
         if tenure is None:
             return b"the leader has changed; try again"
+        self._sync_started_at = self._clock.seconds()
         try:
-            try:
+            with suppress(NotOwner):
                 await self._claim(tenure)
-            except NotOwner:
+            if not tenure.claim or self._is_outranked:
                 await tenure.take_over()
                 self._resume(None)
         except ArchiveError as error:
@@ -308,13 +348,20 @@ class Uploader:
     async def _claim(self, tenure: Tenure) -> None:
         try:
             if tenure.claim:
-                await tenure.defend()
+                await tenure.defend(self._distrust_timeline)
             else:
                 self._resume(await tenure.acquire())
         except NotOwner:
             self._set_cursors(None)
             raise
         self._check_claim_at = self._clock.seconds() + CLAIM_SECONDS
+
+    def _distrust_timeline(self) -> None:
+        """Check everything again, since more than the claim may have changed."""
+        self._managing.due_at = self._verify_at = 0.0
+        # Replace the cursors, so that work in flight cannot mark them as verified.
+        cursor = self._current
+        self._set_cursors(cursor and attrs.evolve(cursor, is_verified=False))
 
     def _resume(self, timeline: BackupTimeline | None) -> None:
         """Continue a timeline under a new claim, and have it verified."""
@@ -326,6 +373,7 @@ class Uploader:
             if known and known.timeline == timeline.name:
                 cursor.is_verified = known.is_verified
         self._set_cursors(cursor)
+        self._is_outranked = False
         self._managing.due_at = self._verify_at = 0.0
         self._prune_at = self._clock.seconds() + PRUNE_SECONDS
 
@@ -387,22 +435,29 @@ class Uploader:
         Upload what this member has applied, which includes all that it acknowledged.
 
         Applied entries are committed, so this needs neither leadership nor a quorum.
+        It does need the cluster's claim, which a follower has not been checking.
         """
-        source = self._source
-        await source.wait_between_entries()
-        cursor, end = self._current, source.position()
-        if cursor is None or cursor.tip.position.log_index < source.log.offset:
+        source, cursor = self._source, self._current
+        if cursor is None:
             raise ArchiveError("there is no timeline to append them to")
-        tip = cursor.tip.position
-        if end.log_index > tip.log_index:
-            # The state may be outdated by now, so it gets the time of its last entry.
-            entries = reversed(source.log.slice(tip.log_index + 1, end.log_index))
-            proposed_ns = next(filter(None, map(proposal_time_ns, entries)), 0)
-            if tip.time_ns - CLOCK_TOLERANCE_NS <= proposed_ns <= end.time_ns:
-                time_ms = max(proposed_ns, tip.time_ns) // 10**6 + 1
-                end = end._replace(time_ns=time_ms * 10**6)
-            end = end._replace(elapsed_ms=tip.elapsed_ms, claim=tip.claim)
-            await self._log_worker.call(self._prepare_upload(cursor, end))
+        if self._node.applied_index <= cursor.tip.position.log_index:
+            return
+        claim = await self._log_worker.call(partial(valid_claim, self._store))
+        await source.wait_between_entries()
+        tip, end = cursor.tip.position, source.position()
+        is_same_owner = generation_of(claim) == generation_of(tip.claim)
+        if claim not in source.cluster.archive_claims or not is_same_owner:
+            raise ArchiveError("this cluster does not hold the archive's claim")
+        if tip.log_index < source.log.offset:
+            raise ArchiveError("there is no timeline to append them to")
+        # The state may be outdated by now, so it gets the time of its last entry.
+        entries = reversed(source.log.slice(tip.log_index + 1, end.log_index))
+        proposed_ns = next(filter(None, map(proposal_time_ns, entries)), 0)
+        if tip.time_ns - CLOCK_TOLERANCE_NS <= proposed_ns <= end.time_ns:
+            time_ms = max(proposed_ns, tip.time_ns) // 10**6 + 1
+            end = end._replace(time_ns=time_ms * 10**6)
+        end = end._replace(elapsed_ms=tip.elapsed_ms, claim=claim)
+        await self._log_worker.call(self._prepare_upload(cursor, end))
 
     # -- Starting, verifying and deleting timelines ------------------------------------
 
@@ -420,10 +475,10 @@ class Uploader:
         if self._abandoned or now >= self._prune_at:
             await self._delete_garbage(tenure)
         if cursor and not cursor.is_broken and now >= self._verify_at:
-            await self._verify(tenure, cursor)
-            return not self._needs_new_base(tenure, cursor)
+            is_good = await self._verify(tenure, cursor)
+            return is_good and not self._needs_new_base(tenure, cursor)
         if cursor is None or self._needs_new_base(tenure, cursor):
-            return await self._start_timeline(tenure)
+            await self._start_timeline(tenure)
         return False
 
     def _needs_new_base(self, tenure: Tenure, cursor: _UploadCursor) -> bool:
@@ -436,37 +491,73 @@ class Uploader:
             or age_ms / 1000 >= self._retention_seconds / 2 > 0
         )
 
-    async def _verify(self, tenure: Tenure, cursor: _UploadCursor) -> None:
-        """Read back everything that a restore of the current timeline would read."""
-        store, tip, started_at = self._store, cursor.tip.position, self._clock.seconds()
+    async def _verify(self, tenure: Tenure, cursor: _UploadCursor) -> bool:
+        """Return True if a restore would work, or False if the claim is in doubt."""
+        tip, now = cursor.tip.position, self._clock.seconds()
+        is_thorough = not cursor.is_verified or now >= self._download_at
+        pause = min(max(cursor.links, VERIFY_SECONDS_MIN), VERIFY_SECONDS_MAX)
+        self._verify_at = now + RETRY_SECONDS  # in case this attempt fails
         # If even listing fails, the archive is unreachable, and a new base cannot help.
-        timeline = await tenure.call(
-            lambda: timelines.read_timeline(store, read_claims(store), cursor.timeline),
-            self._base_worker,
-        )
-        verify = partial(timelines.verify_objects, store, timeline)
-        defect = await tenure.call(verify, self._base_worker)
-        if not defect and timeline.chain[-1].position < tip:
-            defect = "a segment is missing"
-        if not defect and self._source.contradicts(timeline.last):
+        is_complete = is_thorough or self.is_failing
+        plan = partial(_plan_restore, self._store, cursor.timeline, is_complete)
+        claim, timeline, chosen = await tenure.call(plan, self._base_worker)
+        if claim != tenure.claim:
+            self._distrust_timeline()
+            self._check_claim_at, self._verify_at = 0.0, now + UPLOAD_SECONDS
+            return False
+        is_foreign = self._source.contradicts(chosen.last)
+        if not timeline.chain or timeline.chain[-1].position < tip:
+            defect = "an object is missing"
+        elif is_foreign and chosen is timeline:
             defect = "it has another writer"
+        elif is_foreign or chosen.generation != timeline.generation:
+            self._is_outranked, cursor.is_verified = True, False
+            self._verify_at = now + pause
+            raise NotOwner(
+                f"a restore would use timeline {chosen.name}, to which another cluster "
+                "has written; run kvctl backup take-over"
+            )
+        else:
+            defect = await self._read_back(tenure, cursor, timeline, is_thorough)
         cursor.is_verified, cursor.is_broken = not defect, bool(defect)
         if defect:
-            raise ArchiveError(
+            self._managing.error = ""  # Log this, even after another failure.
+            raise ArchiveCorrupt(
                 f"timeline {cursor.timeline} cannot be restored: {defect}; starting a "
                 "new one"
             )
-        self._schedule_verification(started_at)
+        if cursor is not self._current:
+            return False
+        self._is_outranked, self._verify_at = False, self._clock.seconds() + pause
+        if is_thorough:
+            self._download_at = now + DOWNLOAD_SECONDS
+            self._known_defects = {}
+        return True
 
-    def _schedule_verification(self, started_at: float) -> None:
-        now = self._clock.seconds()
-        pause = max((now - started_at) * VERIFY_PAUSE_FACTOR, VERIFY_SECONDS_MIN)
-        self._verify_at = now + min(pause, VERIFY_SECONDS_MAX)
+    async def _read_back(
+        self,
+        tenure: Tenure,
+        cursor: _UploadCursor,
+        timeline: BackupTimeline,
+        is_thorough: bool,
+    ) -> str:
+        """Read all of a timeline's objects or only its manifest; return any defect."""
+        check = timelines.verify_objects if is_thorough else timelines.find_base_defect
+        try:
+            job = partial(check, self._store, timeline)
+            defect = await tenure.call(job, self._base_worker)
+        except ArchiveError as error:
+            cursor.unreadable_checks += 1
+            if cursor.unreadable_checks < UNREADABLE_CHECKS_MAX:
+                raise
+            return str(error)
+        cursor.unreadable_checks = 0
+        return defect
 
-    async def _start_timeline(self, tenure: Tenure) -> bool:
+    async def _start_timeline(self, tenure: Tenure) -> None:
         await tenure.confirm()
         if not tenure.claim:
-            return False
+            return
         position, now = tenure.position(), self._clock.seconds()
         base = BaseSnapshotWriter(
             self._store,
@@ -485,22 +576,21 @@ class Uploader:
             # Back off if the attempt leaves a whole snapshot that cannot be deleted.
             if base.may_be_complete:
                 doubled = 2 * self._base_retry_seconds
-                self._base_retry_seconds = min(doubled, VERIFY_SECONDS_MAX)
+                self._base_retry_seconds = min(doubled, BASE_RETRY_SECONDS_MAX)
             raise
         # Bring the old timeline up to date before switching to the new one, so that no
         # point in time falls into a gap between the two.
         if self._current and self._next:
             await self._run_sync()
         if cursor is not self._next:
-            return False
+            return
         _log.info("started backup timeline {name}", name=base.timeline)
         cursor.is_verified = True
         cursor.bytes_left += base.size
         self._set_cursors(cursor)
         self._abandoned, self._base_retry_seconds = None, RETRY_SECONDS
         self._synced_at = max(now, self._synced_at)
-        self._schedule_verification(now)
-        return True
+        self._verify_at = 0.0  # Only a check clears an earlier failure.
 
     async def _upload_base_snapshot(
         self, base: BaseSnapshotWriter, cursor: _UploadCursor
@@ -550,7 +640,9 @@ class Uploader:
             return
         self._prune_at = now + PRUNE_SECONDS
         cutoff_ms = tenure.elapsed_ms - int(self._retention_seconds * 1000)
-        deletions = delete_expired(self._store, tenure.claim, cutoff_ms)
+        deletions = delete_expired(
+            self._store, tenure.claim, cutoff_ms, self._known_defects
+        )
         try:
             while name := await call(lambda: next(deletions, "")):
                 _log.info("deleted expired backup timeline {name}", name=name)
@@ -559,3 +651,20 @@ class Uploader:
             self.failures += 1
             _log.warn("cannot delete expired backups: {error}", error=error)
             self._prune_at = now + 10 * PRUNE_SECONDS
+
+
+def _plan_restore(
+    store: ObjectStore, name: str, is_complete: bool
+) -> tuple[str, BackupTimeline, BackupTimeline]:
+    """
+    Return the valid claim, a named timeline, and the one that a restore would choose.
+
+    :param is_complete: False to save requests by ignoring all but recent timelines.
+    """
+    catalog = Catalog(store)
+    if not is_complete:
+        earlier = sum(it < name for it in catalog.names)
+        del catalog.names[: max(0, earlier - _RECENT_TIMELINES)]
+    found, timeline = catalog.near(LATEST), catalog.read(name)
+    chosen = find_routes(found, LATEST)[0].timeline if found else timeline
+    return catalog.claims[0].id if catalog.claims else "", timeline, chosen

@@ -16,10 +16,11 @@ from twisted.logger import Logger
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import StorageError, Unavailable, UpgradeRequired
-from kvd.replica.archive.encryption import load_key
-from kvd.replica.archive.stores import ArchiveError
-from kvd.replica.archive.timelines import archive_exists, read_timelines
-from kvd.replica.archive.uploader import Uploader
+from kvd.replica.archive.encryption import EncryptingStore, load_key
+from kvd.replica.archive.planner import LATEST, Catalog
+from kvd.replica.archive.stores import ArchiveError, ObjectStore, open_store
+from kvd.replica.archive.timelines import archive_exists
+from kvd.replica.archive.uploader import HEARTBEAT_SECONDS, Uploader
 from kvd.replica.storage.data_dir import replace_file, storage_error_from, take_lock
 from kvd.replica.storage.disk import RealDisk
 from kvd.replica.storage.worker import ThreadWorker
@@ -28,11 +29,16 @@ from kvd.server.bootstrap.restore import Source, create_data_dir, load_backup
 
 _log: Final = Logger(__name__)
 _RETRY_SECONDS: Final = 5.0
-# The time that a running owner of the archive gets to reveal itself with an upload.
-_QUIET_SECONDS: Final = 3.0
+# A running owner of the archive reveals itself with an upload within this time, even if
+# it is idle.
+_QUIET_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
 # This file exists from a restore until the restored cluster has taken over the archive.
 # It names the archive's newest position before the download.
 _TAKE_OVER_MARKER: Final = "member/take-over"
+_TAKE_OVER_ADVICE: Final = (
+    "This cluster is not backed up. If the original cluster is still running, change "
+    "this one's backup-url. Otherwise, run kvctl backup take-over"
+)
 _T = TypeVar("_T")
 
 
@@ -54,13 +60,10 @@ class StartupArchives:
     async def why_not_bootstrap(self) -> str:
         """Return why ``backup-url`` forbids a new cluster, or "" if it does not."""
         url = self._config.backup_url
-
-        def exists() -> bool:
-            store = self._source(url).open_archive()
-            return store is not None and archive_exists(store)
-
         try:
-            if not url or not await self._in_thread(exists):
+            if not url or not await self._in_thread(
+                lambda: archive_exists(self._open())
+            ):
                 return ""
         except ArchiveError as error:
             return f"cannot check backup-url for an earlier cluster's data: {error}"
@@ -85,8 +88,6 @@ class StartupArchives:
         finally:
             gc.collect()  # Free the downloaded state before the member loads it again.
         _log.warn("autopilot: restored {what}", what=restored.replace("\n", "; "))
-        if self._restores_backup_url:
-            await deferLater(self._reactor, _QUIET_SECONDS)
         self.is_staged = True
         return "checking that the other members are still empty"
 
@@ -94,19 +95,32 @@ class StartupArchives:
         config = self._config
         shutil.rmtree(self._path("restore"), ignore_errors=True)
         position = self._newest_position() if self._restores_backup_url else b""
-        backup = load_backup(self._source(config.restore_from))
+        key = load_key(config.backup_key_file)
+        backup = load_backup(Source(config.restore_from, key, notify=self._notify))
         staged = attrs.evolve(storage_settings(config), data_dir=self._path("restore"))
         create_data_dir(backup, staged)
-        if self._restores_backup_url:
+        # A cluster at other addresses is a drill, unless the operator says otherwise.
+        own_urls = set(config.initial_advertise_peer_urls)
+        if position and any(
+            own_urls.intersection(it.peer_urls) for it in backup.state.cluster.members()
+        ):
             marker = self._path(f"restore/{_TAKE_OVER_MARKER}")
             replace_file(RealDisk(), marker, position)
+        elif position:
+            self._notify(
+                "not taking over the archive, because its cluster had other peer URLs. "
+                + _TAKE_OVER_ADVICE
+            )
         return backup.describe()
 
+    def _notify(self, line: str) -> None:
+        self._reactor.callFromThread(_log.warn, "autopilot: {line}", line=line)
+
     def _newest_position(self) -> bytes:
-        """Return a value that changes with every upload to ``backup-url``."""
-        store = self._source(self._config.backup_url).open_archive()
-        timelines = read_timelines(store) if store is not None else []
-        return repr([tuple(timeline.last) for timeline in timelines]).encode()
+        """Return a value that changes with every claim and upload at ``backup-url``."""
+        catalog = Catalog(self._open())
+        ends = [tuple(timeline.last) for timeline in catalog.near(LATEST)]
+        return repr(([claim.id for claim in catalog.claims[:1]], ends)).encode()
 
     def install(self) -> None:
         """
@@ -130,18 +144,24 @@ class StartupArchives:
         if self.is_staged:
             shutil.rmtree(self._path("restore"), ignore_errors=True)
         marker = self._path(_TAKE_OVER_MARKER)
-        while uploader is not None and RealDisk().exists(marker):
-            await deferLater(self._reactor, 0.5)
+        if uploader is None or not RealDisk().exists(marker):
+            return
+        _log.warn(
+            "autopilot: taking over the archive in {seconds:.0f} s, unless its owner "
+            "is still running. To start the backup now, run kvctl backup take-over",
+            seconds=_QUIET_SECONDS,
+        )
+        await deferLater(self._reactor, _QUIET_SECONDS)
+        while RealDisk().exists(marker):
             try:
                 position = await self._in_thread(self._newest_position)
                 if position == await self._in_thread(Path(marker).read_bytes):
                     await uploader.take_over()
-                else:
+                elif not uploader.restorable_ns:
                     _log.error(
                         "autopilot: not taking over the archive, because it has "
-                        "changed since the restore. If the original cluster is still "
-                        "running, change this one's backup-url. Otherwise, run kvctl "
-                        "backup take-over"
+                        "changed since the restore. {advice}",
+                        advice=_TAKE_OVER_ADVICE,
                     )
             except (ArchiveError, Unavailable) as error:
                 _log.warn("autopilot: cannot take over the archive: {why}", why=error)
@@ -158,8 +178,10 @@ class StartupArchives:
     def _path(self, name: str) -> str:
         return f"{storage_settings(self._config).data_dir}/{name}"
 
-    def _source(self, url: str) -> Source:
-        return Source(url, load_key(self._config.backup_key_file))
+    def _open(self) -> ObjectStore:
+        """Return ``backup-url`` without retries, since the callers have their own."""
+        key = load_key(self._config.backup_key_file)
+        return EncryptingStore(open_store(self._config.backup_url), key)
 
     async def _in_thread(self, job: Callable[[], _T]) -> _T:
         """Run a job in a daemon thread, so that a hung archive cannot delay an exit."""

@@ -28,8 +28,10 @@ from kvd.replica.archive.encryption import (
     check_key,
     read_key_id,
 )
-from kvd.replica.archive.replay import LATEST, RecoveryTarget, ReplayedState, restore
-from kvd.replica.archive.stores import ArchiveError, ObjectStore, open_store
+from kvd.replica.archive.planner import LATEST, RecoveryTarget
+from kvd.replica.archive.replay import Progress, ReplayedState, restore
+from kvd.replica.archive.retries import RetryingStore
+from kvd.replica.archive.stores import ArchiveError, open_store
 from kvd.replica.archive.timelines import archive_exists, format_time
 from kvd.replica.storage.backup import create_data_dir_from_snapshot
 from kvd.replica.storage.contents import DataDirContents, read_contents
@@ -56,6 +58,7 @@ class Source:
     :ivar timeline: the only timeline of an archive to consider, or empty for all.
     :ivar wal_dir: the separate WAL directory of a backup directory, if it has one.
     :ivar skip_checksum: accept an etcd snapshot whose checksum does not match.
+    :ivar notify: called from any thread with a line, while an archive is being retried.
     """
 
     location: str
@@ -64,8 +67,9 @@ class Source:
     timeline: str = ""
     wal_dir: str = ""
     skip_checksum: bool = False
+    notify: Callable[[str], object] = lambda _: None
 
-    def open_archive(self) -> ObjectStore | None:
+    def open_archive(self) -> RetryingStore | None:
         """
         Return the archive at this location, or None for another kind of backup.
 
@@ -73,20 +77,21 @@ class Source:
         """
         path = self.location
         if "://" in path:
-            return EncryptingStore(open_store(path), self.key)
+            return self._open(path)
         # A directory that cannot be searched gets its error from the data's reader.
         is_searchable = os.path.isdir(path) and os.access(path, os.X_OK)
         if not is_searchable or os.path.exists(f"{path}/member"):
             return None
-        store = EncryptingStore(
-            open_store(f"file://{os.path.abspath(path)}/"), self.key
-        )
+        store = self._open(f"file://{os.path.abspath(path)}/")
         if not archive_exists(store):
             raise ArchiveError(
                 f"{path} is not a backup or an archive; if it holds several backups, "
                 "name one of them"
             )
         return store
+
+    def _open(self, url: str) -> RetryingStore:
+        return RetryingStore(EncryptingStore(open_store(url), self.key), self.notify)
 
 
 @attrs.frozen
@@ -112,13 +117,10 @@ class LoadedBackup:
         )
 
 
-def load_backup(
-    source: Source, progress: Callable[[int, int], object] = lambda *_: None
-) -> LoadedBackup:
+def load_backup(source: Source, progress: Progress = lambda *_: None) -> LoadedBackup:
     """
     Detect a backup's format, and rebuild its state in memory. Nothing is written.
 
-    :param progress: called with the number of steps done, and their total.
     :raises ArchiveError: the target cannot be reached, or the key does not fit.
     :raises StorageError: a file is unreadable, corrupt, or not a backup.
     :raises UpgradeRequired: the backup needs a newer release.
@@ -143,18 +145,17 @@ def load_backup(
 
 
 def _load_archive(
-    store: ObjectStore, source: Source, progress: Callable[[int, int], object]
+    store: RetryingStore, source: Source, progress: Progress
 ) -> LoadedBackup:
-    restored = restore(store, source.target, source.timeline, progress)
+    replay = partial(restore, store, source.target, source.timeline, progress)
+    restored = store.confirm_corruption(replay)
     highest = restored.highest
     mark = HighWaterMark(revision=highest.revision, time_ns=highest.time_ns)
     origin = f"timeline {restored.timeline} to {restored.point}"
     return LoadedBackup(restored.state, mark, origin)
 
 
-def _load_directory(
-    source: Source, progress: Callable[[int, int], object]
-) -> LoadedBackup:
+def _load_directory(source: Source, progress: Progress) -> LoadedBackup:
     state = ReplayedState()
     with closing(_read_directory(source)) as contents:
         if not contents.last_index:
@@ -165,7 +166,7 @@ def _load_directory(
             state.apply(entry)
             if not done % _ENTRIES_PER_CLEANUP:
                 state.free_memory()
-                progress(done, len(contents.entries))
+                progress(done, len(contents.entries), "replaying the log")
     mark = HighWaterMark.from_log(contents.entries)
     if not mark.time_ns and contents.snapshot is not None:
         mark = HighWaterMark.from_file(contents.snapshot.path)

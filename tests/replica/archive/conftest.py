@@ -7,8 +7,10 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import deferLater
 
 from kvd.config import Config
-from kvd.replica.archive.replay import LATEST, restore
-from kvd.replica.archive.stores import ArchiveError
+from kvd.replica.archive import timelines
+from kvd.replica.archive.planner import LATEST
+from kvd.replica.archive.replay import restore
+from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveUnreachable
 from kvd.server import components
 from kvd.store.state_machine import run_to_completion
 from kvd.testing import InMemoryCluster
@@ -29,20 +31,21 @@ class MemoryStore:
 
     def _check(self, *faults):
         if self.fault in faults:
-            raise ArchiveError(self.fault)
+            raise ArchiveUnreachable(self.fault)
 
     def list_directories(self):
         self._check("down")
         return list({directory for directory, _ in self.objects})
 
-    def list_objects(self, directory):
+    def list_objects(self, directory, after="", limit=None):
         self._check("down")
-        return [name for parent, name in self.objects if parent == directory]
+        names = sorted(name for parent, name in self.objects if parent == directory)
+        return [name for name in names if name > after][:limit]
 
     def get(self, directory, name):
         self._check("down", "unreadable")
         if (directory, name) not in self.objects:
-            raise ArchiveError(f"{name} not found")
+            raise ArchiveCorrupt(f"{name} is missing")
         return self.objects[directory, name]
 
     def put(self, directory, name, data):
@@ -56,6 +59,10 @@ class MemoryStore:
 
     def recover(self, target=LATEST, timeline=""):
         return restore(self, target, timeline).state
+
+
+def read_timelines(store):
+    return list(timelines.read_timelines(store))
 
 
 def checksum(holder):

@@ -10,8 +10,8 @@ from kvd.cli import restore
 from kvd.cli.kvctl import backup, program
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.streams import Streams
-from kvd.replica.archive.timelines import read_timelines
-from tests.replica.archive.conftest import checksum
+from kvd.replica.archive import retries
+from tests.replica.archive.conftest import checksum, read_timelines
 
 URL = "file:///archive"
 
@@ -41,7 +41,10 @@ def live(start, store, monkeypatch):
 
     monkeypatch.setattr(Context, "connect", lambda *_, **__: SimpleNamespace(send=send))
     monkeypatch.setattr("kvd.server.bootstrap.restore.open_store", lambda _: store)
-    monkeypatch.setattr(backup, "time", SimpleNamespace(sleep=live.advance))
+    monkeypatch.setattr(
+        backup, "time", SimpleNamespace(sleep=live.advance, monotonic=lambda: 0)
+    )
+    monkeypatch.setattr(retries, "_PAUSE_SECONDS_MAX", 0)
     return live
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvd.replica.archive import ownership, uploader
 from kvd.replica.archive.claims import DIRECTORY, read_claims
-from kvd.replica.archive.replay import RecoveryTarget
+from kvd.replica.archive.planner import RecoveryTarget
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.timelines import archive_exists
 from kvd.server import components
@@ -73,6 +73,37 @@ def test_members_report_an_archive_that_they_do_not_share(start, monkeypatch):
             assert member._host.parts.uploader.is_failing != member.is_leader
         node = live.leader.node
         live.run(node.transfer_leadership(node.best_leadership_successor()))
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_follower_does_not_upload_at_shutdown_to_an_archive_of_others(
+    start, store, is_empty
+):
+    start(seed=1)
+    foreign = {} if is_empty else dict(store.objects)
+    store.objects.clear()
+    live = start(3)
+    live.advance(2)
+    live.write()
+    live.advance(0.1)
+    store.objects = dict(foreign)
+    live.leader.uploader._timers.stop()
+    next(it for it in live.cluster.members if not it.is_leader).stop()
+    assert store.objects == foreign
+
+
+@pytest.mark.parametrize(
+    ("writes", "advice"), [(3, "run kvd restore"), (0, "run kvctl backup take-over")]
+)
+def test_cluster_that_is_behind_its_archive_is_advised_to_restore_it(
+    start, writes, advice
+):
+    first = start(seed=1)
+    first.write(writes)
+    first.advance(1.2)
+    error = start(seed=2).leader.uploader._syncing.error
+    assert advice in error
+    assert ("take-over" in error) != ("kvd restore" in error)
 
 
 def test_restarted_cluster_starts_a_new_archive_at_an_empty_url(start, store):

@@ -7,19 +7,19 @@ import pytest
 
 from kvd.client.v3 import prefix
 from kvd.replica.archive.claims import DIRECTORY, NO_CLAIM, ArchiveClaim
-from kvd.replica.archive.replay import RecoveryTarget, restore
+from kvd.replica.archive.planner import RecoveryTarget
+from kvd.replica.archive.replay import restore
 from kvd.replica.archive.retention import delete_expired
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.timelines import (
     BaseSnapshotWriter,
     Position,
     RestorePoint,
-    read_timelines,
     save_snapshot,
     timeline_names,
     upload_log_entries,
 )
-from tests.replica.archive.conftest import checksum
+from tests.replica.archive.conftest import checksum, read_timelines
 
 SECOND = 10**9
 
@@ -247,7 +247,7 @@ def test_expired_backup_is_deleted_only_if_a_newer_intact_backup_exists(
     saved = stored(store, 1, 2, claim=NO_CLAIM)
     old = stored(store, 10, old_end)
     new = stored(store, **successor), stored(store, 200, 300)
-    assert list(delete_expired(store, CLAIM.id, 100)) == [old] * is_deleted
+    assert list(delete_expired(store, CLAIM.id, 100, {})) == [old] * is_deleted
     assert timeline_names(store) == [saved, *[old] * (not is_deleted), *new]
 
 
@@ -264,19 +264,28 @@ def test_expired_backup_is_kept_unless_two_later_ones_pass_verification(
     store.objects[key] = DAMAGE[damage](store.objects[key])
     if damage == "missing":
         del store.objects[key]
-    assert list(delete_expired(store, CLAIM.id, 100)) == []
+    assert list(delete_expired(store, CLAIM.id, 100, {})) == []
+
+
+def test_timeline_is_downloaded_once_for_several_deletions(store):
+    names, defects = [stored(store, it, it + 10) for it in (10, 20, 30, 40)], {}
+    assert list(delete_expired(store, CLAIM.id, 21, defects)) == names[:1]
+    downloaded, get = [], store.get
+    store.get = lambda *path: downloaded.append(path) or get(*path)
+    assert list(delete_expired(store, CLAIM.id, 31, defects)) == names[1:2]
+    assert [it for it, name in downloaded if name.endswith(".part")] == names[3:]
 
 
 def test_only_the_holder_of_the_newest_claim_deletes_backups(store):
     names = [stored(store, start, start + 10) for start in (10, 20, 30)]
-    assert list(delete_expired(store, "0001.00000001.9", 100)) == []
-    assert list(delete_expired(store, CLAIM.id, 100)) == names[:1]
+    assert list(delete_expired(store, "0001.00000001.9", 100, {})) == []
+    assert list(delete_expired(store, CLAIM.id, 100, {})) == names[:1]
 
 
 def test_deletion_of_expired_backups_stops_at_a_handover(store):
     for start in (10, 20, 30, 40):
         stored(store, start, start + 10)
-    deletions = delete_expired(store, CLAIM.id, 100)
+    deletions = delete_expired(store, CLAIM.id, 100, {})
     next(deletions)
     store.put(DIRECTORY, ArchiveClaim("0002.00000002.b", CLAIM.id, 2, 50).name, b"")
     assert list(deletions) == []
@@ -286,5 +295,5 @@ def test_claims_older_than_every_timeline_are_deleted_except_the_last(store):
     for start in (10, 20, 30):
         stored(store, start, start + 10)
     store.put(DIRECTORY, CLAIM._replace(id="0001.00000000.a").name, b"")
-    list(delete_expired(store, CLAIM.id, 100))
+    list(delete_expired(store, CLAIM.id, 100, {}))
     assert store.list_objects(DIRECTORY) == [CLAIM.name]

@@ -6,14 +6,13 @@ import pytest
 
 from kvd.client.v3 import prefix
 from kvd.replica.archive import timelines, uploader
-from kvd.replica.archive.replay import RecoveryTarget
-from kvd.replica.archive.stores import ArchiveError
-from kvd.replica.archive.timelines import read_timelines
+from kvd.replica.archive.planner import RecoveryTarget
+from kvd.replica.archive.stores import ArchiveError, ArchiveUnreachable
 from kvd.replica.node import driver
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.ranges import iter_record_batches
-from tests.replica.archive.conftest import checksum
+from tests.replica.archive.conftest import checksum, read_timelines
 
 
 def test_restored_archive_has_v2_and_v3_keys_leases_users_expiry_and_membership(
@@ -200,21 +199,115 @@ def test_lag_survives_a_failover_during_an_outage(start, store):
 
 @pytest.mark.parametrize("suffix", [".part", ".base", ".log"])
 def test_corrupt_timeline_is_unhealthy_until_a_new_one_replaces_it(
-    start, store, latency, suffix
+    start, store, latency, suffix, monkeypatch
 ):
+    monkeypatch.setattr(uploader, "DOWNLOAD_SECONDS", 5)
     live = start()
     live.write()
     live.advance(1.2)
     backup = live.leader.uploader
     store.objects[next(key for key in store.objects if key[1].endswith(suffix))] = b"?"
     latency["kvd-backup-base"] = 2
-    live.advance(uploader.VERIFY_SECONDS_MIN + 3)
+    live.advance(uploader.VERIFY_SECONDS_MIN + 4)
     live.write()
     live.advance(1.2)
     assert (backup.is_failing, backup.restorable_ns) == (True, 0)
-    live.advance(5)
+    live.advance(12)
     assert not backup.is_failing
     assert checksum(store.recover()) == checksum(live.leader)
+
+
+def record_downloads(store):
+    names, get = [], store.get
+    store.get = lambda directory, name: names.append(name) or get(directory, name)
+    return names
+
+
+def test_base_snapshot_is_downloaded_once_a_day_and_not_after_a_failover(
+    start, store, monkeypatch
+):
+    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MIN", 1)
+    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 1)
+    monkeypatch.setattr(uploader, "DOWNLOAD_SECONDS", 30)
+    live = start(3)
+    live.advance(2)
+    names = record_downloads(store)
+    live.cluster.drop_leader()
+    live.advance(8)
+    assert "00000000.part" not in names
+    live.advance(15)
+    assert names.count("00000000.part") == 1
+
+
+def test_emptied_archive_is_not_restorable_once_the_claim_is_missed(
+    start, store, latency, monkeypatch
+):
+    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MIN", 3600)
+    live = start()
+    store.objects.clear()
+    latency["kvd-backup-base"] = 2
+    live.advance(uploader.CLAIM_SECONDS + 0.5)
+    assert live.leader.uploader.restorable_ns == 0
+    live.advance(20)
+    assert not live.leader.uploader.is_failing
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_passing_read_error_does_not_cost_a_new_base_snapshot(start, store):
+    live, get, errors = start(), store.get, [ArchiveUnreachable("503")] * 2
+
+    def fail_twice(directory, name):
+        if errors and name.endswith(".base"):
+            raise errors.pop()
+        return get(directory, name)
+
+    store.get = fail_twice
+    live.advance(25)
+    assert (errors, live.leader.uploader.is_failing) == ([], False)
+    assert len(read_timelines(store)) == 1
+
+
+def test_hung_upload_is_reported_while_it_is_in_flight(start, latency):
+    live = start()
+    latency["kvd-backup-log"] = 30
+    live.write()
+    live.advance(uploader.OVERDUE_SECONDS - 1)
+    assert not live.leader.uploader.is_failing
+    live.advance(3)
+    assert live.leader.uploader.is_failing
+    latency["kvd-backup-log"] = 0.01
+    live.advance(21)
+    assert not live.leader.uploader.is_failing
+
+
+def test_full_segment_is_uploaded_without_waiting_for_the_next_second(
+    start, store, monkeypatch
+):
+    live = start()
+    monkeypatch.setattr(uploader, "OBJECT_BYTES", 1000)
+    for _ in range(4):
+        live.write(value="x" * 1000)
+        live.advance(0.3)
+        assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_last_segment_of_an_upload_is_not_sent_before_the_others_are_stored(
+    start, store, monkeypatch
+):
+    monkeypatch.setattr(timelines, "OBJECT_BYTES", 100)
+    live, put = start(), store.put
+    before = checksum(live.leader)
+
+    def put_last_segments_only(directory, name, data):
+        if not timelines.HashChainLink.from_name(name).position.time_ns:
+            raise ArchiveUnreachable("503")
+        put(directory, name, data)
+
+    store.put = put_last_segments_only
+    live.write(5)
+    live.advance(1.2)
+    assert live.leader.uploader.is_failing
+    assert checksum(store.recover()) == before
 
 
 def test_archive_that_accepts_writes_but_fails_reads_is_not_healthy(start, store):
@@ -273,7 +366,7 @@ def test_leader_uploads_a_new_base_snapshot_if_part_of_the_current_one_is_delete
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_leader_starts_a_new_backup_if_another_process_appends_to_its_current_one(
+def test_archive_that_a_rival_has_extended_is_unhealthy_until_a_handover(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 2)
@@ -285,6 +378,12 @@ def test_leader_starts_a_new_backup_if_another_process_appends_to_its_current_on
     live.advance(4)
     (own,) = (it for it in read_timelines(store) if it.name != shared.name)
     assert checksum(store.recover(timeline=own.name)) == checksum(live.leader)
+    backup = live.leader.uploader
+    assert (backup.is_failing, backup.restorable_ns) == (True, 0)
+    assert live.take_over() == 200
+    live.advance(4)
+    assert not backup.is_failing
+    assert checksum(store.recover()) == checksum(live.leader)
 
 
 def test_base_snapshot_is_freed_from_memory_when_its_upload_times_out(

@@ -5,6 +5,7 @@ The main simulator tests Raft. Here the members share one committed log, which m
 simulated minute cost milliseconds.
 """
 
+from collections import Counter
 from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred
@@ -14,9 +15,10 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.log import Log
 from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
+from kvd.replica.archive.encryption import EncryptingStore
 from kvd.replica.archive.replay import ReplayedState
 from kvd.replica.archive.source import BackupSource
-from kvd.replica.archive.stores import ArchiveError
+from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ArchiveUnreachable
 from kvd.replica.archive.uploader import Uploader
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.state_machine import IncrementalApply, run_to_completion
@@ -24,7 +26,9 @@ from kvd.testing.clock import MachineClock, SimulatedProcess
 
 EPOCH_NS = 1_800_000_000 * 10**9
 RETENTION_SECONDS = 20
+PAGE_NAMES = 3
 _COMMIT_SECONDS = 0.003
+_JOB_SECONDS_MAX = 1.0
 
 
 def checksum(state):
@@ -36,37 +40,58 @@ class FaultyStore:
     One cluster's access to the shared objects.
 
     :ivar faults: the probability of each fault, by name.
+    :ivar busy_seconds: the time spent in requests, and in ``sleep``.
+    :ivar outage: the range of ``busy_seconds`` in which every request fails.
+    :ivar counts: the requests by method. A listing takes one for each page.
     :param on_change: called with the directory and name before each put or delete.
+    :ivar archive: this store as kvd uses it, which encrypts if there is a ``key``.
     """
 
-    def __init__(self, objects, random, on_change=None):
+    def __init__(self, objects, random, key, on_change=lambda *_: None):
+        self.archive = EncryptingStore(self, key)
         self.objects, self.random, self.on_change = objects, random, on_change
-        self.faults = {}
+        self.faults, self.counts = {}, Counter()
+        self.latency_seconds, self.bytes_per_second = 0.0, float("inf")
+        self.busy_seconds, self.outage = 0.0, (0, 0)
+
+    def sleep(self, seconds):
+        self.busy_seconds += seconds
 
     def _happens(self, fault):
         return fault in self.faults and self.random.random() < self.faults[fault]
 
     def _check(self, *faults):
         for fault in filter(self._happens, faults):
-            raise ArchiveError(fault)
+            raise ArchiveUnreachable(fault)
+
+    def _request(self, method, size, *faults):
+        self.counts[method] += 1
+        self.sleep(self.latency_seconds + size / self.bytes_per_second)
+        if self.outage[0] <= self.busy_seconds < self.outage[1]:
+            raise ArchiveUnreachable("outage")
+        self._check("down", *faults)
 
     def list_directories(self):
-        self._check("down")
+        self._request("list", 0)
         return [directory for directory, names in self.objects.items() if names]
 
-    def list_objects(self, directory):
-        self._check("down")
-        return list(self.objects.get(directory, ()))
+    def list_objects(self, directory, after="", limit=None):
+        names = sorted(it for it in self.objects.get(directory, ()) if it > after)[
+            :limit
+        ]
+        self.counts["list"] += max(0, len(names) - 1) // PAGE_NAMES
+        self._request("list", sum(map(len, names)))
+        return names
 
     def get(self, directory, name):
-        self._check("down", "unreadable")
         data = self.objects.get(directory, {}).get(name)
+        self._request("get", len(data or b""), "unreadable")
         if data is None:
-            raise ArchiveError(f"cannot read {name}")
+            raise ArchiveCorrupt(f"cannot read {name}")
         return data
 
     def put(self, directory, name, data):
-        self._check("down", "full")
+        self._request("put", len(data), "full")
         self.on_change("put", directory, name)
         if not self._happens("dropped"):
             stored = data + b"?" * self._happens("garbled")
@@ -75,7 +100,7 @@ class FaultyStore:
 
     def delete(self, directory, names):
         for name in names:
-            self._check("down")
+            self._request("delete", 0)
             self.on_change("delete", directory, name)
             self.objects[directory].pop(name, None)
 
@@ -85,6 +110,7 @@ class Worker:
 
     def __init__(self, member):
         self.member, self.process, self.free_at = member, member.process, 0.0
+        self.store = member.store
 
     def call(self, job):
         cluster, done = self.member.cluster, Deferred(lambda _: None)
@@ -95,12 +121,16 @@ class Worker:
 
         def run():
             if self.process.alive or is_in_flight:
+                started = self.store.busy_seconds
                 try:
                     result, fire = job(), done.callback
                 except ArchiveError as error:
                     result, fire = error, done.errback
-                if not done.called:
-                    self.process.run(fire, result)
+                seconds = min(self.store.busy_seconds - started, _JOB_SECONDS_MAX)
+                self.free_at += seconds
+                cluster.timeline.after(
+                    seconds, lambda: done.called or self.process.run(fire, result)
+                )
 
         cluster.timeline.after(self.free_at - now, run)
         return done
@@ -115,7 +145,7 @@ class Member:
     def __init__(self, cluster):
         self.cluster, self.cluster_id = cluster, cluster.cluster_id
         self.clock = MachineClock(cluster.timeline, epoch_ns=EPOCH_NS)
-        self.clock_error_ns = 0
+        self.clock_error_ns, self.store = 0, cluster.store
         self.start()
 
     def start(self):
@@ -135,8 +165,8 @@ class Member:
         )
         self.uploader = Uploader(
             source=source,
-            store=cluster.store,
-            retention_seconds=RETENTION_SECONDS,
+            store=self.store.archive,
+            retention_seconds=cluster.retention_seconds,
             log_worker=Worker(self),
             base_worker=Worker(self),
             randbelow=cluster.random.randrange,
@@ -191,7 +221,7 @@ class Cluster:
     def __init__(self, timeline, store, cluster_id, image=None):
         self.timeline, self.store, self.random = timeline, store, store.random
         self.cluster_id, self.leader, self.history = cluster_id, None, {}
-        self.latency_seconds = 0.01
+        self.latency_seconds, self.retention_seconds = 0.01, RETENTION_SECONDS
         self.state = ReplayedState()
         self.state.cluster.feature_level = NEWEST
         chunks, term = image or (list(self.state.applier.snapshot()), 0)

@@ -8,6 +8,7 @@ from collections import Counter
 from contextlib import ExitStack
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 from unittest.mock import patch
 
 from twisted.internet.defer import Deferred
@@ -15,16 +16,20 @@ from twisted.logger import Logger
 
 from kvd.replica.apply import revision_bump
 from kvd.replica.archive import claims, ownership, replay, timelines, uploader
-from kvd.replica.archive.replay import LATEST, RecoveryTarget
+from kvd.replica.archive.encryption import BackupKey
+from kvd.replica.archive.planner import LATEST, RecoveryTarget
+from kvd.replica.archive.retries import RetryingStore
 from kvd.replica.archive.stores import ArchiveError
 from kvd.store.mvcc import messages
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing.clock import Timeline
 from tests.simulator.archive.model import (
     EPOCH_NS,
+    PAGE_NAMES,
     RETENTION_SECONDS,
     Cluster,
     FaultyStore,
+    Member,
     checksum,
 )
 
@@ -37,8 +42,12 @@ _SCALED_DOWN = {
     "RETRY_SECONDS": 1,
     "CLAIM_SECONDS": 2,
     "PRUNE_SECONDS": 6,
-    "VERIFY_SECONDS_MAX": 3,
+    "VERIFY_SECONDS_MAX": 1,
+    "DOWNLOAD_SECONDS": 2,
+    "TIMELINE_SECONDS_MAX": RETENTION_SECONDS / 2,
 }
+_WEEK_SECONDS = 7 * 86_400
+_WEEK_TIMELINES, _WEEK_UPLOADS = 28, 60
 
 
 def simulate(seed):
@@ -49,7 +58,8 @@ def simulate(seed):
         for module, values in (
             (uploader, {"_log": log, **_SCALED_DOWN}),
             (ownership, {"_log": log}),
-            (timelines, {"OBJECT_BYTES": 150, "ThreadPoolExecutor": _InlineExecutor}),
+            (timelines, {"OBJECT_BYTES": 150, "_FIRST_NAMES": PAGE_NAMES}),
+            (timelines, {"_run_in_thread": _run_lazily}),
         ):
             stack.enter_context(patch.multiple(module, **values))
         try:
@@ -59,16 +69,9 @@ def simulate(seed):
     return simulation.counts
 
 
-class _InlineExecutor(ExitStack):
-    """Replaces the download threads, which would make a seed nondeterministic."""
-
-    def __init__(self, _threads):
-        super().__init__()
-
-    def submit(self, *call):
-        future = partial(*call)
-        future.result = partial(*call)
-        return future
+def _run_lazily(job):
+    """Replace a request's thread, which would make a seed nondeterministic."""
+    return SimpleNamespace(result=job)
 
 
 class Simulation:
@@ -81,14 +84,27 @@ class Simulation:
     def __init__(self, seed):
         self.random, self.timeline, self.counts = Random(seed), Timeline(), Counter()
         self.objects, self.written_at, self.violations = {}, {}, []
-        self.reader = FaultyStore(self.objects, self.random)
+        self.key = BackupKey(bytes(32)) if seed % 8 else None
+        self.suffix = f".key-{self.key.key_id}" if self.key else ""  # of directories
+        self.reads = FaultyStore(self.objects, self.random, self.key)
+        self.reader = self.reads.archive
+        self.week = []  # the timelines of an idle week, in some seeds
         self.rival = self.damaged_at = None
         self.calm_since = 0.0
 
     def create_cluster(self, cluster_id, image=None):
-        store = FaultyStore(self.objects, self.random)
+        store = FaultyStore(self.objects, self.random, self.key)
         store.on_change = partial(self.check_change, store)
-        return Cluster(self.timeline, store, cluster_id, image)
+        cluster = Cluster(self.timeline, store, cluster_id, image)
+        if self.week:
+            cluster.retention_seconds = 0
+            self.restart_members(cluster)
+        return cluster
+
+    def restart_members(self, cluster):
+        cluster.kill()
+        for member in cluster.members:
+            member.start()
 
     def observe(self, event):
         if "log_failure" in event:
@@ -103,10 +119,13 @@ class Simulation:
         self.owners = {1: self.owner}
         self.owner.elect()
         self.advance(1)
+        if self.random.random() < 0.15:
+            self.idle_for_a_week()
         self.old_image = self.owner.disk_image()
         faults = [self.fail_over, self.shift_clock, self.calm] * 2
         faults += [self.restart, self.break_store, self.slow_store, self.damage]
         faults += [self.compact, self.start_rival, self.hand_over, self.shut_down]
+        faults += [self.stop_stranger, self.empty_archive]
         for _ in range(STEPS):
             fault = self.random.choice(faults)
             self.counts[fault.__name__] += 1
@@ -115,8 +134,37 @@ class Simulation:
                 self.write()
                 self.advance(self.random.choice([0.05, 0.5, 4]) * self.random.random())
             self.check_health()
-            self.check_restore(self.random_target())
+            target = self.random_target()
+            self.check_restore(target)
+            if self.random.random() < 0.2:
+                self.check_restore_on_a_bad_network(target)
         self.shut_down()
+
+    def idle_for_a_week(self):
+        """Write what the owner would, without simulating each of its timers."""
+        self.counts["week"] += 1
+        owner, (first,) = self.owner, timelines.read_timelines(self.reader)
+        owner.kill()
+        step_ms = _WEEK_SECONDS * 1000 // (_WEEK_TIMELINES * _WEEK_UPLOADS)
+        store, end, snapshot = owner.store.archive, first.last, owner.disk_image()[0]
+        for nonce in range(_WEEK_TIMELINES):
+            base = timelines.BaseSnapshotWriter(store, end, cluster_id=1, nonce=nonce)
+            base.write(snapshot)
+            base.finish()
+            link = base.link
+            for _ in range(_WEEK_UPLOADS):
+                time_ns = end.time_ns + step_ms * 10**6
+                end = end._replace(
+                    elapsed_ms=end.elapsed_ms + step_ms,
+                    time_ns=time_ns,
+                    since_ns=time_ns,
+                )
+                link = timelines.upload_log_entries(store, base.timeline, link, (), end)
+            self.week.append(base.timeline + self.suffix)
+        self.advance(_WEEK_SECONDS)
+        owner.retention_seconds = 0
+        self.restart(owner)
+        self.advance(1)
 
     def write(self):
         for cluster in filter(None, (self.owner, self.rival)):
@@ -144,8 +192,7 @@ class Simulation:
         cluster = cluster or self.random.choice([self.owner, self.rival or self.owner])
         cluster.kill()
         self.advance(3 * self.random.random())
-        for member in cluster.members:
-            member.start()
+        self.restart_members(cluster)
         cluster.elect()
 
     def shift_clock(self):
@@ -159,20 +206,56 @@ class Simulation:
         self.calm_since = float("inf")
 
     def slow_store(self):
-        self.owner.latency_seconds, self.calm_since = 1.5, float("inf")
+        self.calm_since = float("inf")
+        if self.random.random() < 0.5:
+            self.owner.latency_seconds = 1.5
+        else:
+            store = self.owner.store
+            store.latency_seconds, store.bytes_per_second = 0.03, 20_000
 
     def calm(self):
-        self.owner.store.faults, self.owner.latency_seconds = {}, 0.01
+        store = self.owner.store
+        store.faults, self.owner.latency_seconds = {}, 0.01
+        store.latency_seconds, store.bytes_per_second = 0.0, float("inf")
         self.calm_since = min(self.calm_since, self.timeline.now + 3)
 
     def damage(self):
         names = timelines.timeline_names(self.reader)[-2:]
-        objects = self.objects[self.random.choice(names)]
+        objects = self.objects[self.random.choice(names) + self.suffix]
         name = self.random.choice(sorted(objects))
         objects[name] = self.random.choice([None, b"?"])
         if self.random.random() < 0.3 and len(objects) > 1:
             del objects[name]
         self.damaged_at = self.timeline.now
+
+    def empty_archive(self):
+        """Delete all objects. The owner must notice as soon as it checks its claim."""
+        if self.rival or self.week:  # A rival would claim the empty archive.
+            return
+        self.recover()
+        for names in self.objects.values():
+            names.clear()
+        self.advance(_SCALED_DOWN["CLAIM_SECONDS"] + 1.2)
+        self.check_health()
+        self.recover()
+
+    def stop_stranger(self):
+        """Stop a follower of another cluster, which alone has this archive's URL."""
+        elsewhere = FaultyStore({}, self.random, self.key)
+        other = Cluster(self.timeline, elsewhere, self.random.choice([1, 9]))
+        follower = Member(other)
+        follower.store = FaultyStore(self.objects, self.random, self.key)
+        follower.store.on_change = lambda *_: self.violations.append("a stranger wrote")
+        other.members.append(follower)
+        self.restart_members(other)
+        other.set_leader(other.members[0])
+        self.advance(1.2)
+        follower.commit("v2", encode_command(Command(op=Op.SET, path="/k", value="")))
+        Deferred.fromCoroutine(follower.uploader.stop()).addErrback(
+            self.violations.append
+        )
+        self.advance(0.1)
+        other.kill()
 
     def compact(self):
         for cluster in filter(None, (self.owner, self.rival)):
@@ -263,6 +346,8 @@ class Simulation:
     def random_target(self):
         now = self.timeline.now
         seconds = self.random.uniform(max(0, now - RETENTION_SECONDS), now)
+        if self.week and self.random.random() < 0.3:
+            seconds = self.random.uniform(2, _WEEK_SECONDS)
         by_time = RecoveryTarget("time_ns", EPOCH_NS + int(seconds * 1e9))
         revision = self.owner.state.v3.revision - self.random.randrange(5)
         by_revision = RecoveryTarget("revision", revision)
@@ -270,12 +355,18 @@ class Simulation:
 
     def check_restore(self, target, owner=None):
         """Restore and check the result. Return its point, or None if it failed."""
+        self.reads.counts.clear()
         try:
             state, point, name, _ = replay.restore(self.reader, target)
         except ArchiveError:
+            is_in_week = 0 < target.value - EPOCH_NS < _WEEK_SECONDS * 10**9
+            assert not (self.week and is_in_week and not self.counts["damage"]), (
+                "the week has a gap"
+            )
             self.counts[f"rejected {target.field or 'latest'}"] += 1
             return None
         self.counts[f"restored {target.field or 'latest'}"] += 1
+        self.check_requests()
         generation = timelines.TimelineName.parse(name).generation
         history = (owner or self.owners[generation]).history
         had, following = history.get(point.log_index), history.get(point.log_index + 1)
@@ -291,14 +382,44 @@ class Simulation:
                 assert is_current, "wrong time: too old"
         return point
 
+    def check_requests(self):
+        """A restore may probe each timeline of the week, but list only a few."""
+        pages = {it: len(names) // PAGE_NAMES + 3 for it, names in self.objects.items()}
+        week = sum(pages.pop(name) for name in self.week)
+        allowed = 2 * sum(pages.values()) + week // 2
+        assert self.reads.counts["list"] <= allowed, "a restore listed the whole week"
+
+    def check_restore_on_a_bad_network(self, target):
+        """Errors that pass may delay a restore, but must not change its outcome."""
+        store = FaultyStore(self.objects, self.random, self.key)
+        store.latency_seconds, store.bytes_per_second = 0.1, 10_000
+        store.faults = {"down": self.random.choice([0, 0.2])}
+        start = self.random.uniform(0, 3)
+        store.outage = start, start + self.random.choice([3, 30, 200])
+        patient = RetryingStore(
+            store.archive, lambda _: None, lambda: store.busy_seconds, store.sleep
+        )
+
+        def outcome(restore):
+            try:
+                return restore()[1:]
+            except ArchiveError as error:
+                return str(error)
+
+        expected = outcome(partial(replay.restore, self.reader, target))
+        restore = partial(replay.restore, patient, target)
+        found = outcome(partial(patient.confirm_corruption, restore))
+        self.counts["bad network"] += 1
+        assert found == expected, f"a passing error changed a restore: {found}"
+
     def check_change(self, store, action, directory, name):
-        now = self.timeline.now
+        now, claims_directory = self.timeline.now, claims.DIRECTORY + self.suffix
         if action == "put":
             self.written_at.setdefault(directory, now)
-        elif directory != claims.DIRECTORY and not name.endswith(".part"):
-            self.counts["expired"] += name.endswith(".base")
+        elif directory != claims_directory and ".part" not in name:
+            self.counts["expired"] += ".base" in name
             # A handover takes effect when its claim reaches the archive.
-            generation = claims.generation_of(max(self.objects[claims.DIRECTORY]))
+            generation = claims.generation_of(max(self.objects[claims_directory]))
             if store is not self.owners[generation].store:
                 self.violations.append("a rival deleted a backup")
             # The first object of a timeline may have been uploaded with a delay.

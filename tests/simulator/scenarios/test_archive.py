@@ -1,10 +1,12 @@
 """Seeds of the backup archive's simulation pass, and find bugs that are put back."""
 
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
-from kvd.replica.archive import ownership, replay, timelines
+from kvd.replica.archive import ownership, planner, retries, timelines, uploader
+from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveUnreachable
 from tests.simulator.archive.simulation import simulate
 
 SEEDS = range(40)
@@ -13,7 +15,8 @@ SEEDS = range(40)
 def test_archive_seeds_pass_and_reach_every_kind_of_restore_and_rival():
     counts = sum(map(simulate, SEEDS), Counter())
     restores = {f"restored {it}" for it in ("latest", "time_ns", "revision")}
-    assert restores | {"drill", "clone", "old clone", "empty", "expired"} <= set(counts)
+    rivals = {"drill", "clone", "old clone", "empty"}
+    assert restores | rivals | {"expired", "week", "bad network"} <= set(counts)
 
 
 def test_the_same_archive_seed_gives_the_same_result():
@@ -22,7 +25,7 @@ def test_the_same_archive_seed_gives_the_same_result():
 
 def trust_the_wall_clock(monkeypatch):
     monkeypatch.setattr(timelines.Position, "has_same_clock", lambda *_: True)
-    monkeypatch.setattr(replay, "_is_in_time_order", lambda *_: True)
+    monkeypatch.setattr(planner, "_is_in_time_order", lambda *_: True)
 
 
 def let_a_restored_cluster_write(monkeypatch):
@@ -46,12 +49,40 @@ def ignore_an_unreadable_base(monkeypatch):
     monkeypatch.setattr(timelines, "verify_objects", verify_leniently)
 
 
+def take_an_outage_for_corruption(monkeypatch):
+    def retry_twice(store, request):
+        for _ in range(3):
+            with suppress(ArchiveUnreachable):
+                return request()
+        raise ArchiveCorrupt("a request failed")
+
+    monkeypatch.setattr(retries.RetryingStore, "_retry", retry_twice)
+
+
+def upload_at_shutdown_without_a_claim(monkeypatch):
+    upload = uploader.Uploader._upload_last_entries
+
+    def assume_ownership(backup):
+        own = backup._source.cluster.archive_claims or ("0001.00000000.0",)
+        monkeypatch.setattr(uploader, "valid_claim", lambda _: own[-1])
+        return upload(backup)
+
+    monkeypatch.setattr(uploader.Uploader, "_upload_last_entries", assume_ownership)
+
+
+def list_every_timeline(monkeypatch):
+    monkeypatch.setattr(planner.Catalog, "_furthest", lambda _, names, spares: names)
+
+
 @pytest.mark.parametrize(
     ("plant", "violation"),
     [
         (trust_the_wall_clock, "wrong time"),
         (let_a_restored_cluster_write, r"a rival \(drill\) is writing"),
         (ignore_an_unreadable_base, "a healthy backup cannot be restored"),
+        (take_an_outage_for_corruption, "a passing error changed a restore"),
+        (upload_at_shutdown_without_a_claim, "a stranger wrote"),
+        (list_every_timeline, "a restore listed the whole week"),
     ],
 )
 def test_ordinary_archive_seeds_find_a_planted_bug(monkeypatch, plant, violation):

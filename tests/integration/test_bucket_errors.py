@@ -1,0 +1,104 @@
+"""The real S3 client, against a server that fails, hangs or is slow."""
+
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from kvd.replica.archive import stores
+from kvd.replica.archive.stores import (
+    ArchiveCorrupt,
+    ArchiveError,
+    ArchiveUnreachable,
+    open_store,
+)
+
+
+class Handler(BaseHTTPRequestHandler):
+    def serve(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.requests.append(self.headers)
+        status, chunks = self.server.respond()
+        self.send_response(status)
+        self.send_header("Content-Length", sum(map(len, chunks)))
+        self.send_header("ETag", '"1"')
+        self.end_headers()
+        for number, chunk in enumerate(chunks):
+            time.sleep(0.05 * bool(number))
+            self.wfile.write(chunk)
+
+    do_GET = do_PUT = serve
+
+
+@pytest.fixture
+def server(monkeypatch):
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.requests, server.respond = [], lambda: (200, [])
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "expected"),
+    [
+        (503, "SlowDown", ArchiveUnreachable),
+        (429, "TooManyRequests", ArchiveUnreachable),
+        (400, "RequestTimeout", ArchiveUnreachable),
+        (404, "", ArchiveUnreachable),
+        (404, "NoSuchKey", ArchiveCorrupt),
+        (404, "NoSuchBucket", ArchiveError),
+        (403, "AccessDenied", ArchiveError),
+        (400, "ExpiredToken", ArchiveError),
+    ],
+)
+def test_only_a_missing_key_counts_as_lost_data(server, status, code, expected):
+    body = f"<Error><Code>{code}</Code></Error>" if code else "no backend"
+    server.respond = lambda: (status, [body.encode()])
+    with pytest.raises(ArchiveError) as caught:
+        open_store("s3://bucket").get("a", "b")
+    assert caught.type is expected
+
+
+@pytest.mark.parametrize("setting", ["", "when_required"])
+def test_upload_has_the_checksum_that_object_lock_needs(server, monkeypatch, setting):
+    monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", setting)
+    open_store("s3://bucket").put("a", "b", b"data")
+    assert ("x-amz-checksum-sha256" in server.requests[0]) == (not setting)
+
+
+def test_download_outlasts_the_timeout_while_data_arrives(server, monkeypatch):
+    monkeypatch.setattr(stores, "_STALL_SECONDS", 0.25)
+    server.respond = lambda: (200, [b"x"] * 30)
+    assert open_store("s3://bucket").get("a", "b") == b"x" * 30
+
+
+def test_hung_request_is_sent_again(server, monkeypatch):
+    monkeypatch.setattr(stores, "_STALL_SECONDS", 0.5)
+    released = threading.Event()
+
+    def hang_once():
+        if len(server.requests) == 1:
+            released.wait()
+        return 200, []
+
+    server.respond = hang_once
+    try:
+        open_store("s3://bucket").put("a", "b", b"data")
+    finally:
+        released.set()
+    assert len(server.requests) > 1
+
+
+def test_timeout_grows_until_a_large_upload_fits_and_is_remembered(server, monkeypatch):
+    monkeypatch.setattr(stores, "_STALL_SECONDS", 0.02)
+    server.respond = lambda: time.sleep(0.5) or (200, [])
+    store = open_store("s3://bucket")
+    store.put("a", "b", bytes(1 << 20))
+    server.requests.clear()
+    store.put("a", "c", bytes(1 << 20))
+    assert len(server.requests) == 1

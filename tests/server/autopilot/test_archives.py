@@ -1,0 +1,38 @@
+"""A restored cluster takes over its archive only if the old owner stays silent."""
+
+from types import SimpleNamespace
+
+import pytest
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.task import Clock
+
+from kvd.config import Config
+from kvd.replica.archive.uploader import HEARTBEAT_SECONDS
+from kvd.server.autopilot import archives
+from tests.replica.archive.conftest import MemoryStore
+from tests.replica.archive.test_planner import add_timeline, at
+
+
+@pytest.mark.parametrize("is_alive", [False, True])
+def test_archive_is_taken_over_unless_its_idle_owner_sends_a_heartbeat(
+    tmp_path, monkeypatch, is_alive
+):
+    store, clock, taken = MemoryStore(), Clock(), []
+    worker = SimpleNamespace(call=maybeDeferred, stop=lambda: None)
+    monkeypatch.setattr(archives, "ThreadWorker", lambda *_, **__: worker)
+    monkeypatch.setattr(archives, "open_store", lambda _: store)
+    add_timeline(store, [at(1)])
+    startup = archives.StartupArchives(Config(data_dir=str(tmp_path)), clock)
+    marker = tmp_path / "member/take-over"
+    marker.parent.mkdir()
+    marker.write_bytes(startup._newest_position())
+    uploader = SimpleNamespace(
+        take_over=lambda: succeed(taken.append(1)), restorable_ns=0
+    )
+    Deferred.fromCoroutine(startup.finish(uploader))
+    clock.advance(HEARTBEAT_SECONDS + 5)
+    assert not taken
+    if is_alive:
+        add_timeline(store, [at(1), at(61, index=1)])
+    clock.advance(HEARTBEAT_SECONDS)
+    assert (bool(taken), marker.exists()) == (not is_alive, False)
