@@ -52,7 +52,7 @@ advertise-client-urls: http://localhost:2379
 listen-peer-urls: http://localhost:2380
 
 # URLs at which the other members can reach this member; used only at
-# bootstrap
+# bootstrap, and to replace the default of a cluster's only member
 initial-advertise-peer-urls: http://localhost:2380
 
 # initial members of the cluster, as name=peer-URL pairs; used only at
@@ -498,7 +498,8 @@ autopilot-peers: ""
 autopilot-secret-file: ""
 
 # the backup archive that autopilot restores if all initial members are empty;
-# if it is also the backup-url, the restored cluster takes it over
+# if it is also the backup-url, a cluster with the same peer URLs takes it
+# over once its owner has been silent for 90 seconds
 restore-from: ""
 
 # how long a non-voting member may be unreachable before autopilot removes it,

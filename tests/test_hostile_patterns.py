@@ -46,6 +46,8 @@ WORST = {
         option("/a", "?"),
         b"s3://" + option("a/", "?"),
     ],
+    "kvd.cli.restore._HOST_NAME": [fill("1", begin="http://")],
+    "kvd.replica.archive.stores._CLIENT_ERROR": [fill("status code: 429")],
     "kvd.replica.archive.stores._ERROR_BODY": [fill("a")],
     "kvd.replica.archive.stores._ERROR_CODE": [fill("a", begin="<Code>")],
     "kvd.replica.archive.timelines._LINK": [

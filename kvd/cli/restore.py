@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import sys
 from collections.abc import Sequence
@@ -35,6 +36,7 @@ def _target(text: str) -> str:
     return text
 
 
+_HOST_NAME: Final = re.compile(r"(?<=:)//(?!localhost:|[0-9.]+:)[-\w.]+")
 _PARAMETERS: Final = (
     argument("source", PATH, required=False),
     click.Option(["--from"], hidden=True),
@@ -89,7 +91,7 @@ def run(context: Context) -> None:
             f"kvd: data-dir: {data_dir} is a mount point, which restore cannot "
             "replace; use a subdirectory of it",
         )
-    _check_single_member(context.string_flag("initial-cluster"))
+    member = _member_flags(context)
     wal_dir = context.string_flag("wal-dir") and os.path.abspath(
         context.string_flag("wal-dir")
     )
@@ -116,12 +118,14 @@ def run(context: Context) -> None:
     start = ["kvd", "--data-dir", data_dir]
     if wal_dir:
         start += "--wal-dir", wal_dir
-    for name in ("name", "initial-advertise-peer-urls"):
-        if context.string_flag(name):
-            start += f"--{name}", context.string_flag(name)
     context.print_lines(
-        f"restored {backup.describe()}", f"start it with: {shlex.join(start)}"
+        f"restored {backup.describe()}", f"start it with: {shlex.join(start + member)}"
     )
+    if "--listen-peer-urls" not in member:
+        context.print_lines(
+            "add the member's usual options, since others can join only if it has a "
+            "peer URL"
+        )
 
 
 def _bump_revision(context: Context) -> int | None:
@@ -159,14 +163,18 @@ def _recovery_target(context: Context) -> RecoveryTarget:
     return RecoveryTarget("time_ns", elapsed // timedelta(microseconds=1) * 1000)
 
 
-def _check_single_member(initial_cluster: str) -> None:
+def _member_flags(context: Context) -> list[str]:
     """
-    Reject etcd's procedure of restoring the same snapshot on every member.
+    Return the flags that start the member under the given name and peer URLs.
 
-    :raises CommandError: there are several members. Each would become its own cluster.
+    :raises CommandError: ``initial-cluster`` follows etcd's procedure of restoring on
+        every member, each of which would become its own cluster.
     """
-    items = filter(None, map(str.strip, initial_cluster.split(",")))
-    names = {item.partition("=")[0] for item in items}
+    items = filter(
+        None, map(str.strip, context.string_flag("initial-cluster").split(","))
+    )
+    pairs = [item.partition("=") for item in items]
+    names = {name for name, _, _ in pairs}
     if len(names) > 1:
         raise CommandError(
             f"kvd: initial-cluster lists {len(names)} members, but kvd restores only "
@@ -174,6 +182,20 @@ def _check_single_member(initial_cluster: str) -> None:
             "as usual, then add the others with empty data directories "
             "(etcdctl member add). They receive the data from the first member."
         )
+    name = context.string_flag("name") or "".join(names)
+    flags = ["--name", name] if name else []
+    urls = context.string_flag("initial-advertise-peer-urls") or ",".join(
+        url for _, _, url in pairs
+    )
+    if urls:
+        listen = ",".join(dict.fromkeys(map(_listen_url, urls.split(","))))
+        flags += "--initial-advertise-peer-urls", urls, "--listen-peer-urls", listen
+    return flags
+
+
+def _listen_url(advertised: str) -> str:
+    """Replace a URL's host name, on which a member cannot listen, with 0.0.0.0."""
+    return _HOST_NAME.sub("//0.0.0.0", advertised)
 
 
 if __name__ == "__main__":

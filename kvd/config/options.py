@@ -164,7 +164,8 @@ class Config:
     initial_advertise_peer_urls: tuple[str, ...] = etcd_option(
         ("http://localhost:2380",),
         Urls(peer=True),
-        "URLs at which the other members can reach this member; used only at bootstrap",
+        "URLs at which the other members can reach this member; used only at "
+        "bootstrap, and to replace the default of a cluster's only member",
     )
     initial_cluster: tuple[tuple[str, tuple[str, ...]], ...] = etcd_option(
         (("default", ("http://localhost:2380",)),),
@@ -928,7 +929,8 @@ class Config:
         "",
         Text("URL"),
         "the backup archive that autopilot restores if all initial members are empty; "
-        "if it is also the backup-url, the restored cluster takes it over",
+        "if it is also the backup-url, a cluster with the same peer URLs takes it over "
+        "once its owner has been silent for 90 seconds",
     )
     dead_member_timeout: int = kvd_option(
         3_600_000,

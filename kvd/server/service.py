@@ -47,6 +47,7 @@ from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.server.bootstrap.directories import describe_storage_error, storage_settings
 from kvd.server.bootstrap.discover import describe_discovery_failure, peer_urls
+from kvd.server.bootstrap.force import replace_default_peer_url
 from kvd.server.bootstrap.identity import InitialLog
 from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.components import Components, Environment
@@ -364,6 +365,7 @@ class KvdService(PortService):
             return
         components.site.start_serving()
         self._announce_ready()
+        replace_default_peer_url(components.node, components.cluster, self.config)
 
     def _start_failed(self, failure: Failure) -> None:
         full = failure.value

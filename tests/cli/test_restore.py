@@ -320,6 +320,8 @@ def test_restore_creates_a_usable_data_directory(shell):
     assert shell.out == (
         "restored the etcd snapshot\nrevision 127, 34 keys, 1 leases, 2 users\n"
         f"start it with: kvd --data-dir {target}\n"
+        "add the member's usual options, since others can join only if it has a peer "
+        "URL\n"
     )
     settings_ = StorageSettings(data_dir=str(target))
     contents = finished(read_contents(RealDisk(), settings_, pause=lambda _: None))
@@ -331,6 +333,25 @@ def test_restore_creates_a_usable_data_directory(shell):
         f"kvd: {target}: the directory is not empty; use a new one, or stop its "
         "member and move it out of the way\n"
     )
+
+
+@pytest.mark.parametrize(
+    ("flags", "url", "listen"),
+    [
+        (
+            "--name=a --initial-advertise-peer-urls={}",
+            "http://kvd1:7",
+            "http://0.0.0.0:7",
+        ),
+        ("--initial-cluster=a={}", "http://10.0.0.1:7", "http://10.0.0.1:7"),
+        ("--initial-cluster=a={}", "http://[::1]:7", "'http://[::1]:7'"),
+    ],
+)
+def test_printed_command_listens_on_the_peer_url(shell, flags, url, listen):
+    words = flags.format(url).split()
+    assert shell.run(shell.file, "--data-dir", shell.directory / "k", *words) == 0
+    assert "--name a --initial-advertise-peer-urls" in shell.out
+    assert shell.out.endswith(f"--listen-peer-urls {listen}\n")
 
 
 def test_database_of_stopped_etcd_is_accepted(shell):
@@ -445,7 +466,8 @@ def test_restore_accepts_etcdutl_flags_for_a_single_member(shell):
     assert status == 0
     assert shell.out.endswith(
         f"--data-dir {data} --wal-dir {wal} --name 'a b' "
-        f"--initial-advertise-peer-urls {urls}\n"
+        f"--initial-advertise-peer-urls {urls} "
+        "--listen-peer-urls http://0.0.0.0:1,http://0.0.0.0:2\n"
     )
     settings_ = StorageSettings(data_dir=str(data), wal_dir=str(wal))
     finished(read_contents(RealDisk(), settings_, pause=lambda _: None)).close()

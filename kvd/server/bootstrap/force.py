@@ -12,6 +12,7 @@ from kvd.errors import ConfigError, StorageError
 from kvd.raft.dispatch import TERM_FIRST_MAX
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.apply import revision_bump
+from kvd.replica.node.node import Node
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.open import OpenedStorage, RecoveredState
 from kvd.server.bootstrap.directories import storage_settings
@@ -24,6 +25,7 @@ from kvd.server.bootstrap.forced_log import (
 )
 from kvd.server.bootstrap.high_water import HighWaterMark, first_request
 from kvd.server.bootstrap.identity import InitialLog
+from kvd.store.membership.codec import encode_record
 from kvd.store.membership.feature_level import NEWEST, REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
@@ -114,6 +116,27 @@ async def force_new_cluster(
     return InitialLog(
         hard_state=hard_state, snapshot=recovered.snapshot, entries=entries
     )
+
+
+def replace_default_peer_url(
+    node: Node, cluster: ClusterMachine, config: Config
+) -> None:
+    """
+    Record the configured peer URLs of a sole member that first ran without any.
+
+    A restored directory is often tried without options. Nobody could join it later.
+    """
+    (own, *others), urls = cluster.members(), config.initial_advertise_peer_urls
+    default = attrs.fields(Config).initial_advertise_peer_urls.default
+    if not others and own.peer_urls == default != urls:
+        _log.info("changing this member's peer URLs to {urls}", urls=",".join(urls))
+        record = encode_record(MemberRecord(own.member_id, "", urls, ()))
+        change = ConfigChange(ConfigChangeKind.UPDATE, own.member_id, record)
+        node.reconfigure(change).addErrback(
+            lambda failure: _log.warn(
+                "cannot change the peer URLs: {why}", why=failure.value
+            )
+        )
 
 
 def _check_can_lead(

@@ -107,7 +107,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
     harness.run(15.0)  # the peers are down, so there is no leader
     assert harness.fetch(GET) == b""
     harness.stop()
-    # The initial-* options are ignored. The member keeps its ID and peer URLs.
+    # The initial-* options are ignored, except to replace the default peer URL.
     forced = attrs.evolve(
         CONFIG,
         force_new_cluster=True,
@@ -122,7 +122,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
     harness.line(level="warn", text="omit force-new-cluster from future starts")
     assert b"201 Created" in harness.fetch(PUT)
     assert members(harness).count(b'"id"') == 1
-    assert b'"peerURLs":["http://localhost:2380"]' in members(harness)
+    assert b'"peerURLs":["http://10.9.9.9:2380"]' in members(harness)
     harness.stop()
     entries = service._components.raft.log.entries
     # Restarting with or without the flag changes the membership no further.
@@ -136,7 +136,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
         harness.stop()
         read = service._components.raft.log.entries
         assert read[: len(entries)] == entries
-        assert [e.kind for e in read].count(EntryKind.CHANGE) == 5
+        assert [e.kind for e in read].count(EntryKind.CHANGE) == 6
 
 
 def test_restart_with_force_new_cluster_still_set_keeps_newly_added_members(harness):

@@ -178,3 +178,15 @@ def test_restore_fails_without_writing_if_the_system_clock_is_clearly_wrong(time
 def test_invalid_bump_revision_option_lists_the_valid_values():
     with pytest.raises(ValueError, match="from 0 to 9, or auto"):
         AutoOrInteger(0, 9).parse("-1")
+
+
+@pytest.mark.parametrize("first_url", ["http://localhost:2380", "http://10.0.0.1:2380"])
+def test_only_member_replaces_its_peer_url_only_if_that_is_the_default(
+    harness, first_url
+):
+    back_up_member(harness)
+    for url, is_first in ((first_url, True), ("http://10.0.0.2:2380", False)):
+        options = {"initial_advertise_peer_urls": (url,), "force_new_cluster": is_first}
+        restart(harness, attrs.evolve(RESTORED, **options))
+    (member,) = document(post(harness, b"cluster/member/list"))["members"]
+    assert member["peerURLs"] == [url if "localhost" in first_url else first_url]
