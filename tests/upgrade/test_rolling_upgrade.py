@@ -196,6 +196,36 @@ def test_rolling_upgrade_under_load_loses_no_write_watch_event_or_lease(
         assert_has_every_write(server, load)
 
 
+def test_upgraded_cluster_returns_to_the_previous_release_with_its_backup(
+    servers, previous, tmp_path
+):
+    """See "Rolling back from a backup" in ``docs/operations/upgrades.rst``."""
+    first, backup = servers[0], tmp_path / "before"
+    with Client([first.url]) as client:
+        client.put("key", "before")
+    command = [
+        sys.executable,
+        "-c",
+        f"from {PREVIOUS_MAIN} import main; main()",
+        "backup",
+    ]
+    command += ["--data-dir", first.options["data-dir"], "--backup-dir", backup]
+    subprocess.run(command, cwd=previous, check=True)
+    kill_all(servers)
+    for server in servers:
+        server.previous = None
+    start_all(servers)
+    wait_until(lambda: PREVIOUS_FEATURE_LEVEL not in feature_levels(servers))
+    kill_all(servers)
+
+    first.previous = previous
+    first.options |= {"data-dir": str(backup), "force-new-cluster": True}
+    first.start()
+    first.wait_ready()
+    with Client([first.url]) as client:
+        assert client.get("key").text == "before"
+
+
 @pytest.mark.parametrize("term", [0, 7])
 def test_previous_release_rejects_only_proposals_that_are_bound_to_a_term(
     previous, term
