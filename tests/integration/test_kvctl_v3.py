@@ -143,12 +143,12 @@ def test_old_values_are_read_by_their_revision(member):
 
 
 def history(member, *words):
-    """Return the rows of ``kvctl history`` for a key, without the time column."""
+    """Return the rows of ``kvctl history`` for a key."""
     status, out, problems = kvctl(member, *words[:-1], "history", words[-1])
     assert (status, problems) == (0, "")
-    heading, *rows = [line.split(maxsplit=4) for line in out.splitlines()]
-    assert heading == ["REVISION", "TIME", "ACTION", "BY", "VALUE"]
-    return [[revision, *row] for revision, _, *row in rows]
+    heading, *rows = [line.split(maxsplit=2) for line in out.splitlines()]
+    assert heading == ["REVISION", "ACTION", "VALUE"]
+    return rows
 
 
 def test_deleted_key_has_history_and_can_be_restored(member):
@@ -156,15 +156,21 @@ def test_deleted_key_has_history_and_can_be_restored(member):
     kvctl(member, "put", "/h", "x" * 20_000)
     kvctl(member, "del", "/h")
     deleted, long, old = history(member, "/h")
-    assert deleted[1:] == ["delete", "127.0.0.1"]
-    assert long[1:] == ["put", "127.0.0.1", "(20000 bytes)"]
-    assert old[1:] == ["put", "127.0.0.1", r"old\n"]
+    assert deleted[1:] == ["delete"]
+    assert long[2].startswith("xxx")
+    assert len(long[2]) < 200
+    assert old[1:] == ["put", r"old\n"]
     back = ("put", "/h", "--from-revision")
     gone = (1, "", "<error>")
     assert kvctl(member, *back, deleted[0]) == gone
     assert kvctl(member, *back, old[0]) == (0, "OK\n", "")
     assert kvctl(member, "get", "/h") == (0, "/h\nold\n\n", "")
     assert kvctl(member, "put", "/h", "value", "--from-revision", "2")[0] == 128
+    restored, *earlier = history(member, "/h")
+    assert earlier == [deleted, long, old]
+    assert kvctl(member, "compaction", long[0])[0] == 0
+    assert history(member, "/h") == [restored, deleted, long]
+    assert history(member, "/never") == []
 
 
 def test_lease_commands_match_etcdctl(member):
@@ -392,8 +398,8 @@ def test_authentication_matches_etcdctl(member):
             assert kvctl(member, *line.split()) == theirs
             assert theirs[0] == status
         kvctl(member, "--user", "ann:pw", "put", "/ann/2", "x")
-        (by_ann,) = history(member, "--user", "root:pw", "/ann/2")
-        assert by_ann[1:] == ["put", "ann", "from 127.0.0.1  x"]
+        (by_ann,) = history(member, "--user", "ann:pw", "/ann/2")
+        assert by_ann[1:] == ["put", "x"]
         # This user has permission only for the exported prefix.
         words = ("--user", "ann:pw", "export", "-", "--prefix", "/ann/")
         assert kvctl(member, *words)[0] == 0

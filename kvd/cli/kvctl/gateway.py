@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Generator, Iterable, Mapping
 from functools import partial
 from math import inf
 from typing import Any, Final, TypeAlias
@@ -135,6 +135,23 @@ class BlockingGatewayClient:
                 raise
         self.authenticate()
         return send()
+
+    def exchange(
+        self, method: str, messages: Iterable[Mapping[str, object]]
+    ) -> Generator[Message, None, None]:
+        """
+        Send several messages to a streaming method, and yield its responses.
+
+        :raises ClusterError: on failure, or if the member stays silent for the
+            command timeout.
+        """
+        body = b"".join(map(encode_message, messages))
+        request = ClientRequest(
+            "POST", f"/v3/{method}", body, JSON, streamed=True, token=self.token
+        )
+        response = self.cluster.send(request._replace(may_idle=False))
+        for line in response.lines if response.status == 200 else [response.body]:
+            yield _parse_response(line, response.status)
 
     def _post(
         self, method: str, message: Mapping[str, object], **options: bool

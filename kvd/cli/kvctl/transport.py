@@ -74,6 +74,7 @@ class ClientRequest(NamedTuple):
     :ivar long_poll: True if the header timeout does not apply. Connecting still has a
         timeout.
     :ivar streamed: True if a 200 response is an endless stream of lines.
+    :ivar may_idle: False if the command timeout applies to each line of the stream.
     :ivar anonymous: True to send no credentials.
     :ivar token: the auth token of a v3 request, or an empty string.
     """
@@ -86,6 +87,7 @@ class ClientRequest(NamedTuple):
     anonymous: bool = False
     streamed: bool = False
     token: str = ""
+    may_idle: bool = True
 
 
 class EndpointResponse(NamedTuple):
@@ -281,6 +283,10 @@ class BlockingTransport:
             progress["verdict"] = Verdict.UNKNOWN
             response = self._send_request(connection, endpoint, request)
             if request.streamed and response.status == 200:
+                if request.may_idle:
+                    connection.set_timeout(None)
+                else:
+                    self._apply_deadline(connection, due)
                 lines = self._stream_lines(endpoint, connection, response)
                 return EndpointResponse(endpoint.url, response.status, {}, b"", lines)
             body = self._read_body(connection, response, due)
@@ -329,7 +335,6 @@ class BlockingTransport:
     ) -> Iterator[bytes]:
         """Yield the lines of a streamed response body as they arrive."""
         bytes_max = self._settings.body_bytes_max
-        connection.set_timeout(None)
         try:
             while True:
                 with self._translate_errors(endpoint, connection, inf):

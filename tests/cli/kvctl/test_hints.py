@@ -69,7 +69,7 @@ def test_v2_command_always_suggests_api_3_if_v2_is_disabled(line):
 
 @pytest.mark.parametrize(
     ("line", "advice"),
-    [("history /a", "not a kvd member"), ("backup save b", "etcdctl snapshot save")],
+    [("backup save b", "etcdctl snapshot save")],
 )
 @pytest.mark.usefixtures("nothing_is_served")
 def test_kvd_only_command_explains_why_it_fails_against_etcd(

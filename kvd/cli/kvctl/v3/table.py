@@ -57,9 +57,7 @@ COMMANDS: Final = (
     CliCommand(
         "del", "v3.keys:delete", "Delete keys, and print their number.", *_RANGE
     ),
-    CliCommand(
-        "history", "v3.history:run", "Show a key's revisions and writers.", _KEY
-    ),
+    CliCommand("history", "v3.history:run", "Show a key's past values.", _KEY),
     CliCommand(
         "ls",
         "v3.listing:run",
