@@ -48,7 +48,6 @@ COMPILED = {
     "base/process": "main_loop",
     "frontend/admin": "audit_log request_counts",
     "frontend/grpc": "*",
-    "frontend/ui": "change_history change_rates changes",
     "frontend/v2": "audit authorization key_json key_params key_responses keys watches",
     "frontend/v3": "audit authorization availability call_counts calls headers "
     "key_proposals key_reads key_responses key_validation keys "

@@ -441,12 +441,6 @@ ui: view
 # cluster name shown in the web UI
 ui-title: ""
 
-# maximum memory in bytes for the recent changes shown in the web UI
-ui-changes-bytes-max: 16777216
-
-# maximum number of web UI pages that receive live updates
-ui-streams-max: 100
-
 # where to write the audit log, which has one line for each write or denied
 # request: stdout, stderr or a file path; empty disables it
 audit-log: ""

@@ -834,21 +834,6 @@ class Config:
         "view is not access control, because the API is served on the same port",
     )
     ui_title: str = kvd_option("", Text(), "cluster name shown in the web UI")
-    ui_changes_bytes_max: int = kvd_option(
-        16 << 20,
-        bytes_type(1 << 16, 16 * _GIBIBYTE),
-        "maximum memory in bytes for the recent changes shown in the web UI",
-        reached=(
-            "No error; the oldest change in the busiest top-level directory is "
-            "discarded"
-        ),
-    )
-    ui_streams_max: int = kvd_option(
-        100,
-        Integer(1, 1_000_000),
-        "maximum number of web UI pages that receive live updates",
-        reached="The page polls every five seconds instead",
-    )
     audit_log: str = kvd_option(
         "",
         _FILE,

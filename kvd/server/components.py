@@ -501,10 +501,6 @@ class Components:
         return WebUi(
             member=self.member_context,
             port=lambda: self.site,
-            lease_seconds=self.v3_api.leases.seconds_left,
-            author_of_revision=self.audit_log.author_of_revision
-            if self.audit_log
-            else lambda _: "",
             metrics=lambda: self.metrics_page.values(METRICS),
             sync=lambda: self.storage.wal.slowest_sync if self.storage.wal else None,
             loop_lag=self.watchdog.longest_lag,

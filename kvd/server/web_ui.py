@@ -7,12 +7,10 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from kvd.base.histogram import Histogram, Peak
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.frontend.ui.cluster_page import ClusterPage
 from kvd.frontend.ui.cluster_survey import ClusterSurvey
 from kvd.frontend.ui.key_count import KeyCounter
@@ -36,12 +34,9 @@ The web UI is most useful when a member cannot reach its peers.
 @attrs.define(kw_only=True, slots=False, eq=False)
 class WebUi:
     """
-    A member's web UI, which records key changes and cluster metrics for display.
+    A member's web UI, which records cluster metrics for display.
 
     :ivar port: returns the client port, which serves the UI and authenticates users.
-    :ivar lease_seconds: returns the remaining TTL of a lease.
-    :ivar author_of_revision: identifies the client that made a change, using the audit
-        log.
     :ivar metrics: reads the metrics named in ``METRICS``.
     :ivar sync: returns the slowest WAL fsync, or None while the WAL is not open.
     :ivar loop_lag: the longest delay of the event loop.
@@ -50,23 +45,10 @@ class WebUi:
 
     member: MemberContext
     port: Callable[[], ClientPort]
-    lease_seconds: Callable[[int], Deferred[int]]
-    author_of_revision: Callable[[int], str]
     metrics: Callable[[], Metrics]
     sync: Callable[[], Peak | None]
     loop_lag: Peak
     latencies: Callable[[], Iterable[Histogram]] = tuple
-
-    @cached_property
-    def changes(self) -> ChangeHistory:
-        """The history of recent v2 and v3 key changes that the web UI shows."""
-        member = self.member
-        changes = ChangeHistory(
-            clock=member.clock, bytes_max=member.config.ui_changes_bytes_max
-        )
-        member.v2.observe_changes(changes.feed.append)
-        member.v3.observe_changes(changes.feed.append)
-        return changes
 
     @cached_property
     def _metric_sampler(self) -> MetricSampler:
@@ -96,13 +78,7 @@ class WebUi:
         # Importing Klein installs the default reactor, which importing kvd must not.
         from kvd.frontend.ui.site import UiApi  # noqa: PLC0415
 
-        return UiApi(
-            self.port(),
-            changes=self.changes,
-            cluster=self.cluster,
-            lease_seconds=self.lease_seconds,
-            author_of_revision=self.author_of_revision,
-        )
+        return UiApi(self.port(), self.cluster)
 
     @cached_property
     def files(self) -> StaticFiles:
@@ -110,11 +86,7 @@ class WebUi:
         return StaticFiles()
 
     def start(self) -> None:
-        """
-        Start recording key changes and metrics for the web UI, and serving them to
-        peers.
-        """
-        self.changes.start()
+        """Start recording metrics for the web UI, and serving them to peers."""
         self._cluster_status_poller.start()
         self._metric_sampler.start()
 
@@ -123,6 +95,5 @@ class WebUi:
         self._metric_sampler.record_incident(Incident.DATA_SET_ASIDE)
 
     def stop(self) -> None:
-        """Stop recording key changes and metrics for the web UI."""
+        """Stop recording metrics for the web UI."""
         self._metric_sampler.stop()
-        self.changes.stop()

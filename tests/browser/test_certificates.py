@@ -7,7 +7,7 @@ import json
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.data import put, write
+from tests.browser.data import put, put_v3, write
 from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
 from tests.servers import HOST, kill_all, start_all
 
@@ -64,3 +64,26 @@ def test_client_certificate_identifies_the_user(visit, start, files):
     opened = visit(url, ignore_https_errors=True, client_certificates=[shown])
     opened.expected.append("403")  # she has no role
     expect(opened.page.get_by_text("anna (client certificate)")).to_be_visible()
+
+
+def test_client_certificate_lets_a_v3_user_read_keys(visit, start, files):
+    member, url = start(requires_certificate=True)
+    put_v3(member, {"key": "for anna"})
+    for path, body in (
+        ("role/add", {"name": "root"}),
+        ("user/add", {"name": "root", "password": "x"}),
+        ("user/add", {"name": "anna", "password": "x"}),
+        ("user/grant", {"user": "root", "role": "root"}),
+        ("user/grant", {"user": "anna", "role": "root"}),
+        ("enable", {}),
+    ):
+        write(member, "POST", f"/v3/auth/{path}", json.dumps(body))
+    shown = {
+        "origin": url,
+        "certPath": files.file("client-anna.pem"),
+        "keyPath": files.file("client-anna.key"),
+    }
+    options = {"ignore_https_errors": True, "client_certificates": [shown]}
+    page = visit(url, "#/v3/key", **options).page
+    expect(page.locator("#keys .lines")).to_have_text("for anna")
+    expect(page.locator("#keys .sheet-head").last).to_contain_text("1 change")

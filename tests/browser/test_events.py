@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import re
-from http.client import HTTPConnection
 
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.browser.data import delete, put, put_v3
-from tests.servers import HOST
+from tests.browser.data import delete, put, put_v3, write
 
-MEMORY_BYTES = 1 << 16  # the smallest allowed value
-UNSEEN = 130  # enough to overflow the history, which evicts every 64 changes
 SET_TAB_HIDDEN = """(hidden) => {
     Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
     document.dispatchEvent(new Event("visibilitychange"));
@@ -99,46 +95,49 @@ def test_event_log_supports_keyboard_navigation(visit, member):
     expect(page.locator("#events ins")).to_have_count(0)
 
 
-def test_similar_events_fold_into_one_expandable_row(visit, member):
-    put_v3(member, {f"jobs/{number:02}": "waiting" for number in range(40)})
+def test_earlier_events_are_loaded_on_request(visit, member):
+    put_v3(member, {"jobs/early": "waiting"})
+    for _ in range(200):
+        put_v3(member, {"noise": ""})
+    put_v3(member, {"jobs/late": "waiting"})
     page = visit(member.url, "#/events?root=v3&below=jobs/").page
+    expect(rows(page)).to_contain_text(["jobs/late"])
     expect(rows(page)).to_have_count(1)
-    expect(rows(page)).to_contain_text("40 created")
-    rows(page).click()
-    expect(page.locator("#events")).to_contain_text("jobs/39")
+    page.get_by_role("button", name="Load earlier").click()
+    expect(rows(page)).to_contain_text(["jobs/late", "jobs/early"])
 
 
-def test_event_log_says_when_changes_were_missed_while_the_tab_was_hidden(
-    visit, make_members
+@pytest.mark.parametrize("root", ["v2", "v3"])
+def test_hidden_tab_catches_up_and_says_if_history_was_discarded(
+    visit, make_members, root
 ):
-    """The change history overflows while the tab is hidden."""
-    (forgetful,) = make_members(1, **{"ui-changes-bytes-max": MEMORY_BYTES})
-    put(forgetful, "/seen", "1")
-    page = visit(forgetful.url, "#/events?root=v2").page
-    expect(page.locator("#events")).to_be_visible()
-    expect(page.locator(".foot")).to_contain_text("Live")
-    put(forgetful, "/seen", "2")
-    expect(rows(page).first).to_contain_text("/seen")
-    with page.expect_event("requestfailed", lambda one: "api/stream" in one.url):
-        page.evaluate(SET_TAB_HIDDEN, True)
-    for number in range(UNSEEN):
-        put(forgetful, "/unseen", f"{number}" * 2000)
+    (forgetful,) = make_members(1, **{"event-history": 3})
+
+    def set_key(name):
+        if root == "v2":
+            put(forgetful, name, "1")
+        else:
+            put_v3(forgetful, {name: "1"})
+
+    def hide():
+        with page.expect_event("requestfailed", lambda one: root in one.url):
+            page.evaluate(SET_TAB_HIDDEN, True)
+
+    set_key("/first")
+    opened = visit(forgetful.url, f"#/events?root={root}")
+    opened.expected.append("400")
+    page = opened.page
+    expect(rows(page)).to_have_count(1)
+    hide()
+    set_key("/second")
     page.evaluate(SET_TAB_HIDDEN, False)
-    expect(page.locator("#events")).to_contain_text("changes were missed here")
-
-
-def test_browser_tab_falls_back_to_polling_when_too_many_event_streams_are_open(
-    visit, make_members
-):
-    (busy,) = make_members(1, **{"ui-streams-max": 1})
-    # Use a plain connection, because a new tab briefly releases its stream to
-    # reconnect.
-    other = HTTPConnection(HOST, busy.port)
-    other.request("GET", "/ui/api/stream")
-    assert other.getresponse().status == 200
-    opened = visit(busy.url, "#/events?root=v2")
-    opened.expected.append("429")
-    expect(opened.page.locator(".foot")).to_contain_text("Polling every 5 s")
-    put(busy, "/news", "1")
-    expect(opened.page.locator("#events")).to_contain_text("/news")
-    other.close()
+    expect(rows(page)).to_contain_text(["/second", "/first"])
+    expect(page.locator("#events")).not_to_contain_text("missed")
+    hide()
+    for number in range(5):
+        set_key(f"/unseen-{number}")
+    if root == "v3":
+        write(forgetful, "POST", "/v3/kv/compaction", '{"revision": 6}')
+    page.evaluate(SET_TAB_HIDDEN, False)
+    expect(page.locator("#events")).to_contain_text("may have been missed here")
+    expect(rows(page).first).to_contain_text("/unseen-4")

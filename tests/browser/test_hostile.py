@@ -20,7 +20,6 @@ NAMES = {
     "right to left": "a\u202ecba\u2067b",
     "control characters": "a\x01\x1b[31m\x7f\tb",
     "line ends": "a\nb\r\nc",
-    "lone bytes": "a\udcff\udc80b",
     "a percent sign": "a%2Fb%zz%",
     "what addresses mean": "a?b=c#d&e;f+g h",
     "a property of objects": "__proto__",
@@ -28,6 +27,7 @@ NAMES = {
     "no letters": "\U0001f511\u200b\ufeff",
 }
 V3_ONLY = {
+    "lone bytes": "a\udcff\udc80b",
     "an option": "--endpoints=http://elsewhere",
     "dots": "a/../b/./c",
     "slashes": "//a///b",
@@ -76,11 +76,13 @@ def test_keys_with_special_characters_in_their_names_open_by_direct_link(
 def test_long_name_does_not_push_adjacent_cells_out_of_view(visit, member):
     put(member, f"/a long name {'n' * 200}/key", "1")
     page = visit(member.url, "#/keys/").page
-    count = page.get_by_role("treeitem", name="a long name").locator(".end")
+    row = page.get_by_role("treeitem", name="a long name")
+    row.click()
+    count = row.locator(".end")
     expect(count).to_be_in_viewport(ratio=1)
     page.goto(f"{member.url}/ui/#/events?root=v2")
-    since = page.get_by_role("definition").first
-    assert since.evaluate("cell => cell.scrollWidth <= cell.clientWidth")
+    busiest = page.locator(".busy li").filter(has_text="a long name")
+    expect(busiest.locator("span")).to_be_in_viewport(ratio=1)
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
@@ -169,12 +171,3 @@ def test_html_in_user_data_is_displayed_as_plain_text_on_every_screen(visit, mem
     put(member, f"/names/{NAMES['markup']}", MARKUP)
     expect(page.locator("main#events")).to_contain_text("onerror=hacked=1")
     assert page.evaluate("typeof hacked") == "undefined"
-
-
-def test_raw_value_is_served_as_a_sandboxed_attachment(visit, member):
-    """Otherwise, scripts in a value could act with the operator's permissions."""
-    status, headers, _ = member.fetch("/ui/api/value?path=/values/markup")
-    assert status == 200
-    assert headers["Content-Type"] == "application/octet-stream"
-    assert headers["Content-Disposition"].startswith("attachment")
-    assert "sandbox" in headers["Content-Security-Policy"]

@@ -11,6 +11,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.browser.data import delete, put, put_v3, write
+from tests.polling import until
 
 BYTES = bytes(range(256)) * 3
 
@@ -60,7 +61,7 @@ def test_clicking_through_the_key_tree_shows_the_selected_keys_value(visit, memb
     assert page.url.endswith("#/keys/service/orders/config")
     shown = page.locator("main#keys")
     expect(shown).to_contain_text('"workers": 4')
-    expect(shown).to_contain_text(" (set). Does not expire")
+    expect(shown).to_contain_text("Does not expire")
     page.go_back()
     expect(shown).to_contain_text("8 min")
 
@@ -127,12 +128,60 @@ def test_deleted_key_shows_not_found_and_keeps_its_history(member, open_key):
 
 
 def test_binary_value_can_be_downloaded(member, open_key, tmp_path):
-    put(member, "/bytes", BYTES.decode("utf-8", "surrogateescape"))
-    opened, shown = open_key("/bytes")
+    put_v3(member, {"bytes": BYTES.decode("utf-8", "surrogateescape")})
+    opened, shown = open_key("/")
+    opened.go("#/v3/bytes")
     expect(shown).to_contain_text("Binary, 768 bytes")
     with opened.page.expect_download() as download:
         shown.get_by_role("button", name="Download").click()
     assert Path(download.value.path()).read_bytes() == BYTES
+
+
+def test_v2_value_that_json_cannot_carry_is_not_offered_for_download(member, open_key):
+    put(member, "/bytes", "a\udcffb")
+    _, shown = open_key("/bytes")
+    expect(shown).to_contain_text("replaces bytes that are not UTF-8")
+    expect(shown.get_by_role("button", name="Download")).to_have_count(0)
+
+
+def test_v3_history_spans_deletions_and_ends_at_the_compaction(visit, make_members):
+    (member,) = make_members(1)
+    for value in ("one", "two", "three"):
+        put_v3(member, {"key": value})
+    write(member, "POST", "/v3/kv/deleterange", '{"key": "a2V5"}')
+    write(member, "POST", "/v3/kv/compaction", '{"revision": 3}')
+    opened = visit(member.url, "#/v3/key")
+    opened.expected.append("400")  # the read before the compaction
+    shown = opened.page.locator("main#keys article")
+    expect(shown).to_contain_text("Not found")
+    expect(shown.locator(".changes li")).to_contain_text(["delete", "three", "two"])
+    put_v3(member, {"key": "four"})
+    expect(shown.locator(".lines")).to_have_text("four")
+    expect(shown.locator(".changes ins")).to_have_text(["four", "three", "two"])
+
+
+def test_first_screen_shows_keys_instead_of_a_lone_directory(visit, make_members):
+    (member,) = make_members(1)
+    put_v3(member, {"/app/db/host": "db1", "/app/limit": "100"})
+    page = visit(member.url).page
+    entries = page.get_by_role("table", name="Entries")
+    expect(entries.get_by_role("link")).to_have_text(["/app/db", "/app/limit"])
+    expect(entries).to_contain_text("100")
+    expect(page.get_by_role("treeitem", name="host")).to_contain_text("db1")
+    put_v3(member, {"other": "1"})
+    expect(entries.get_by_role("link")).to_have_text(["/", "other"])
+
+
+def test_enter_opens_the_only_search_match(visit, member):
+    put_v3(member, {"find/only-one": "found", "find/twin-1": "", "find/twin-2": ""})
+    page = visit(member.url, "#/v3/find/").page
+    search = page.get_by_role("combobox")
+    search.fill("only")
+    search.press("Enter")
+    expect(page.locator("#keys .lines")).to_have_text("found")
+    search.fill("twin")
+    search.press("Enter")
+    expect(page).to_have_url(re.compile("#/v3/twin$"))
 
 
 def test_large_value_shows_a_preview_and_downloads_in_full(member, open_key):
@@ -147,10 +196,10 @@ def test_large_value_shows_a_preview_and_downloads_in_full(member, open_key):
 def test_slow_request_shows_a_loading_placeholder(visit, member):
     put(member, "/slow", "at last")
     page = visit(member.url, "#/keys/").page
-    page.route("**/api/key*", lambda _: None)
+    page.route("**/v2/keys/slow*", lambda _: None)
     page.goto(f"{member.url}/ui/#/keys/slow")
     expect(page.locator("#keys article .waiting")).to_be_visible()
-    page.unroute("**/api/key*")  # releases the request
+    page.unroute("**/v2/keys/slow*")  # releases the request
     expect(page.locator("#keys .lines")).to_have_text("at last")
 
 
@@ -257,7 +306,7 @@ class TestChanges:
 def guarded(make_members):
     (guarded,) = make_members(1, ui="edit")
     for value in ("old", "new"):
-        put_v3(guarded, {"shop/open": value, "shut": value})
+        put_v3(guarded, {"shop/open": value, "shut": value, "yard": value})
     put(guarded, "/web/title", "Orders")
     put(guarded, "/secret", "x")
     for path, body in (
@@ -288,6 +337,9 @@ def test_signed_in_user_sees_only_readable_keys(visit, guarded):
     page.locator("form").get_by_role("button", name="Sign in").click()
     expect(page.get_by_role("treeitem", name="web")).to_be_visible()
     expect(page.get_by_role("treeitem", name="secret")).to_have_count(0)
+    page.get_by_role("combobox").fill("titl")
+    page.keyboard.press("Enter")
+    expect(page.locator("#keys .lines")).to_have_text("Orders")
     opened.page.goto(f"{guarded.url}/ui/#/keys/secret")
     expect(page.locator("main#keys")).to_contain_text("anna can only read /web/*")
     expect(page.locator("main#keys")).to_contain_text("Permission denied")
@@ -300,6 +352,7 @@ def test_v3_user_signs_in_and_restores_an_older_value(visit, guarded):
     for path, body in (
         ("role/add", {"name": "shop"}),
         ("role/grant", {"name": "shop", "perm": perm}),
+        ("role/grant", {"name": "shop", "perm": {"key": "eWFyZA=="}}),
         ("user/add", {"name": "vera", "password": "vpw"}),
         ("user/grant", {"user": "vera", "role": "shop"}),
         ("role/add", {"name": "root"}),
@@ -317,7 +370,12 @@ def test_v3_user_signs_in_and_restores_an_older_value(visit, guarded):
     page.get_by_label("Name").fill("vera")
     page.get_by_label("Password").fill("vpw")
     page.locator("form").get_by_role("button", name="Sign in").click()
-    page.get_by_role("treeitem", name="shop").click()
+    expect(shown.get_by_role("table").get_by_role("link")).to_have_text(
+        ["shop", "yard"]
+    )
+    page.get_by_role("combobox").fill("sh")
+    expect(page.get_by_role("status")).to_have_text("1 match in 2 names")
+    page.keyboard.press("Escape")
     page.get_by_role("treeitem", name="open").click()
     expect(page.get_by_role("treeitem", name="shut")).to_have_count(0)
     allow_changes(page)
@@ -325,6 +383,16 @@ def test_v3_user_signs_in_and_restores_an_older_value(visit, guarded):
     shown.get_by_role("button", name="Review").click()
     shown.get_by_role("button", name="Save").click()
     expect(shown.locator(".lines")).to_contain_text("old")
+    # The member forgets the token when it restarts.
+    opened.expected.append("ERR_")
+    guarded.stop()
+    guarded.start()
+    until(guarded.healthy, guarded.log_tail)
+    page.get_by_role("link", name="Events").click()
+    expect(page.locator("#events [role=row][aria-expanded]")).to_have_count(5)
+    expect(page.locator("#events")).not_to_contain_text("shut")
+    page.goto(f"{guarded.url}/ui/#/v3/shut")
+    expect(shown).to_contain_text("vera can only read shop/* yard")
 
 
 def test_shortcuts_work_as_soon_as_a_key_is_shown(member, open_key):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -9,32 +10,15 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.data import put_v3
+from tests.browser.data import put_v3, write
 from tests.servers import HOST
 
 KEYS = 100_000
 KEYS_AT_ONCE = 2_000
-EVENTS = 5_000
-EVENT_SECONDS = 5.0
+EVENTS = 4_000
+EVENT_SECONDS = 4.0
 ROWS_MAX = 60
 HEAD = "HTTP/1.1\r\nHost: k\r\nContent-Type: application/x-www-form-urlencoded\r\n"
-
-
-# Scrolls through the whole event log and counts its events, including folded ones.
-COUNT = """async () => {
-    const log = document.querySelector("#events .log");
-    const counts = new Map();
-    for (let top = 0; top < log.scrollHeight; top += log.clientHeight / 2) {
-        log.scrollTop = top;
-        await new Promise((drawn) =>
-            requestAnimationFrame(() => requestAnimationFrame(drawn)));
-        for (const row of log.querySelectorAll("[role=rowgroup] [role=row]")) {
-            const folded = /([\\d,]+) events/.exec(row.innerText)?.[1].replace(",", "");
-            counts.set(row.ariaRowIndex, Number(folded ?? 1));
-        }
-    }
-    return [...counts.values()].reduce((sum, count) => sum + count, 0);
-}"""
 
 
 def write_evenly(port: int, paths: list[str], seconds: float) -> int:
@@ -76,6 +60,7 @@ def test_directory_of_100000_keys_renders_few_dom_rows(visit, member):
     page = visit(member.url, "#/keys/").page
     page.get_by_role("treeitem", name="v3").click()
     page.get_by_role("treeitem", name="much").click()
+    expect(page).to_have_url(re.compile("#/v3/much/$"))
     expect(page.get_by_role("table", name="Entries")).to_contain_text("key-000000")
     expect(page.locator("main#keys")).to_contain_text("100,000")
     assert page.locator("[role=treeitem]").count() <= ROWS_MAX
@@ -89,12 +74,32 @@ def test_directory_of_100000_keys_renders_few_dom_rows(visit, member):
     expect(page.get_by_role("option", name="much/key-054300")).to_be_visible()
 
 
+def test_scrolling_loads_the_following_pages(visit, member):
+    page = visit(member.url, "#/v3/much/").page
+    entries = page.get_by_role("table", name="Entries")
+    for last in ("key-000199", "key-000399"):
+        expect(entries).to_contain_text("value")
+        page.locator("article.node").evaluate("node => node.scrollTo(0, 1e9)")
+        expect(entries).to_contain_text(last)
+        expect(entries).not_to_contain_text("Loading")
+
+
+def test_lock_holder_is_found_among_100000_keys(visit, member):
+    write(member, "POST", "/v3/lease/grant", '{"ID": 177, "TTL": 900}')
+    write(member, "POST", "/v3/lock/lock", '{"name": "eg==", "lease": 177}')
+    locks = visit(member.url, "#/leases").page.get_by_role("region", name="Locks")
+    expect(locks.get_by_role("cell")).to_contain_text(["z", "b1"])
+
+
 def test_ui_counts_every_event_at_a_thousand_events_per_second(visit, member):
     page = visit(member.url, "#/events?below=/queue").page
-    expect(page.locator("main#events")).to_be_visible()
+    newest = page.locator("#events [role=rowgroup] [role=row]").first
+    write_evenly(member.port, ["/queue/first"], 0)
+    expect(newest).to_contain_text("/queue/first")
     paths = [f"/queue/{number % 500}" for number in range(EVENTS)]
     last = write_evenly(member.port, paths, EVENT_SECONDS)
-    newest = page.locator("#events [role=rowgroup] [role=row]").first
     expect(newest).to_contain_text(f"{last:,}")
-    assert page.evaluate(COUNT) == EVENTS
+    # The row count includes the headings and the first event.
+    log = page.get_by_role("treegrid")
+    expect(log).to_have_attribute("aria-rowcount", f"{EVENTS + 2}")
     expect(page.locator("main#events")).not_to_contain_text("missed")

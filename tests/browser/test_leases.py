@@ -62,3 +62,23 @@ def test_signing_in_as_a_v3_user_opens_the_list_of_v3_keys(visit, member):
     expect(page.get_by_role("table", name="Entries")).to_contain_text("hello")
     page.get_by_role("link", name="Events").click()
     expect(page.locator("#events")).to_contain_text("greeting")
+
+
+def test_restricted_user_sees_only_the_locks_that_it_may_read(visit, member):
+    """This test relies on the previous one, which enables authentication."""
+    for line in (
+        "role add locks",
+        "role grant-permission locks read /locks/ --prefix",
+        "user add ann:secret",
+        "user grant-role ann locks",
+        "put /private/a2 x --lease a2",
+    ):
+        kvctl(member, f"--user root:secret {line}")
+    page = visit(member.url, "#/leases").page
+    page.get_by_role("button", name="Sign in").click()
+    page.get_by_label("User name").fill("ann")
+    page.get_by_label("Password").fill("secret")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("region", name="Locks")).to_contain_text("host-2")
+    expect(page.get_by_role("region", name="Leases")).to_contain_text("15 min")
+    expect(page.locator("#leases")).not_to_contain_text("private")

@@ -9,7 +9,7 @@ import signal
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.data import put, start_without_health, write
+from tests.browser.data import put, put_v3, start_without_health, write
 from tests.servers import HOST, free_ports
 
 # True once the page has fetched the other members' addresses.
@@ -35,6 +35,7 @@ def leader_first(members):
 def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     leader, stays, other = leader_first(members)
     put(leader, "/config", "kept")
+    put_v3(leader, {"config": "also kept"})
     opened = visit(stays.url, "#/cluster")
     page = opened.page
     cluster = page.locator("main#cluster")
@@ -55,6 +56,8 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     opened.go("#/keys/config")
     expect(page.locator("main#keys")).to_contain_text("kept")
     expect(page.locator("main#keys")).to_contain_text("has no quorum")
+    opened.go("#/v3/config")
+    expect(page.locator("main#keys .lines")).to_have_text("also kept")
 
     for item in (leader, other):
         item.start()

@@ -50,6 +50,8 @@ def test_screens_need_no_horizontal_scrolling_on_a_phone(visit, members, link):
     page = visit(members[0].url, link, viewport={"width": 360, "height": 740}).page
     expect(page.locator("main")).to_contain_text(LINKS[link])
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
+    for tab in page.get_by_role("navigation", name="Screens").get_by_role("link").all():
+        expect(tab).to_be_in_viewport(ratio=0.99)
 
 
 def test_read_only_ui_has_no_edit_buttons(visit, members):

@@ -12,6 +12,9 @@ from playwright.sync_api import BrowserContext, ConsoleMessage, Page, Request, e
 from tests.polling import WAIT_TIMEOUT_SECONDS
 
 WAIT_MS = round(WAIT_TIMEOUT_SECONDS * 1000)
+V3_READS = re.compile(
+    r"/v3/(kv/range|watch|lease/(leases|timetolive)|auth/authenticate)$"
+)
 
 expect.set_options(timeout=WAIT_MS)
 
@@ -63,11 +66,11 @@ class Visit:
         ]
 
     def writes(self) -> list[str]:
-        """Return the requests with a method other than GET."""
+        """Return the requests that may change something."""
         return [
             f"{request.method} {request.url}"
             for request in self.requests
-            if request.method != "GET"
+            if request.method != "GET" and not V3_READS.search(request.url)
         ]
 
     def unexpected(self) -> list[str]:

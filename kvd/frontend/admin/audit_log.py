@@ -81,20 +81,6 @@ Keys and names in audit lines are cut to this many characters, followed by ``...
 NAMES_BYTES_MAX: Final = 8 << 10
 """Maximum size of an audit line's key list. A truncated list is marked ``more``."""
 
-CLIENTS_MIN: Final = 16_384
-"""
-The audit log remembers which client wrote each of at least this many recent v3
-revisions.
-
-At most twice as many are remembered.
-"""
-
-CLIENT_CHARACTERS_MAX: Final = 64
-"""
-Maximum length of the user name and the address remembered for each revision.
-
-Truncating them keeps the revision-to-client table within 32 MiB.
-"""
 
 _LINE_BYTES: Final = 49  # memory used by a buffered line beyond its text
 # size of an audit line without its request fields and user
@@ -150,10 +136,6 @@ def key_list_field(field: str, keys: Iterable[str | bytes]) -> str:
     return f',"{field}":[{",".join(shown)}]{more}' if shown else ""
 
 
-def _truncate_user_and_address(user: str, address: str) -> tuple[str, str]:
-    return user[:CLIENT_CHARACTERS_MAX], address[:CLIENT_CHARACTERS_MAX]
-
-
 # the user, client address and request outcome
 _ErrorKey: TypeAlias = tuple[str, str, AuditResult]
 
@@ -169,7 +151,7 @@ class _ErrorLineRateLimit:
 
 class AuditLog:
     """
-    Writes audit lines to a file or stream, and tracks who wrote recent v3 revisions.
+    Writes audit lines to a file or stream.
 
     :param output: ``stdout``, ``stderr`` or a file path.
     :param worker: a thread that is used only for the audit log's blocking I/O.
@@ -213,15 +195,10 @@ class AuditLog:
         self._second = self._now_ms = -1
         self._second_text = self._now = ""
         self._user = self._address = self._result = self._end = ""
-        self._client = ("", "")
         self.lost = 0
         # How much of the batch was written before a write error. On stdout or stderr,
         # the retry continues from this offset.
         self._taken_bytes = 0
-        # The user and client address that wrote each recent v3 revision. To bound
-        # memory, there are two dicts: when the newer is full, it replaces the older.
-        self._clients: dict[int, tuple[str, str]] = {}
-        self._older_clients: dict[int, tuple[str, str]] = {}
 
     def open(self) -> None:
         """Open the output file, raising ``ConfigError`` if it is not writable."""
@@ -243,29 +220,20 @@ class AuditLog:
         if self._output not in _STREAMS:
             self._worker.call(self._reopen_file).addErrback(self._on_reopen_failed)
 
-    def write(
-        self,
-        fields: str,
-        user: str,
-        address: str,
-        result: AuditResult,
-        revision: int = 0,
-    ) -> None:
+    def write(self, fields: str, user: str, address: str, result: AuditResult) -> None:
         """
         Buffer one audit line for writing.
 
         :param fields: the JSON fields that describe the request.
         :param user: the authenticated user, or an empty string for an anonymous client.
-        :param revision: the v3 revision that the request created, or 0. Its writer is
-            recorded for :meth:`author_of_revision`.
         """
         if result == "ok" or self._may_log_error_line(
             (user, address, result), len(fields) + len(user) + _OTHER_FIELDS_BYTES
         ):
-            self._buffer_line(fields, user, address, result, revision)
+            self._buffer_line(fields, user, address, result)
 
     def _buffer_line(
-        self, fields: str, user: str, address: str, result: AuditResult, revision: int
+        self, fields: str, user: str, address: str, result: AuditResult
     ) -> None:
         now_ms = self._wall_time_ns() // 1_000_000
         if now_ms != self._now_ms:
@@ -281,9 +249,6 @@ class AuditLog:
             self._user, self._address, self._result = user, address, result
             client = f',"user":{json_string(user)},"address":{json_string(address)}'
             self._end = f'{client},"result":"{result}"}}\n'
-            self._client = _truncate_user_and_address(user, address)
-        if revision:
-            self._store_revision_author(revision, self._client)
         line = f"{self._now}{fields}{self._end}".encode("utf-8", "backslashreplace")
         size = _LINE_BYTES + len(line)
         if result != "ok":
@@ -345,7 +310,7 @@ class AuditLog:
         for (user, address, result), errors in counted.items():
             if errors.suppressed:
                 fields = f'"what":"suppressed","count":{errors.suppressed}'
-                self._buffer_line(fields, user, address, result, 0)
+                self._buffer_line(fields, user, address, result)
 
     def write_continuation_lines(
         self, lines: Iterator[str], size: int, user: str, address: str
@@ -381,7 +346,7 @@ class AuditLog:
                 self._backlog.popleft()
                 self._backlog_bytes -= size
             else:
-                self._buffer_line(fields, user, address, "ok", 0)
+                self._buffer_line(fields, user, address, "ok")
             if self._clock.seconds() >= deadline and not self._is_closed:
                 delay = 0.0
                 break
@@ -393,22 +358,6 @@ class AuditLog:
     def _resume_buffering_waiting_lines(self) -> None:
         self._drain_call = None
         self._buffer_waiting_lines()
-
-    def record_revision_author(self, revision: int, user: str, address: str) -> None:
-        """
-        Record what created a v3 revision that no client wrote, such as a lease expiry.
-        """
-        self._store_revision_author(revision, _truncate_user_and_address(user, address))
-
-    def _store_revision_author(self, revision: int, client: tuple[str, str]) -> None:
-        if len(self._clients) >= CLIENTS_MIN:
-            self._older_clients, self._clients = self._clients, {}
-        self._clients[revision] = client
-
-    def author_of_revision(self, revision: int) -> str:
-        """Return the user and address that wrote a v3 revision, or an empty string."""
-        client = self._clients.get(revision) or self._older_clients.get(revision)
-        return " from ".join(filter(None, client or ()))
 
     async def close(self) -> None:
         """

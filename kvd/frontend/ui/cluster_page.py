@@ -125,7 +125,7 @@ class ClusterPage:
 
     def status_summary(self) -> dict[str, object]:
         """
-        Return the short cluster status that open browser tabs receive once a second.
+        Return the short cluster status that open browser tabs request once a second.
 
         The status is based on local state and the last poll of the members. A new poll
         starts when the last one is too old.
@@ -148,16 +148,6 @@ class ClusterPage:
                 "since": overview.leaderless_since,
             },
         }
-
-    def events_after(self, after: int) -> list[dict[str, object]]:
-        """
-        Return the cluster events after a time in ms since the epoch, oldest first.
-        """
-        return [
-            attrs.asdict(event)
-            for event in self._cached_overview().cluster_events()
-            if event.time > after
-        ]
 
     def _cached_overview(self) -> ClusterOverview:
         """

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvd.frontend.admin.member_context import MemberContext
-from kvd.frontend.ui.readable_keys import prefix_interval
+from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.v2.tree import Directory, expand_directory_chain
 
 CACHE_SECONDS: Final = 60.0
@@ -59,7 +59,7 @@ class KeyCounter:
                 )
         if self._keys is None:
             return None
-        return self._keys + self._v3.count(prefix_interval(b""))
+        return self._keys + self._v3.count(EVERYTHING)
 
     def _count_v2_keys(self) -> Generator[None, None, None]:
         """Count the v2 keys in a frozen view of the tree, excluding directories."""

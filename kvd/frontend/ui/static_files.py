@@ -32,7 +32,6 @@ run code in a viewer's browser.
 """
 
 PREFIX: Final = "/ui/"
-API: Final = "/ui/api/"
 NO_STORE: Final = b"Cache-Control: no-store\r\n"
 
 STATIC_DIRECTORY: Final = Path(__file__).parent / "page"

@@ -58,13 +58,6 @@ class Authorization:
         self._authentication = authentication
         self._stats = stats
 
-    def with_store_stats(self, stats: StoreStats) -> Authorization:
-        """
-        Return a copy of this object that counts its lookups of users and roles in
-        ``stats``, instead of in the v2 store's statistics.
-        """
-        return Authorization(self._member, self._roots, self._authentication, stats)
-
     def auth_enabled_by_api(self) -> dict[str, bool]:
         """Return whether authentication is enabled, for each of ``v2`` and ``v3``."""
         return {"v2": self._auth.enabled, "v3": self._v3.accounts.enabled}

@@ -122,9 +122,6 @@ class Audit:
             if is_responsible(time_ns):
                 lease = f'"api":"v3","what":"lease expired","id":"{lease_id:x}"'
                 self.record_applied_request(lease, revision, "", "")
-                self.log.record_revision_author(
-                    revision, f"the expiry of lease {lease_id:x}", ""
-                )
 
         self._machine.lease_expired = on_lease_expired
 
@@ -185,7 +182,7 @@ class Audit:
             return
         changes = self._machine.changes_at(revision)
         lines = _iter_audit_lines(fields, changes, revision)
-        self.log.write(next(lines), user, address, "ok", revision)
+        self.log.write(next(lines), user, address, "ok")
         size = 2 * changes.total_key_bytes() + _CHANGE_BYTES * len(changes)
         self.log.write_continuation_lines(lines, size, user, address)
 
@@ -272,7 +269,7 @@ class AuditedCall(Caller):
             fields = (
                 f'"api":"v3","what":"KV/Put"{self.request_fields},"revision":{revision}'
             )
-            self._log.write(fields, self.user, address, "ok", revision)
+            self._log.write(fields, self.user, address, "ok")
             return
         revision = (
             self._created_revision(result) if isinstance(result, ApplyResult) else 0

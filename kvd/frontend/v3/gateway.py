@@ -81,6 +81,7 @@ _CROSS_ORIGIN: Final = common_responses.plain_error(
     "cors option.",
 )
 
+_WEB_UI_READS: Final = ("kv/range", "watch", "lease/leases", "lease/timetolive")
 _METHODS: Final = {
     route: method for method in METHODS.values() for route in method.routes
 }
@@ -131,7 +132,7 @@ class Gateway:
     ) -> AnyResponse | Deferred[AnyResponse]:
         try:
             rpc = self._find_rpc(method)
-            caller = Caller(_client_identity(request), _read_metadata(request))
+            caller = Caller(self._client_identity(request), _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body_is_intact(request)
             if rpc.open is None:
@@ -139,6 +140,26 @@ class Gateway:
             return self._open_stream(rpc, caller, request, seconds, more)
         except RequestRejected as error:
             return error_response(error.rejection)
+
+    def _client_identity(self, request: Request) -> ClientIdentity:
+        """
+        Return the client's identity, by default without its TLS certificate's names.
+
+        As in etcd, a client certificate alone does not authenticate a gateway request.
+        A client can request that with an option in its ``Connection`` header. A page
+        cannot set that header, so the web UI's reads are recognized by their origin.
+        """
+        client, headers = request.client, request.headers
+        uses_certificate = client.names and (
+            headers.requests_certificate_auth()
+            or (
+                headers.get(b"sec-fetch-site") == b"same-origin"
+                and _strip_prefix(request.path) in _WEB_UI_READS
+                and self._port.settings.ui != "off"
+            )
+        )
+        names = client.names if uses_certificate else ()
+        return ClientIdentity(client.address, names, client.flow)
 
     def _find_rpc(self, method: Method) -> Rpc:
         rpc = self._rpcs.get(method.path)
@@ -344,23 +365,6 @@ class Gateway:
 def _strip_prefix(path: str) -> str:
     """Return a path without its version prefix, such as ``/v3/``."""
     return path[path.find("/", 1) + 1 :]
-
-
-def _client_identity(request: Request) -> ClientIdentity:
-    """
-    Return the client's identity for authenticating a gateway request. By default, this
-    omits the names in its TLS certificate.
-
-    As in etcd, a client certificate alone does not authenticate a gateway request. The
-    client can request that with an option in its ``Connection`` header.
-    """
-    client = request.client
-    names = (
-        client.names
-        if client.names and request.headers.requests_certificate_auth()
-        else ()
-    )
-    return ClientIdentity(client.address, names, client.flow)
 
 
 def _read_metadata(request: Request) -> dict[str, bytes]:

@@ -98,6 +98,15 @@ UNSUPPORTED: Final = (
         ("", "64"),
         kind=Integer(1, 10_000),
     ),
+    *(
+        UnsupportedOption(
+            name, "the web UI now uses the public APIs", ("", default), kind=_COUNT
+        )
+        for name, default in (
+            ("ui-changes-bytes-max", "16777216"),
+            ("ui-streams-max", "100"),
+        )
+    ),
     UnsupportedOption(
         "v2-deprecation",
         "kvd always keeps v2 data",

@@ -624,10 +624,6 @@ class V3:
             state.store.observer = observer
             self._replay_snapshot_to_observer(observer, seen)
 
-    def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
-        """Return a key's most recent changes as (revision, record), newest first."""
-        return self._store.history(key, limit)
-
     def changes_at(self, revision: int) -> ChangeMap:
         """
         Return a copy of the key changes that a revision made.

@@ -174,34 +174,6 @@ class Store:
             return rpc_errors.FUTURE_REV
         return rpc_errors.COMPACTED if 0 < revision < self.compacted_revision else None
 
-    def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
-        """
-        Return a key's most recent changes, newest first, back to the compaction.
-
-        :returns: (revision, record) pairs. The record is None for a deletion.
-        """
-        base, revisions = self.histories.get(key) or (None, bytearray())
-        # Read one revision more than ``limit``. The newest one is skipped below if it
-        # belongs to a deletion that is not committed yet.
-        last = memoryview(revisions).cast("q")[-limit - 1 :]
-        found = {
-            rev: self.log.change_at(rev, key) for rev in last if rev <= self.revision
-        }
-        for record in (self.live.get(key), base):
-            if record is not None:
-                found[mod_revision_of(record)] = record
-        listed: list[tuple[int, bytes | None]] = []
-        for revision in sorted(found, reverse=True)[:limit]:
-            change = found[revision]
-            is_oldest = revision <= self.compacted_revision
-            if not is_deletion(change):
-                listed.append((revision, change))
-            elif not is_oldest:
-                listed.append((revision, None))
-            if is_oldest:
-                break
-        return listed
-
     def pin(self, revision: int) -> RevisionPin:
         """Keep a revision readable for as long as the returned pin is alive."""
         return self._pins.add(revision)

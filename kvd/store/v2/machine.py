@@ -10,7 +10,6 @@ from kvd.store.membership.feature_level import IMPORTS
 from kvd.store.state_machine import (
     ChecksumSteps,
     EmulatedV2Write,
-    MissedChanges,
     RestoreSteps,
     SnapshotSection,
 )
@@ -25,7 +24,6 @@ from kvd.store.v2.commands import (
     is_import,
 )
 from kvd.store.v2.events import Event
-from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.store import Store
 from kvd.store.v2.tree import Node
@@ -229,22 +227,6 @@ class V2:
             store.hub.drop_watchers_before(first)
         since = max(seen + 1, first)
         store.hub.catch_up(store.history.since(since, last=store.index))
-        if store.observer is not None:
-            if since > seen + 1:
-                store.observer(MissedChanges(self.name, seen + 1, since - 1))
-            for recorded in store.history.since(since, last=store.index):
-                if recorded is not None:
-                    store.observer(recorded)
-
-    def observe_changes(
-        self, observer: Callable[[HistoryEvent | MissedChanges], object]
-    ) -> None:
-        """
-        Register a callback for each new event, including those from a snapshot.
-
-        The callback runs during apply, so it must be as cheap as ``list.append``.
-        """
-        self._store.observer = observer
 
     def on_expired(self, observer: Callable[[Event], object]) -> None:
         """Register a callback for the event of each node that expires."""

@@ -383,8 +383,6 @@ def _record_event(
         weight,
     )
     store.history.append(recorded)
-    if store.observer is not None:
-        store.observer(recorded)
     if not event.refresh:
         store.hub.notify(event)
     return event

@@ -9,11 +9,10 @@ from itertools import chain, islice
 from typing import Final, cast
 
 from kvd.errors import ErrorCode, RequestError
-from kvd.store.state_machine import MissedChanges
 from kvd.store.v2.deferred_disposal import DisposalQueue
 from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.expiry import ExpiryIndex
-from kvd.store.v2.history import EventHistory, HistoryEvent
+from kvd.store.v2.history import EventHistory
 from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.text import encode_text
 from kvd.store.v2.tree import (
@@ -45,7 +44,6 @@ class Store:
         a snapshot or reader, and are copied before they are changed.
     :ivar expiries: the index of nodes that have a TTL.
     :ivar disposal: removed directories that have yet to be freed.
-    :ivar observer: an optional callback for each new event. It must be very cheap.
     :ivar on_expired: an optional callback for the event of each expired node.
     """
 
@@ -58,7 +56,6 @@ class Store:
         self.stats = StoreStats()
         self.history = EventHistory(history_max)
         self.hub = WatcherHub(self.stats)
-        self.observer: Callable[[HistoryEvent | MissedChanges], object] | None = None
         self.on_expired: Callable[[Event], object] | None = None
 
     def get(self, path: str, *, recursive: bool, ordered: bool) -> Event:
@@ -94,11 +91,9 @@ class Store:
 
         Watchers that would miss events because of the jump are canceled.
         """
-        first, self.index = self.index + 1, index
+        self.index = index
         self.history = EventHistory(self.history.events_max)
         self.hub.drop_watchers_before(index + 1)
-        if self.observer is not None:
-            self.observer(MissedChanges("v2", first, index))
 
     def freeze(self) -> None:
         """

@@ -10,8 +10,6 @@ from twisted.internet.task import Clock
 
 from kvd.errors import ConfigError
 from kvd.frontend.admin.audit_log import (
-    CLIENT_CHARACTERS_MAX,
-    CLIENTS_MIN,
     CLOSE_SECONDS,
     ERROR_BYTES_MAX,
     ERROR_BYTES_PER_SECOND,
@@ -185,20 +183,6 @@ def test_close_flushes_lines_but_gives_up_on_a_hanging_disk(lines):
     lines.worker.go_on()
     assert written(lines) == ["1", "2"]
     assert not lines.clock.getDelayedCalls()
-
-
-def test_audit_log_remembers_which_client_wrote_each_recent_revision(lines):
-    log = lines.log
-    for revision in range(1, 2 * CLIENTS_MIN + 2):
-        log.record_revision_author(revision, "ann", "::1")
-    assert log.author_of_revision(CLIENTS_MIN) == ""
-    assert (
-        log.author_of_revision(CLIENTS_MIN + 1)
-        == log.author_of_revision(revision)
-        == "ann from ::1"
-    )
-    log.record_revision_author(revision + 1, "x" * 2 * CLIENT_CHARACTERS_MAX, "")
-    assert log.author_of_revision(revision + 1) == "x" * CLIENT_CHARACTERS_MAX
 
 
 def reject(lines, count, address="::2", result="refused"):

@@ -84,8 +84,6 @@ OF_EACH_CLIENT = {
     "json-depth-max",
     "auth-cache-max",
     "auth-checks-running-max",
-    "ui-changes-bytes-max",
-    "ui-streams-max",
 }
 # These have dedicated metrics: kvd_history_first_index and
 # kvd_event_loop_longest_stall_seconds.

@@ -55,8 +55,6 @@ class UiCluster:
         self.web_uis[member_id] = web_ui = WebUi(
             member=member,
             port=None,
-            lease_seconds=None,
-            author_of_revision=None,
             metrics=lambda: metrics(one.node) | self.more_metrics.get(member_id, {}),
             sync=lambda: self.syncs[member_id],
             loop_lag=self.lags[member_id],
@@ -84,9 +82,9 @@ class UiCluster:
 
     def get_cluster_page(self, member_id, **params):
         """Call a member's ``cluster`` endpoint and return the result."""
-        texts = {name.rstrip("_"): str(value) for name, value in params.items()}
+        texts = {name.rstrip("_").encode(): b"%d" % value for name, value in params.items()}
         page = self.pages[member_id]
-        requested = page.describe_cluster(Query("v2", texts, None, None))
+        requested = page.describe_cluster(Query(texts))
         return self.world.result(Deferred.fromCoroutine(requested))
 
 

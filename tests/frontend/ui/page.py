@@ -6,29 +6,25 @@ import json
 from types import SimpleNamespace
 from urllib.parse import quote, urlencode
 
-from twisted.internet.defer import fail, succeed
+from twisted.internet.defer import fail
 
 from kvd.base.histogram import Peak
 from kvd.errors import PeerError
-from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.server.web_ui import WebUi
 from kvd.store.mvcc.messages import PutRequest, Request
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
 from tests.client_port import NOW_NS, ParsedResponse, Port
+from tests.frontend.v2.accounts import basic_auth_header
 
 
-def parse_events(body: bytes) -> list[tuple[str, object]]:
-    """Parse a server-sent event stream into (event type, JSON value) pairs."""
-    events = []
-    for message in body.decode().split("\n\n")[:-1]:
-        fields = dict(line.split(": ", 1) for line in message.split("\n"))
-        events.append((fields["event"], json.loads(fields["data"])))
-    return events
+def as_user(user):
+    """Return the options of ``UiPort.api`` that log in as a user."""
+    return {"headers": f"{basic_auth_header(user)}\r\n"}
 
 
-def add_page(port: Port) -> ChangeHistory:
+def add_page(port: Port) -> None:
     """Attach a web UI to a port, without starting metric sampling."""
     member = port.member
     member.driver = SimpleNamespace(is_restoring_snapshot=False)
@@ -37,14 +33,11 @@ def add_page(port: Port) -> ChangeHistory:
     page = WebUi(
         member=port.site.member,
         port=lambda: port.site,
-        lease_seconds=lambda _lease_id: port.lease,
-        author_of_revision=lambda revision: port.clients.get(revision, ""),
         metrics=dict,
         sync=Peak,
         loop_lag=Peak(),
     )
     port.ui = page
-    return page.changes
 
 
 class UiPort(Port):
@@ -52,9 +45,7 @@ class UiPort(Port):
 
     def __init__(self, *, is_open: bool = True, **options: object) -> None:
         super().__init__(is_open=is_open, **options)
-        self.lease = succeed(30)  # the remaining TTL of every lease
-        self.clients = {}  # the writer of each v3 revision
-        self.changes = add_page(self)
+        add_page(self)
 
     def get(self, target: str, headers: str = "") -> ParsedResponse:
         return self.request("GET", target, headers=headers)

@@ -206,22 +206,6 @@ def test_status_summary_polls_peers_only_every_five_seconds():
     }
 
 
-def test_cluster_events_can_be_limited_to_those_after_a_given_time():
-    pages = UiCluster()
-    leader = pages.world.leader
-    one = pages.world.followers[0].member_id
-    page = pages.pages[one]
-    before = page.events_after(0)
-    assert before[-1]["text"].startswith(f"m{leader.member_id} became leader in term")
-    last = before[-1]["time"]
-    assert page.events_after(last) == []
-    pages.stop(leader.member_id)
-    pages.world.run(4)
-    new = [item["text"] for item in page.events_after(last)]
-    assert f"m{leader.member_id} became unreachable." in new
-    assert any(" became leader in term " in item for item in new)
-
-
 def test_unstarted_learner_does_not_count_toward_fault_tolerance():
     pages = UiCluster(2)
     world = pages.world

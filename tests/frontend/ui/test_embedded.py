@@ -29,12 +29,10 @@ def test_browser_redirect_keeps_the_path_prefix(outer, target):
 
 
 def test_ui_files_and_api_work_under_a_path_prefix(outer):
-    outer.put("a", b"1")
     page = get(outer, "/some/prefix/ui/")
     assert page.status == 200
     assert b'="/' not in page.body  # no absolute URLs
     assert page["Access-Control-Allow-Origin"] is None
-    assert b'"name":"a"' in get(outer, "/some/prefix/ui/api/children").body
-    found = get(outer, "/some/prefix/ui/api/search?for=a")
-    assert found.body.startswith(b"event: hit\n")
+    found = get(outer, "/some/prefix/ui/api/me")
+    assert b'"member":"default"' in found.body
     assert found["Access-Control-Allow-Origin"] is None

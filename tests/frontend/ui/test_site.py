@@ -2,18 +2,13 @@
 
 import gzip
 import json
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, maybeDeferred
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.ui.endpoints import (
-    Attachment,
-    EventStream,
-    QueryError,
-    encode_sse_event,
-)
 from kvd.server.web_ui import EARLY_REQUEST_PREFIXES
 from tests.admission import ticking_clock
 from tests.frontend.ui.page import UiPort
@@ -27,7 +22,8 @@ POLICY = (
 
 
 def with_endpoint(page, response):
-    page.ui.api._events = SimpleNamespace(handle=response)
+    handle = partial(maybeDeferred, response)
+    page.ui.api._cluster = SimpleNamespace(describe_cluster=handle)
     return page
 
 
@@ -83,50 +79,28 @@ def test_post_to_the_web_ui_returns_405(page):
         assert (response.status, response["Allow"]) == (405, "GET")
 
 
-def test_invalid_utf8_in_a_query_is_returned_as_lone_surrogates(page):
-    with_endpoint(page, lambda query: query.params["path"])
-    response = page.get("/ui/api/events?path=/%ff%C3%A9")
-    assert response.body == b'"/\\udcff\\u00e9"'
-
-
 def test_invalid_query_string_returns_400(page):
-    for query in ("path=%zz", "root=v4"):
-        response = page.get(f"/ui/api/me?{query}")
-        assert response.status == 400
-        assert json.loads(response.body)["code"] == "bad-request"
+    response = page.get("/ui/api/cluster?from=%zz")
+    assert (response.status, json.loads(response.body)["code"]) == (400, "bad-request")
 
 
-def test_numeric_query_parameters_are_validated_and_capped(page):
-    with_endpoint(page, lambda query: query.int_param("n", 7, maximum=200))
-    assert page.api("events") == 7
-    assert page.api("events", n=12) == 12
-    assert page.api("events", n=10**18) == 200
+def test_numeric_query_parameters_are_validated(page):
+    with_endpoint(page, lambda query: query.int_param("n", 7))
+    assert page.api("cluster") == 7
+    assert page.api("cluster", n=12) == 12
     for text in ("-1", "x", "9" * 5000, "\u0663"):
-        assert page.request_api("events", n=text).status == 400
-
-
-def test_query_error_response_includes_its_details(page):
-    def response(_query):
-        raise QueryError(404, "not-found", "It does not exist.", nearest="/a")
-
-    raw_response = with_endpoint(page, response).request_api("events")
-    assert raw_response.status == 404
-    assert json.loads(raw_response.body) == {
-        "code": "not-found",
-        "error": "It does not exist.",
-        "nearest": "/a",
-    }
+        assert page.request_api("cluster", n=text).status == 400
 
 
 def test_deferred_results_and_errors_are_rendered_as_json(page):
     waiting = Deferred()
     client = with_endpoint(page, lambda _: waiting).connect()
-    client.send("GET /ui/api/events HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    client.send("GET /ui/api/cluster HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert client.output == b""
     waiting.callback({"a": None})
     assert client.output.endswith(b'{"a":null}')
     error = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
-    raw_response = with_endpoint(page, lambda _: fail(error)).request_api("events")
+    raw_response = with_endpoint(page, lambda _: fail(error)).request_api("cluster")
     assert raw_response.status == 503
     assert json.loads(raw_response.body) == {
         "code": "unavailable",
@@ -144,13 +118,12 @@ def test_pipelined_requests_are_spread_over_reactor_iterations(page):
     assert len(first) + len(page.read(client.output)) == 20
 
 
-@pytest.mark.parametrize("query", ["path=/big", f"path=/{'a' * 500_000}"])
-def test_unread_large_response_counts_against_its_clients_memory_budget(page, query):
+def test_unread_large_response_counts_against_its_clients_memory_budget(page):
     """This keeps thousands of large responses from piling up in memory."""
-    page.put("/big", "x" * 500_000)
+    with_endpoint(page, lambda _: "x" * 500_000)
     client = page.connect()
     client.wire.capacity = 0
-    client.send(f"GET /ui/api/key?{query} HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    client.send("GET /ui/api/cluster HTTP/1.1\r\nHost: kvd\r\n\r\n")
     page.settle()
     page.clock.advance(1)
     assert page.admission.ledger.used_bytes > 500_000
@@ -161,52 +134,9 @@ def test_unread_large_response_counts_against_its_clients_memory_budget(page, qu
     assert json.loads(raw_response.body)
 
 
-def test_values_are_served_as_sandboxed_attachments(page):
-    with_endpoint(page, lambda _: Attachment('a"\r\n\udcff', b"<script>"))
-    response = page.request_api("events")
-    assert response.body == b"<script>"
-    assert response["Content-Type"] == "application/octet-stream"
-    assert (
-        response["Content-Disposition"] == "attachment; filename*=UTF-8''a%22%0D%0A%FF"
-    )
-    assert response["Content-Security-Policy"] == "default-src 'none'; sandbox"
-
-
-class FakeStream:
-    """A fake stream that sends one event and records the calls that it receives."""
-
-    is_idle = True
-
-    def __init__(self, outlet):
-        self.outlet = outlet
-        self.notified = []
-        outlet.send(encode_sse_event("figures", {"text": "a\nb"}, index=7))
-
-    def stop(self):
-        self.notified.append("stop")
-
-    def resume(self):
-        self.notified.append("resume")
-
-    def finish(self):
-        self.notified.append("finish")
-        self.outlet.end(b":\n\n")
-
-
-def test_event_stream_has_server_sent_event_format_and_headers(page):
-    response = with_endpoint(page, lambda _: EventStream(FakeStream)).request_api(
-        "events"
-    )
-    assert response.body == b'id: 7\nevent: figures\ndata: {"text":"a\\nb"}\n\n'
-    assert response["Content-Type"] == "text/event-stream"
-    assert response["Cache-Control"] == "no-store, no-transform"
-    assert response["X-Accel-Buffering"] == "no"
-    assert response["Access-Control-Allow-Origin"] is None
-
-
 def test_unexpected_exception_is_logged_and_returns_500(page, logged_failures):
     with_endpoint(page, lambda _: 1 / 0)
-    raw_response = page.request_api("events")
+    raw_response = page.request_api("cluster")
     assert raw_response.status == 500
     assert json.loads(raw_response.body)["code"] == "unavailable"
     assert logged_failures.pop().check(ZeroDivisionError)
@@ -229,16 +159,10 @@ def test_ui_serves_cluster_status_but_no_keys_before_a_leader_is_elected():
     assert page.get("/", BROWSER).status == 302
     assert page.api("me")["member"] == "default"
     assert page.api("cluster")["members"]
-    assert page.request_api("stream").status == 200
-    for name, params in (
-        ("children", {}),
-        ("key", {"path": "/a"}),
-        ("events", {}),
-        ("stream", {"below": "/"}),
-        ("stream", {"key": "/a"}),
-    ):
-        raw_response = page.request_api(name, **params)
-        assert raw_response.status == 503
-        assert json.loads(raw_response.body)["code"] == "unavailable"
+    assert page.api("status")["members"]
+    assert page.request_api("clients").status == 503
+    waiting = page.api("me")
     page.site.start_serving()
-    assert page.api("children")["children"] == []
+    serving = page.api("me")
+    assert (waiting["serving"], serving["serving"]) == (False, True)
+    assert waiting["access"] != serving["access"]

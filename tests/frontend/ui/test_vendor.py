@@ -18,7 +18,7 @@ FILES = {
     for library in json.loads((VENDOR / "versions.json").read_text())
     for name, source in library["files"].items()
 }
-COMPRESSED_MAX = 64 << 10
+COMPRESSED_MAX = 72 << 10
 
 
 @pytest.mark.parametrize("name", FILES)

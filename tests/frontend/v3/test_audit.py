@@ -191,19 +191,6 @@ def test_revoked_or_expired_lease_is_audited_with_its_deleted_keys(audited):
         audit_line("lease expired", id="c1", deleted=["of c1"], revision=7),
         audit_line("lease expired", id="d1"),
     ]
-    assert audited.lines.log.author_of_revision(7) == "the expiry of lease c1"
-
-
-def test_audit_log_remembers_which_user_created_each_revision(audited):
-    enable_auth(audited.port)
-    audited.headers = f"{basic_auth_header('root')}\r\n"
-    compare = {"key": base64("none"), "target": "VERSION", "version": 1}
-    failed = [{"request_put": put("b")}]
-    audited.fetch("kv/put", put("a"))
-    audited.fetch("kv/txn", {"compare": [compare], "failure": failed})
-    audited.fetch("kv/deleterange", {"key": base64("c")})
-    found = map(audited.lines.log.author_of_revision, range(1, 5))
-    assert list(found) == ["", "root", "root", ""]
 
 
 def test_immediately_rejected_put_by_v2_root_is_audited(audited):

@@ -316,6 +316,9 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
         ("Connection: keep-alive, KVD-Client-Certificate", ("root",)),
         ("Connection: keep-alive\r\nConnection: kvd-client-certificate", ("root",)),
         ("Connection: not-kvd-client-certificate", ()),
+        ("Sec-Fetch-Site: same-origin", ("root",)),
+        ("Sec-Fetch-Site: same-site", ()),
+        ("Sec-Fetch-Site: cross-site", ()),
         # A script can set these headers, and a proxy forwards them.
         ("Kvd-Client-Certificate: true", ()),
         ("Grpc-Metadata-Connection: kvd-client-certificate", ()),
@@ -330,6 +333,15 @@ def test_gateway_authenticates_by_certificate_only_if_the_client_opts_in(
     call(port, "/v3/kv/range", "{}", f"{header}\r\n")
     ((caller, _),) = service.calls
     assert caller.client.names == names
+
+
+def test_browser_certificate_does_not_authenticate_a_write(port, service):
+    port.site.add_certificate_names = lambda client, _: ClientIdentity(
+        client.address, ("root",)
+    )
+    call(port, "/v3/kv/put", "{}", "Sec-Fetch-Site: same-origin\r\n")
+    ((caller, _),) = service.calls
+    assert caller.client.names == ()
 
 
 def test_grpc_metadata_is_read_from_http_headers(port, service):

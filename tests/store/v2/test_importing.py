@@ -4,7 +4,7 @@ import pytest
 
 from kvd.errors import RequestError
 from kvd.store.membership.feature_level import IMPORTS
-from kvd.store.state_machine import MissedChanges, run_to_completion
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.auth_codec import AuthRequest, SetAuthEnabled, encode_auth_request
@@ -38,12 +38,9 @@ def test_every_key_import_raises_the_v2_index(subject):
 
 def test_import_cancels_the_watchers_that_would_otherwise_miss_it(subject):
     subject.set("/a")
-    observed = []
-    subject.v2.observe_changes(observed.append)
     waiting = [subject.watch("/a", since=since) for since in (2, 7, 8)]
     import_node(subject, "/a")
     assert waiting == [[None], [None], []]
-    assert observed == [MissedChanges("v2", 2, 7)]
     for since in (1, 7):
         with pytest.raises(RequestError) as raised:
             subject.watch("/a", since=since)

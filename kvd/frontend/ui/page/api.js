@@ -1,166 +1,95 @@
-// The client for the member's API. All URLs are relative, so any path prefix works.
+// Requests to the member. All URLs are relative, so any path prefix works.
 import { query } from "./format.js";
 
 export class ApiError extends Error {
-  // code: an API error code, or "no-answer" if the member is unreachable.
+  // code: an error code such as "not-found", or "no-answer" if the member is unreachable.
   constructor(status, code, message, data = {}) {
     super(message);
     Object.assign(this, { status, code, data });
   }
 }
 
-// The password is kept only for the lifetime of this tab.
+// The password and the v3 token are kept only for the lifetime of this tab.
 const kept = "kvd" + location.pathname;
-export const toBase64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
 
 export const credentials = {
   get: () => JSON.parse(sessionStorage.getItem(kept)),
-  set: (user, password) => sessionStorage.setItem(kept, JSON.stringify({ user, password })),
+  set: (user, password, token) => sessionStorage.setItem(kept, JSON.stringify({ user, password, token })),
   clear: () => sessionStorage.removeItem(kept),
 };
 
-export function authorization() {
+// The latest results of the `me` and `status` endpoints.
+export const session = { me: null, status: null };
+
+export function basicAuthorization() {
   const who = credentials.get();
-  return who ? { Authorization: "Basic " + toBase64(new TextEncoder().encode(`${who.user}:${who.password}`)) } : {};
+  return who ? { Authorization: "Basic " + btoa(unescape(encodeURIComponent(`${who.user}:${who.password}`))) } : {};
 }
 
-async function errorFromResponse(reply) {
-  const data = await reply.json().catch(() => ({}));
-  const code = data.code ?? (reply.status === 401 ? "sign-in" : "unavailable");
-  if (code === "sign-in") dispatchEvent(new CustomEvent("kvd-sign-in", { detail: data.error }));
-  return new ApiError(reply.status, code, data.error ?? `The member returned HTTP status ${reply.status}.`, data);
+const promptSignIn = (detail) => dispatchEvent(new CustomEvent("kvd-sign-in", { detail }));
+
+// The error for a path that the user may not read. A guest is prompted to sign in.
+export function forbidden(root, path) {
+  if (!session.me.user) promptSignIn(`Sign in to read ${path || "v3 keys"}.`);
+  return new ApiError(403, "forbidden", "Permission denied", { root });
 }
 
-// Fetch a URL below `ui/` as the signed-in user. Throws ApiError if the request fails.
-export async function ask(address, { signal } = {}) {
-  let reply;
+// Fetch a URL relative to `ui/`. Throws ApiError if the member does not respond.
+export async function request(address, options) {
   try {
-    reply = await fetch(address, { headers: authorization(), cache: "no-store", signal });
+    return await fetch(address, { cache: "no-store", ...options });
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "no-answer", "The member is not responding.");
   }
-  if (!reply.ok) throw await errorFromResponse(reply);
-  return reply;
 }
 
-// Replace the API with another implementation; see plain.js.
-let source = null;
-export const replaceApi = (other) => {
-  source = other;
-};
-
-export const api = async (name, params = {}, options) =>
-  source ? source.api(name, params, options) : (await ask(`api/${name}?${query(params)}`, options)).json();
-
-// Download a value as a file. A plain link would not send the password.
-export async function download(params) {
-  const reply = await ask(`api/value?${query(params)}`);
-  const anchor = document.createElement("a");
-  anchor.href = URL.createObjectURL(await reply.blob());
-  anchor.download = params.path.split("/").pop() || "value";
-  anchor.click();
-  setTimeout(() => URL.revokeObjectURL(anchor.href), 10_000);
+// Send a request to the v2 or v3 API. A starting member would hold it until it has a leader, and
+// browsers allow only six connections per host.
+export async function requestPublic(path, options) {
+  if (!session.me.serving) throw new ApiError(503, "unavailable", "This member cannot serve keys until the cluster has elected a leader.");
+  return request(`../${path}`, options);
 }
 
-// Read server-sent events until the response ends. `on` has a handler per event type, and `on.any`
-// is called for any data, including comments.
-export async function readEvents(name, params, on, signal) {
-  if (source) return source.readEvents(name, params, on, signal);
-  const reply = await ask(`api/${name}?${query(params)}`, { signal });
-  on.open?.();
-  const reader = reply.body.pipeThrough(new TextDecoderStream()).getReader();
+// Call one of the web UI's own endpoints.
+export async function api(name, params = {}, { signal, headers = basicAuthorization() } = {}) {
+  const response = await request(`api/${name}?${query(params)}`, { headers, signal });
+  if (response.ok) return response.json();
+  const data = await response.json().catch(() => ({}));
+  if (response.status === 401) promptSignIn(data.error);
+  throw new ApiError(response.status, data.code ?? "unavailable", data.error ?? `The member returned HTTP status ${response.status}.`, data);
+}
+
+// Yield the JSON objects of a response that has one per line. `onData` is called for all data,
+// including heartbeats.
+export async function* readLines(response, onData = () => {}) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
-  for (;;) {
-    const { value, done } = await reader.read();
-    if (done) return undefined;
-    on.any?.();
-    const messages = (rest + value).split("\n\n");
-    rest = messages.pop();
-    for (const message of messages) {
-      const fields = { event: "message", data: "" };
-      for (const line of message.split("\n")) {
-        const [, field, text] = /^([^:]*):? ?(.*)$/s.exec(line);
-        fields[field] = field === "data" ? fields.data + text : text;
-      }
-      if (fields.data) on[fields.event]?.(JSON.parse(fields.data), fields.id);
+  try {
+    for (;;) {
+      const { value, done } = await reader.read();
+      if (done) break;
+      onData(value.length);
+      const lines = value.split("\n");
+      lines[0] = rest + lines[0];
+      rest = lines.pop();
+      for (const line of lines) if (line) yield JSON.parse(line);
     }
+    if (rest) yield JSON.parse(rest);
+  } finally {
+    reader.cancel().catch(() => {});
   }
 }
 
-// Each tab uses one stream, because browsers allow only six connections per host. Subscriptions are
-// merged. When they change, the stream reconnects after its last event ID.
-const subscriptions = new Set();
-const SILENCE_MS = 20_000;
-let current = { wanted: null, controller: null };
-let last = {};
-let reconsidering = false;
+export const HEARTBEATS = { "Kvd-Heartbeat": "true" };
 
-function notify(kind, ...details) {
-  for (const { on } of [...subscriptions]) on[kind]?.(...details);
-}
+export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-async function follow(params, signal) {
-  const question = JSON.stringify([params.root, params.below, params.after]);
-  let alive;
-  while (!signal.aborted) {
-    const trial = new AbortController();
-    const stop = () => trial.abort();
-    const living = () => {
-      clearTimeout(alive);
-      alive = setTimeout(stop, SILENCE_MS);
-    };
-    signal.addEventListener("abort", stop);
-    living();
-    const pass = (kind) => (data, id) => {
-      if (id) last = { question, id };
-      if (!signal.aborted) notify(kind, data, id);
-    };
-    const on = { any: living, open: () => notify("open") };
-    for (const kind of ["changes", "key", "figures", "notice"]) on[kind] = pass(kind);
-    const after = last.question === question ? last.id : params.after;
-    let problem = new ApiError(0, "no-answer", "The member is not responding.");
-    try {
-      await readEvents("stream", { ...params, after }, on, trial.signal);
-      problem = null;
-    } catch (error) {
-      if (error instanceof ApiError) problem = error;
-    }
-    clearTimeout(alive);
-    signal.removeEventListener("abort", stop);
-    if (signal.aborted) return;
-    // The member closes the stream when permissions change.
-    notify(problem ? "broken" : "ended", problem);
-    // If the member has too many streams, poll every 5 s.
-    await new Promise((resolve) => setTimeout(resolve, problem?.status ? 5000 : 1000));
-  }
-}
-
-function updateStream() {
-  reconsidering = false;
-  const params = Object.assign({}, ...[...subscriptions].map((subscription) => subscription.params));
-  const wanted = document.hidden || !subscriptions.size ? null : JSON.stringify(params);
-  if (wanted === current.wanted) return;
-  current.controller?.abort();
-  current = { wanted, controller: wanted && new AbortController() };
-  if (wanted) follow(params, current.controller.signal);
-}
-
-function scheduleStreamUpdate() {
-  if (!reconsidering) setTimeout(updateStream, 50);
-  reconsidering = true;
-}
-
-document.addEventListener("visibilitychange", scheduleStreamUpdate);
-
-// Subscribe to live updates. `on` has the handlers `changes`, `key`, `figures` and `notice`, plus
-// `broken`, `ended` and `open` for the connection. Returns a function that unsubscribes.
-export function stream(params, on) {
-  const subscription = { params, on };
-  subscriptions.add(subscription);
-  scheduleStreamUpdate();
-  return () => {
-    subscriptions.delete(subscription);
-    scheduleStreamUpdate();
+// Call `action` for each item, a few at a time.
+export async function forEachLimited(items, action) {
+  const queue = [...items];
+  const work = async () => {
+    while (queue.length) await action(queue.shift());
   };
+  await Promise.all([work(), work(), work()]);
 }

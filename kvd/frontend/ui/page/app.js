@@ -1,5 +1,5 @@
 // The app: header, current screen and footer. Shareable state is kept in the URL fragment.
-import { api, credentials, stream } from "./api.js";
+import { api, credentials, session, sleep } from "./api.js";
 import { Find } from "./find.js";
 import { decodePath, format, setClock, topOf } from "./format.js";
 import { Icon, go, html, keyboard, render, useCallback, useEffect, useKeys, useLayoutEffect, useMemo, useNow, useRef, useState } from "./parts.js";
@@ -11,6 +11,8 @@ import "./leases.js";
 import "./clients.js";
 
 const CHANGES_MS = 10 * 60 * 1000;
+const STATUS_MS = 1000;
+const SILENCE_MS = 10_000;
 
 // "#/keys/a/b?c=d" -> {name: "keys", root: "v2", path: "/a/b", params: {c: "d"}}
 // Without a path, the root is `home`, the API that has the user's keys.
@@ -19,7 +21,7 @@ function readRoute(hash, home) {
   const pairs = query.split("&").filter(Boolean);
   const params = Object.fromEntries(pairs.map((pair) => /^([^=]*)=?(.*)$/s.exec(pair).slice(1).map(decodePath)));
   if (name === "v3") return { name: "keys", root: "v3", path: decodePath(path.slice(1)), params };
-  return path ? { name, root: "v2", path: decodePath(path), params } : { name, root: home, path: topOf(home), params };
+  return path ? { name, root: "v2", path: decodePath(path).replace(/(.)\/$/s, "$1"), params } : { name, root: home, path: topOf(home), params };
 }
 
 function useHash() {
@@ -180,11 +182,11 @@ function Footer({ me, figures, live }) {
 
 function App() {
   const hash = useHash();
-  const [me, setMe] = useState(null);
+  const [me, showMe] = useState(null);
+  const setMe = (who) => showMe((session.me = who));
   const home = me?.home ?? "v2";
   const route = useMemo(() => readRoute(hash, home), [hash, home]);
   const [figures, setFigures] = useState(null);
-  const [live, setLive] = useState("Connecting");
   const [gone, setGone] = useState(null);
   const [signing, setSigning] = useState(null);
   const [until, setUntil] = useState(0);
@@ -199,8 +201,7 @@ function App() {
       setGone(null);
     } catch (error) {
       if (error.code === "no-answer") setGone((since) => since ?? Date.now());
-      if (error.status === 404) await import("./plain.js");
-      if (error.code !== "sign-in") setTimeout(look, error.status === 404 ? 0 : 2000);
+      if (error.code !== "sign-in") setTimeout(look, 2000);
     }
   }, []);
 
@@ -214,22 +215,23 @@ function App() {
   const there = me !== null && signing === null;
   useEffect(() => {
     if (!there) return undefined;
-    return stream({}, {
-      figures: setFigures,
-      ended: look,
-      open() {
-        setLive("Live");
-        setGone((since) => {
-          if (since) look();
-          return null;
-        });
-      },
-      broken(error) {
-        setLive(error.code === "too-many" ? "Polling every 5 s" : "Disconnected");
-        if (error.status) api("me").then(setMe, () => {});
-        else setGone((since) => since ?? Date.now());
-      },
-    });
+    let stopped = false;
+    const poll = async () => {
+      try {
+        const status = await api("status", {}, { signal: AbortSignal.timeout(SILENCE_MS), headers: {} });
+        if (stopped) return;
+        setFigures((session.status = status));
+        setGone(null);
+        if (status.access !== session.me.access) await look();
+      } catch {
+        setGone((since) => since ?? Date.now());
+      }
+    };
+    const run = async () => {
+      for (; !stopped; await sleep(STATUS_MS)) if (!document.hidden) await poll();
+    };
+    run();
+    return () => (stopped = true);
   }, [there]);
 
   useEffect(() => {
@@ -278,9 +280,9 @@ function App() {
       <${Theme} />
     </header>
     ${signing === null
-      ? html`<${screen.component} key=${`${screen.name} ${me.user}`} route=${route} me=${me} figures=${figures} allowed=${until > 0} />`
+      ? html`<${screen.component} key=${`${screen.name} ${me.user} ${JSON.stringify(me.read)} ${me.serving}`} route=${route} me=${me} figures=${figures} allowed=${until > 0} />`
       : html`<${SignIn} reason=${signing} done=${signedIn} />`}
-    ${me ? html`<${Footer} me=${me} figures=${figures} live=${live} />` : html`<footer class="foot" />`}
+    ${me ? html`<${Footer} me=${me} figures=${figures} live=${gone ? "Disconnected" : figures ? "Live" : "Connecting"} />` : html`<footer class="foot" />`}
     ${gone && html`<${UnreachableBanner} me=${me} since=${gone} others=${others} />`}
     ${help && html`<${Help} close=${() => setHelp(false)} />`}
   `;

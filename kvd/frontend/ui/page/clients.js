@@ -22,7 +22,7 @@ function Ranking({ seconds, clients, sort }) {
 
 function Clients({ me }) {
   const [sort, setSort] = useState("cpu");
-  const { found, problem } = usePolled("clients", { root: "v3" }, me.user);
+  const { found, problem } = usePolled("clients", {}, me.user);
   return html`<main class="screen report" id="clients" aria-label="Clients">
     <div class="now scroll">
       <header class="verdict">

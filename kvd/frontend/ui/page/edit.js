@@ -1,69 +1,42 @@
 // The key editor, which writes through the v2 and v3 APIs. Every write is conditional, so a
 // concurrent change is shown to the user instead of being overwritten.
-import { ApiError, authorization, credentials, toBase64 } from "./api.js";
-import { encodePath, format, query, topOf } from "./format.js";
+import { ApiError } from "./api.js";
+import { binaryOf, hexOf } from "./bytes.js";
+import { format, topOf } from "./format.js";
 import { html, useState } from "./parts.js";
+import { send } from "./v2.js";
+import { call, prefixRange, rangeFields } from "./v3.js";
 import { Diff } from "./value.js";
 
 const CONFLICT = "conflict";
 
-// Encode text as stored bytes, restoring invalid UTF-8 from lone surrogates.
-const bytesOf = (text) =>
-  Uint8Array.from(encodePath(text).match(/%..|./gs) ?? [], (part) =>
-    part.length > 1 ? parseInt(part.slice(1), 16) : part.charCodeAt(0),
-  );
-
-async function send(address, options) {
-  let reply;
-  try {
-    reply = await fetch(address, { cache: "no-store", ...options });
-  } catch {
-    throw new ApiError(0, "no-answer", "No response. The change may or may not have been applied.");
-  }
-  const data = await reply.json().catch(() => ({}));
-  if (reply.ok) return data;
-  const clash = reply.status === 412 || data.errorCode === 100;
-  const text = [data.message ?? `The member returned HTTP status ${reply.status}`, data.cause].filter(Boolean).join(": ");
-  throw new ApiError(reply.status, clash ? CONFLICT : "refused", text, data);
+// Explain the errors that mean something else for a write.
+function writeFailed(error) {
+  if (!error.status) throw new ApiError(0, error.code, "No response. The change may or may not have been applied.");
+  throw error.code === "not-found" && error.data.errorCode === 100 ? new ApiError(error.status, CONFLICT, error.message) : error;
 }
 
-const v2 = (method, path, params, body) =>
-  send(`../v2/keys${encodePath(path)}?${query(params)}`, {
-    method,
-    headers: { ...authorization(), ...(body && { "Content-Type": "application/x-www-form-urlencoded" }) },
-    body,
-  });
-
-// v3 requests authenticate with a token. There is none while v3 authentication is disabled.
-async function v3(name, message) {
-  const post = (to, body, headers) => send(`../v3/${to}`, { method: "POST", headers, body: JSON.stringify(body) });
-  const { user, password } = credentials.get() ?? {};
-  const { token } = user ? await post("auth/authenticate", { name: user, password }).catch(() => ({})) : {};
-  return post(name, message, token && { Authorization: token });
-}
+const FORM = { "Content-Type": "application/x-www-form-urlencoded" };
+const v2 = (method, path, params, body) => send(path, params, { method, headers: FORM, body }).catch(writeFailed);
+const v3 = (method, message) => call(method, message).catch(writeFailed);
 
 async function transact(compare, success) {
   const { succeeded } = await v3("kv/txn", { compare: [compare], success: [success] });
   if (!succeeded) throw new ApiError(412, CONFLICT, "Another client modified this key.");
 }
 
-const formEncode = (bytes) =>
-  "value=" +
-  Array.from(bytes, (byte) => {
-    const character = String.fromCharCode(byte);
-    return /[\w.~-]/.test(character) ? character : "%" + byte.toString(16).padStart(2, "0");
-  }).join("");
+const formEncode = (binary) => "value=" + binary.replace(/[^\w.~-]/g, (byte) => `%${hexOf(byte)}`);
 
 // Overwrite the value that has index `prevIndex`, or create the key if that is missing. `ttl` is in
 // seconds, 0 for none. `keepLease` keeps a v3 key's lease.
-async function save({ root, path, bytes, prevIndex, ttl, keepLease }) {
+async function save({ root, path, binary, prevIndex, ttl, keepLease }) {
   if (root === "v2") {
     const condition = prevIndex ? { prevIndex } : { prevExist: "false" };
-    return v2("PUT", path, { ...condition, ttl: ttl || null }, formEncode(bytes));
+    return v2("PUT", path, { ...condition, ttl: ttl || null }, formEncode(binary));
   }
-  const key = toBase64(bytesOf(path));
+  const key = btoa(binaryOf(path));
   const lease = ttl && !keepLease ? { lease: (await v3("lease/grant", { TTL: String(ttl) })).ID } : {};
-  const put = { key, value: toBase64(bytes), ...(keepLease ? { ignore_lease: true } : lease) };
+  const put = { key, value: btoa(binary), ...(keepLease ? { ignore_lease: true } : lease) };
   return transact({ key, target: "MOD", result: "EQUAL", mod_revision: String(prevIndex ?? 0) }, { request_put: put });
 }
 
@@ -71,8 +44,8 @@ async function save({ root, path, bytes, prevIndex, ttl, keepLease }) {
 // since revision `index`; v2 has no such condition.
 async function remove({ root, path, dir, count, modified, index }) {
   if (root === "v2") return v2("DELETE", path, dir ? { recursive: count > 0, dir: true } : { prevIndex: modified });
-  const key = toBase64(bytesOf(path));
-  const range = dir ? { key, range_end: toBase64(bytesOf(path.slice(0, -1) + "0")) } : { key };
+  const key = btoa(binaryOf(path));
+  const range = dir ? rangeFields(prefixRange(binaryOf(path))) : { key };
   const seen = dir ? { result: "LESS", mod_revision: String(index + 1) } : { result: "EQUAL", mod_revision: String(modified) };
   return transact({ ...range, target: "MOD", ...seen }, { request_delete_range: range });
 }
@@ -123,11 +96,11 @@ export function Editor({ root, path, entry, allowed, reload, done: leave }) {
   const ends = left !== null || Boolean(base?.lease);
   const stored = isDos(base?.value ?? "") ? text.replace(/\r?\n/g, "\r\n") : text;
   const write = async () => {
-    const bytes = file ? new Uint8Array(await file.arrayBuffer()) : bytesOf(stored);
+    const binary = file ? Array.from(new Uint8Array(await file.arrayBuffer()), (byte) => String.fromCharCode(byte)).join("") : binaryOf(stored);
     const kept = ttl === "" && ends;
     setProblem("");
     try {
-      await save({ root, path: name, bytes, prevIndex: base?.modified, ttl: kept ? left : Number(ttl), keepLease: kept });
+      await save({ root, path: name, binary, prevIndex: base?.modified, ttl: kept ? left : Number(ttl), keepLease: kept });
       done(name);
     } catch (error) {
       setReview(false);

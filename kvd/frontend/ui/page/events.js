@@ -1,136 +1,58 @@
-// The Events screen: recorded key changes, followed by live ones.
+// The Events screen: recent key changes, followed by live ones.
 import {
-  api, Diff, format, go, html, Icon, link, memberTime, registerScreen, stream, topOf,
+  Diff, follow, format, go, html, Icon, link, memberTime, parentOf, registerScreen, REPLAYED, topOf,
   useEffect, useKeys, useLayoutEffect, useMemo, useNow, useRef, useState, useWindow,
 } from "./shell.js";
 import { Command, ReadablePaths, quoted } from "./keys.js";
 import { compareLines, linesOf } from "./value.js";
 
-const PAGE = 200;
-const ROWS_MAX = 2000;
+const ROWS_MAX = 5000;
+const RENDER_MS = 100;
+const AROUND = 20; // changes shown on each side of a linked one
 
-// The kinds of change, by effect rather than action name.
-const KINDS = ["set", "created", "deleted", "expired"];
+// The kinds of change, by effect rather than action name. In v3, an expiry is a deletion.
+const kindsOf = (root) => ["set", "created", "deleted", ...(root === "v2" ? ["expired"] : [])];
 
-const NOTHING = { rows: [], waiting: [], cut: false, more: false, busiest: [], back: [], ready: false, problem: null };
+const keyOf = (row) => `${row.index} ${row.note ?? row.path}`;
 
-const newestIndex = (row) => row.to ?? row.index;
-const oldestIndex = (row) => row.from ?? row.index;
-const keyOf = (row) => `${row.folded ? "many" : (row.note ?? "one")} ${oldestIndex(row)} ${row.path}`;
-
-const matchesKinds = (kinds) => (row) =>
-  !kinds.length || kinds.some((kind) => (row.folded ? row.actions[kind] : row.kind === kind));
-
-// Prepend newer rows: [rows, whether old rows were dropped]. An updated folded row replaces its
-// earlier version.
-function prependRows(newer, older) {
-  const folded = newer.filter((row) => row.folded);
-  const grown = (row) => row.folded && folded.some(({ path, from }) => path === row.path && from === row.from);
-  const rows = [...newer, ...older.filter((row) => !grown(row))];
-  return [rows.slice(0, ROWS_MAX), rows.length > ROWS_MAX];
-}
-
-// Convert a stream message to rows, newest first. Missed changes get a row too.
-function rowsOf({ index, changes, missed }, kinds) {
-  const rows = changes.filter(matchesKinds(kinds)).sort((a, b) => newestIndex(b) - newestIndex(a));
-  if (!missed) return rows;
-  const note = `${format.count(missed, "change")} ${missed === 1 ? "was" : "were"} missed here`;
-  return [...rows, { note, index: rows.length ? oldestIndex(rows.at(-1)) : index }];
-}
-
-function add(log, newer, held) {
-  if (!newer.length) return log;
-  if (held) {
-    const [waiting, cut] = prependRows(newer, log.waiting);
-    return { ...log, waiting, cut: log.cut || cut };
-  }
-  const [rows, cut] = prependRows(newer, log.rows);
-  return { ...log, rows, more: log.more || cut };
-}
-
-// Move pending rows into the list. If they overflowed, the list restarts there, and older rows are
-// fetched on scrolling.
-function release(log) {
-  if (!log.waiting.length) return log;
-  const [rows, cut] = prependRows(log.waiting, log.cut ? [] : log.rows);
-  return { ...log, rows, waiting: [], cut: false, more: log.more || log.cut || cut };
-}
-
-// Follow the changes at and below a path. If `at` is an index, show a frozen log around it. While
-// `held`, new changes are buffered. `count` is called with the number of new changes.
-function useChangeLog({ root, below, kinds, at }, held, count) {
-  const [log, setLog] = useState(NOTHING);
-  const now = useRef({});
-  now.current = { held, count };
-  const chosen = kinds.join();
-  const asked = { root, below, kinds: chosen, limit: PAGE };
-
+// Watch the changes at and below a path, from `back` indexes before `present`. If `at` is an index,
+// show only those around it. Returns {rows, total, problem}, newest first, where `total` also counts
+// dropped rows. `count` is called with the number of live changes.
+function useChanges({ root, below, kinds, at }, present, back, count) {
+  const [log, setLog] = useState({ rows: [], total: 0 });
   useEffect(() => {
-    const controller = new AbortController();
-    let end = () => {};
-    setLog(NOTHING);
-    const begin = async () => {
-      const { changes, ...more } = await api("events", { ...asked, before: at && at + 20 }, controller);
-      setLog({ ...NOTHING, ...more, rows: changes, ready: true });
-      if (at || controller.signal.aborted) return;
-      let known = more.index;
-      const tell = (message) => {
-        known = message.index ?? known;
-        now.current.count(message.count);
-        setLog((log) => add(log, rowsOf(message, kinds), now.current.held));
-      };
-      // Fetch the sidebar data, and rows too if there is no stream.
-      const look = async (limit) => {
-        if (document.hidden) return;
-        const question = { ...asked, limit, kinds: limit > 1 && chosen };
-        const { changes, more, ...beside } = await api("events", question, controller).catch(() => ({ changes: [] }));
-        if (limit > 1) tell({ ...beside, changes: changes.filter((row) => newestIndex(row) > known), count: 0 });
-        setLog((log) => ({ ...log, ...beside }));
-      };
-      const timer = setInterval(look, 10_000, 1);
-      const broken = ({ code }) => code === "too-many" && look(PAGE);
-      const leave = stream({ root, below, after: known }, { changes: tell, broken });
-      end = () => {
-        clearInterval(timer);
-        leave();
-      };
+    let [rows, fresh, total, timer] = [[], [], 0, null];
+    const render = () => {
+      timer = null;
+      total += fresh.length;
+      rows = fresh.reverse().concat(rows).sort((a, b) => b.index - a.index).slice(0, ROWS_MAX);
+      fresh = [];
+      setLog({ rows, total });
     };
-    begin().catch((problem) => controller.signal.aborted || setLog({ ...NOTHING, problem }));
+    const add = (row) => {
+      fresh.push(row);
+      timer ??= setTimeout(render, RENDER_MS);
+    };
+    const changes = (list) => {
+      const live = list.filter(({ index }) => index > present);
+      for (const change of live) change.time = memberTime();
+      count(live.length);
+      for (const change of list) {
+        if (at && change.index > at + AROUND) return stop();
+        if (!kinds.length || kinds.includes(change.kind)) add(change);
+      }
+      return undefined;
+    };
+    const missed = (index) => add({ index, note: index > present ? "Changes may have been missed here" : "The member has discarded earlier changes" });
+    const broken = (problem) => setLog({ rows, total, problem });
+    render();
+    const stop = follow(root, below, { recursive: true, after: at ? at - AROUND : present - back }, { changes, missed, broken });
     return () => {
-      controller.abort();
-      end();
+      stop();
+      clearTimeout(timer);
     };
-  }, [root, below, chosen, at]);
-
-  useEffect(() => {
-    if (!held) setLog(release);
-  }, [held]);
-
-  const asking = useRef(false);
-  const older = async () => {
-    if (asking.current || !log.more || !log.rows.length) return;
-    asking.current = true;
-    const last = log.rows.at(-1);
-    try {
-      // Rows of one second overlap, so the last row may not have the lowest index.
-      const before = Math.min(...log.rows.map(oldestIndex));
-      const { changes, more } = await api("events", { ...asked, before });
-      setLog((log) => (log.rows.at(-1) === last ? { ...log, rows: [...log.rows, ...changes], more } : log));
-    } catch {
-      // The next scroll retries.
-    } finally {
-      asking.current = false;
-    }
-  };
-  return { ...log, older };
-}
-
-// Fetch the individual changes of a folded row, newest first.
-async function unfold({ root, path, from, to, count }) {
-  const { changes } = await api("events", { root, below: path, from, to, limit: PAGE });
-  const inner = changes.map((change) => ({ ...change, inner: true }));
-  const rest = count - changes.length;
-  return rest > 0 ? [...inner, { inner: true, note: `and ${format.number(rest)} more`, index: from }] : inner;
+  }, [root, below, kinds.join(), at, back]);
+  return log;
 }
 
 const ROW = 25; // pixels, --row in the style sheet
@@ -169,34 +91,19 @@ const cell = (look, content, title) => html`<span role="gridcell" class=${look} 
 
 const cells = {
   one: (row) => [
-    cell("dim", exact(row.time), format.moment(row.time)),
+    cell("dim", row.time ? exact(row.time) : "earlier", format.moment(row.time)),
     cell("dim", format.number(row.index)),
     cell("act", row.action),
     cell(["deleted", "expired"].includes(row.kind) && "end", row.path, row.path),
     cell(null, html`<${Value} row=${row} />`),
     cell("dim num", format.duration(row.ttl)),
   ],
-  many: ({ time, to, count, path, actions }) => [
-    cell("dim mono", format.when(time), format.moment(time)),
-    cell("dim mono", format.number(to)),
-    cell("act", format.count(count, "event")),
-    cell("mono", path),
-    cell(null, `${Object.entries(actions).map(([kind, number]) => `${format.number(number)} ${kind}`).join(", ")} within a second`),
-    cell(),
-  ],
   note: ({ note }) => cell("note", note),
 };
 
-// Whether the change has a value for which only the size was sent.
+// Whether the change has a value for which only the size is kept.
 const hasOmittedValue = ({ old, new: now, old_size: before, new_size: size }) =>
   (old == null && before != null) || (now == null && size != null);
-
-async function complete(row) {
-  const { root, path, index } = row;
-  const { changes } = await api("events", { root, below: path, from: index, to: index });
-  const { old, new: now, text } = changes.find((change) => change.path === path);
-  Object.assign(row, { old, new: now, text });
-}
 
 function Details({ row, slots, measure }) {
   const place = useRef(null);
@@ -217,11 +124,11 @@ function Details({ row, slots, measure }) {
   </div>`;
 }
 
-const namesOf = (root) => ["Time", root === "v3" ? "Revision" : "Index", "Change", "Key", "Value", "TTL"];
+const namesOf = (root) => ["Received", root === "v3" ? "Revision" : "Index", "Change", "Key", "Value", "TTL"];
 
-// Render the visible rows. Row `open` is followed by its details, and row `unfolded` by its
-// individual changes. `turn(row)` expands or collapses a row.
-function ChangeList({ root, rows, open, unfolded, turn, more, older, ...on }) {
+// Render the visible rows. Row `open` is followed by its details. `turn(row)` expands or collapses
+// a row.
+function ChangeList({ root, rows, open, turn, ...on }) {
   const [height, measure] = useState(4);
   const [current, setCurrent] = useState(null);
   const at = rows.indexOf(open);
@@ -236,16 +143,13 @@ function ChangeList({ root, rows, open, unfolded, turn, more, older, ...on }) {
     paddingBottom: `${(rows.length + slots - slotOf(last)) * ROW}px`,
   };
 
-  useEffect(() => {
-    if (more && last >= rows.length) older();
-  }, [last, rows.length, more]);
   useLayoutEffect(() => {
     if (!current) return;
     document.getElementById("current-change")?.scrollIntoView({ block: "nearest" });
     list.current.parentElement.focus({ preventScroll: true });
   }, [current]);
 
-  const isOpen = (row) => row === open || row === unfolded;
+  const isOpen = (row) => row === open;
   const move = (step) => () =>
     setCurrent(rows[current ? Math.max(0, Math.min(rows.length - 1, rows.indexOf(current) + step)) : first]);
   const set = (wanted) => () => current && !current.note && isOpen(current) !== wanted && turn(current);
@@ -264,15 +168,15 @@ function ChangeList({ root, rows, open, unfolded, turn, more, older, ...on }) {
   useKeys({ j: move(1), k: move(-1) });
 
   const line = (row, number) => {
-    const kind = row.note ? "note" : row.folded ? "many" : "one";
+    const kind = row.note ? "note" : "one";
     return [
       html`<div
         key=${keyOf(row)}
         id=${row === current && "current-change"}
-        class=${`row ${kind} ${row.inner ? "inner" : ""}`}
+        class=${`row ${kind}`}
         role="row"
         aria-rowindex=${first + number + 2}
-        aria-level=${row.inner ? 2 : 1}
+        aria-level="1"
         aria-expanded=${row.note ? null : String(isOpen(row))}
         onClick=${() => row.note || (setCurrent(row), turn(row))}
       >
@@ -286,7 +190,7 @@ function ChangeList({ root, rows, open, unfolded, turn, more, older, ...on }) {
     role="treegrid"
     tabindex="0"
     aria-label="Events, newest first"
-    aria-rowcount=${more ? -1 : rows.length + 1}
+    aria-rowcount=${rows.length + 1}
     aria-activedescendant=${drawn.includes(current) ? "current-change" : null}
     onKeyDown=${press}
     ...${on}
@@ -303,7 +207,7 @@ function ChangeList({ root, rows, open, unfolded, turn, more, older, ...on }) {
 const readParams = (home, { below, root = below == null ? home : "v2", kinds = "", at }) => ({
   root,
   below: below ?? topOf(root),
-  kinds: kinds.split(",").filter((kind) => KINDS.includes(kind)),
+  kinds: kinds.split(",").filter((kind) => kindsOf(root).includes(kind)),
   at: Number(at) || null,
 });
 
@@ -317,7 +221,7 @@ const address = ({ root, below, kinds, at }) =>
 
 const capital = (word) => word[0].toUpperCase() + word.slice(1);
 
-function EventFilters({ params, roots, held, waiting, turn }) {
+function EventFilters({ params, roots, held, waiting, turn, earlier }) {
   const [text, setText] = useState(params.below);
   const timer = useRef(null);
   useEffect(() => setText(params.below), [params.below]);
@@ -328,10 +232,11 @@ function EventFilters({ params, roots, held, waiting, turn }) {
     const below = params.root === "v2" && !value.startsWith("/") ? `/${value}` : value;
     timer.current = setTimeout(() => show({ below }), 400);
   };
-  const shown = params.kinds.length ? params.kinds : KINDS;
+  const all = kindsOf(params.root);
+  const shown = params.kinds.length ? params.kinds : all;
   const pick = (kind) => {
-    const kinds = KINDS.filter((name) => shown.includes(name) !== (name === kind));
-    show({ kinds: kinds.length === KINDS.length ? [] : kinds });
+    const kinds = all.filter((name) => shown.includes(name) !== (name === kind));
+    show({ kinds: kinds.length === all.length ? [] : kinds });
   };
   return html`<div class="sieve">
     <label class="field">
@@ -347,12 +252,13 @@ function EventFilters({ params, roots, held, waiting, turn }) {
     </nav>`}
     <fieldset class="kinds">
       <legend class="hidden-label">Event types</legend>
-      ${KINDS.map(
+      ${all.map(
         (kind) => html`<label>
           <input type="checkbox" checked=${shown.includes(kind)} onChange=${() => pick(kind)} />${capital(kind)}
         </label>`,
       )}
     </fieldset>
+    <button class="button" disabled=${!earlier} onClick=${earlier}>Load earlier</button>
     <button class="button" onClick=${turn}>
       <${Icon} name=${held ? "twist" : "pause"} />
       ${held ? `Resume${waiting ? `, ${format.number(waiting)} new` : ""}` : "Pause"}
@@ -365,10 +271,17 @@ const terminal = ({ root, below }, index) =>
     ? `kvctl --api 2 watch --recursive --forever --after-index ${index} ${quoted(below)}`
     : `etcdctl watch --prefix --rev ${index + 1} ${quoted(below)}`;
 
-function Busiest({ root, busiest }) {
-  const most = Math.max(1, ...busiest.map(({ count }) => count));
+function Busiest({ root, rows }) {
+  const counts = new Map();
+  for (const { path, note } of rows) {
+    const directory = !note && parentOf(root, path);
+    if (directory) counts.set(directory, (counts.get(directory) ?? 0) + 1);
+  }
+  const busiest = Array.from(counts, ([path, count]) => ({ path, count })).sort((a, b) => b.count - a.count).slice(0, 5);
+  if (!busiest.length) return null;
+  const most = busiest[0].count;
   return html`<section>
-    <h2>Busiest in the last minute</h2>
+    <h2>Busiest directories in this list</h2>
     <ul class="busy">
       ${busiest.map(
         ({ path, count }) => html`<li key=${path}>
@@ -381,21 +294,9 @@ function Busiest({ root, busiest }) {
   </section>`;
 }
 
-function Aside({ params, busiest, back, index }) {
-  const now = useNow(10_000);
+function Aside({ params, rows, index }) {
   return html`<aside class="aside scroll" aria-label="More about events">
-    ${busiest.length > 0 && html`<${Busiest} root=${params.root} busiest=${busiest} />`}
-    ${back.length > 0 &&
-    html`<section>
-      <h2>Retained history</h2>
-      <p class="dim">Busier directories retain a shorter history.</p>
-      <dl class="facts">
-        ${back.map(({ path, since }) => [
-          html`<dt class="mono">${path}</dt>`,
-          html`<dd title=${`Since ${format.moment(since)}`}>${format.duration(Math.round(Math.max(0, now - since) / 1000))}</dd>`,
-        ])}
-      </dl>
-    </section>`}
+    <${Busiest} root=${params.root} rows=${rows} />
     <section>
       <h2>Watch from the command line</h2>
       <${Command} text=${terminal(params, index)} />
@@ -458,9 +359,9 @@ function usePointerMoved() {
   return [pointed, point];
 }
 
-function Problem({ code, message, data }) {
-  const to = (below) => address({ root: "v2", below, kinds: [] });
-  return html`<div class="apart" role="alert">${code === "forbidden" ? html`<${ReadablePaths} ...${data} to=${to} />` : message}</div>`;
+function Problem({ problem: { code, message }, root, user }) {
+  const to = (below) => address({ root, below, kinds: [] });
+  return html`<div class="apart" role="alert">${code === "forbidden" ? html`<${ReadablePaths} user=${user} root=${root} to=${to} />` : message}</div>`;
 }
 
 function Events({ route, me, figures }) {
@@ -470,47 +371,29 @@ function Events({ route, me, figures }) {
   const [paused, setPaused] = useState(false);
   const [away, setAway] = useState(false);
   const [open, setOpen] = useState(null);
-  const [unfolded, setUnfolded] = useState(null); // [row, its individual changes]
+  const [back, setBack] = useState(REPLAYED);
   const [pointed, point] = usePointerMoved();
   const scroller = () => document.querySelector(".log");
-  const rate = useMemo(() => new Rate(), question);
-  const held = Boolean(paused || away || open || unfolded || at);
-  const log = useChangeLog(params, held || pointed, (count) => rate.add(count));
+  const rate = useMemo(() => new Rate(), [...question, back]);
+  const present = (figures ?? me)[root === "v3" ? "revision" : "index"];
+  const latest = useChanges(params, present, back, (count) => rate.add(count));
+  const held = Boolean(paused || away || open || at);
+  // While held, keep showing the same rows. A new list replaces them regardless.
+  const shown = useRef(latest);
+  if (!(held || pointed) || at || !latest.total || !shown.current.total) shown.current = latest;
+  const { rows, total } = shown.current;
 
+  useEffect(() => setOpen(null), [...question, back]);
+  // Open the event from the URL.
+  const linked = at ? rows.findIndex(({ index, note }) => index === at && !note) : -1;
   useEffect(() => {
-    if (log.rate) rate.counts = new Map(log.rate.map(([time, count]) => [time / 1000, count]));
-  }, [log.rate, rate]);
-  const close = () => {
-    setOpen(null);
-    setUnfolded(null);
-  };
-  useEffect(close, question);
-  // Open the event from the URL, which may be inside a folded row.
-  useEffect(() => {
-    const isIt = ({ index }) => index === at;
-    const show = (row, place) => {
-      setOpen(row);
-      scroller().scrollTop = (place - 4) * ROW;
-    };
-    const find = async () => {
-      const alone = log.rows.findIndex(isIt);
-      if (alone >= 0) return show(log.rows[alone], alone);
-      for (const row of log.rows.filter(({ from, to }) => from <= at && at <= to)) {
-        const inner = await unfold(row);
-        const place = inner.findIndex(isIt);
-        if (place < 0) continue;
-        setUnfolded([row, inner]);
-        return show(inner[place], log.rows.indexOf(row) + 1 + place);
-      }
-    };
-    if (at) find().catch(() => {});
-  }, [at, log.ready]);
+    if (linked < 0) return;
+    setOpen(rows[linked]);
+    scroller().scrollTop = (linked - 4) * ROW;
+  }, [at, linked < 0]);
 
-  const turn = async (row) => {
-    if (row.folded) return setUnfolded(row === unfolded?.[0] ? null : [row, await unfold(row)]);
+  const turn = (row) => {
     const next = row === open ? null : row;
-    // Under load, the member omits values.
-    if (next && hasOmittedValue(row)) await complete(row).catch(() => {});
     setOpen(next);
     // Update the URL, so that it links to this event.
     history.replaceState(null, "", address({ ...params, at: next?.index }));
@@ -518,39 +401,26 @@ function Events({ route, me, figures }) {
   const toggle = () => {
     setPaused(!held);
     if (!held) return;
-    close();
+    setOpen(null);
     scroller().scrollTop = 0;
     go(address({ ...params, at: null }), { replace: true });
   };
   useKeys({ p: toggle });
 
-  const rows = useMemo(() => {
-    const place = log.rows.indexOf(unfolded?.[0]) + 1;
-    return place ? log.rows.toSpliced(place, 0, ...unfolded[1]) : log.rows;
-  }, [log.rows, unfolded]);
-  const newest = log.rows.find(({ note }) => !note);
-  const index = newest ? (newest.to ?? newest.index) : ((figures ?? me)[root === "v3" ? "revision" : "index"] ?? 0);
-  const list = {
-    root,
-    rows,
-    open,
-    unfolded: unfolded?.[0],
-    turn,
-    more: log.more,
-    older: log.older,
-    onPointerMove: point,
-    onScroll: ({ target }) => setAway(target.scrollTop > ROW),
-  };
+  const hasEarlier = !at && back < present && total < ROWS_MAX && !rows.at(-1)?.note;
+  const earlier = hasEarlier && (() => (setPaused(false), setBack(back * 5)));
+  const list = { root, rows, open, turn, onPointerMove: point, onScroll: ({ target }) => setAway(target.scrollTop > ROW) };
   return html`<main class="screen" id="events" aria-label="Events">
     <div class="stream">
       <h1 class="hidden-label">Events</h1>
-      <${EventFilters} params=${params} roots=${me.roots} held=${held} waiting=${log.waiting.length} turn=${toggle} />
+      <${EventFilters} params=${params} roots=${me.roots} held=${held} waiting=${latest.total - total} turn=${toggle} earlier=${earlier} />
       <${RateChart} rate=${rate} />
       <${ChangeList} ...${list} />
-      ${log.problem && Problem(log.problem)}
-      ${log.ready && !rows.length && html`<p class="apart dim">${me.member} has no recorded changes here. New changes appear as they happen.</p>`}
+      ${latest.problem
+        ? html`<${Problem} problem=${latest.problem} root=${root} user=${me.user} />`
+        : !rows.length && html`<p class="apart dim">No recent changes here. New changes appear as they happen.</p>`}
     </div>
-    <${Aside} ...${log} params=${params} index=${index} />
+    <${Aside} params=${params} rows=${rows} index=${rows[0]?.index ?? present} />
   </main>`;
 }
 

@@ -1,80 +1,99 @@
 // The search field in the header. It opens a path directly, and searches for other text.
-import { readEvents } from "./api.js";
 import { format, link } from "./format.js";
-import { Icon, go, html, useEffect, useRef, useState } from "./parts.js";
+import { Icon, go, html, useEffect, useMemo, useRef, useState } from "./parts.js";
+import { stores } from "./stores.js";
 
 const WAIT_MS = 250;
 const HITS_SHOWN = 12;
+const HITS_MAX = 200;
+const NAMES_MAX = 2_000_000;
 
-// Stream the results of a search: {hits, searched, of, done}.
+// Search the names of a store: {hits, searched, done, more}. The names are downloaded as far as
+// needed, and kept until the field is cleared.
 function useSearch(root, text) {
   const [found, setFound] = useState(null);
+  const source = useMemo(() => ({ names: stores[root].names(), batches: [] }), [root, text === ""]);
   useEffect(() => {
-    setFound(null);
     if (text.length < 2) return undefined;
-    const controller = new AbortController();
-    const add = (change) => setFound((now) => ({ hits: [], ...now, ...change(now) }));
-    const timer = setTimeout(() => {
-      const on = {
-        hit: (hit) => add((now) => ({ hits: [...(now?.hits ?? []), hit] })),
-        progress: (progress) => add(() => progress),
-        end: (end) => add(() => ({ ...end, done: true })),
-      };
-      readEvents("search", { root, for: text }, on, controller.signal).catch((error) => {
-        if (!controller.signal.aborted) add(() => ({ done: true, problem: error.message }));
-      });
-    }, WAIT_MS);
-    return () => {
-      clearTimeout(timer);
-      controller.abort();
+    let stopped = false;
+    const search = async () => {
+      const wanted = text.toLowerCase();
+      let [hits, searched] = [[], 0];
+      for (let at = 0; ; at += 1) {
+        const { value: names = [], done } = await (source.batches[at] ??= source.names.next());
+        if (stopped) return;
+        hits = hits.concat(names.filter((name) => name.toLowerCase().includes(wanted)));
+        searched += names.length;
+        const more = hits.length > HITS_MAX || searched >= NAMES_MAX;
+        setFound({ text, hits: hits.slice(0, HITS_MAX), searched, more, done: done || more });
+        if (done || more) return;
+      }
     };
-  }, [root, text]);
-  return found;
+    const fail = ({ message }) => stopped || setFound({ text, hits: [], done: true, problem: message });
+    const timer = setTimeout(() => search().catch(fail), WAIT_MS);
+    return () => {
+      stopped = true;
+      clearTimeout(timer);
+    };
+  }, [source, text]);
+  return found?.text === text ? found : null;
 }
 
-function summary({ hits, searched, of, done, more, problem }) {
+function summary({ hits, searched, done, more, problem }) {
   if (problem) return problem;
-  if (!done) return `Searching, ${format.number(searched ?? 0)}${of ? ` of ${format.number(of)}` : ""} names so far`;
-  const names = format.count(searched ?? 0, "name");
+  if (!done) return `Searching, ${format.number(searched)} names so far`;
+  const names = `${more ? "the first " : ""}${format.count(searched, "name")}`;
   if (!hits.length) return `No matches in ${names}.`;
-  return `${more ? "First " : ""}${format.count(hits.length, "match", "matches")} in ${names}`;
+  return `${hits.length === HITS_MAX ? "At least " : ""}${format.count(hits.length, "match", "matches")} in ${names}`;
 }
 
 export function Find({ root, roots }) {
   const [text, setText] = useState("");
   const [open, setOpen] = useState(false);
-  const [at, setAt] = useState(0);
+  const [moved, setMoved] = useState(null);
+  const [entered, setEntered] = useState(false);
   const field = useRef(null);
   const found = useSearch(root, text);
 
   const exact = text.startsWith("/") || root === "v3" ? [{ path: text, exact: true }] : [];
-  const hits = (found?.hits ?? []).filter(({ path }) => path !== text).slice(0, HITS_SHOWN);
-  const choices = text ? [...exact, ...hits] : [];
+  const matches = found?.hits ?? [];
+  const hits = matches.filter((path) => path !== text).slice(0, HITS_SHOWN);
+  const choices = text ? [...exact, ...hits.map((path) => ({ path }))] : [];
+  // Enter opens the only match, so it waits until the search can tell. A second Enter does not wait.
+  const isLiteral = text.length < 2 || text.endsWith("/") || matches.includes(text);
+  const isDecided = moved !== null || isLiteral || found?.done || matches.length > 1;
+  const at = moved ?? (!isLiteral && found?.done && matches.length === 1 ? exact.length : 0);
   const leave = () => {
     setOpen(false);
+    setEntered(false);
     setText("");
     field.current.blur();
   };
-  const enter = (choice) => {
-    if (choice) go(link.keys(root, choice.path));
+  const enter = (choice = choices[at] ?? { path: `/${text}` }) => {
+    if (text) go(link.keys(root, choice.path));
     leave();
   };
+  useEffect(() => {
+    if (entered && isDecided) enter();
+  }, [entered, isDecided]);
   const press = (event) => {
     const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
-    if (step && choices.length) setAt((at + step + choices.length) % choices.length);
-    else if (event.key === "Enter") enter(choices[at] ?? (text && { path: root === "v3" ? text : `/${text}` }));
+    if (step && choices.length) setMoved((at + step + choices.length) % choices.length);
+    else if (event.key === "Enter" && (entered || isDecided)) enter();
+    else if (event.key === "Enter") setEntered(true);
     else if (event.key === "Escape") leave();
     else return;
     event.preventDefault();
   };
   const type = (event) => {
     setText(event.target.value);
-    setAt(0);
+    setMoved(null);
+    setEntered(false);
     setOpen(true);
   };
   const shown = open && text !== "";
   const label = roots.length > 1 ? `Go to a ${root} key` : "Go to a key";
-  return html`<div class="find" onFocusOut=${() => setOpen(false)}>
+  return html`<div class="find" onFocusOut=${() => (setOpen(false), setEntered(false))}>
     <label class="field">
       <${Icon} name="find" />
       <input

@@ -124,6 +124,6 @@ export const link = {
 // A v3 directory ends in a slash, unlike a v2 directory. The v3 root is "".
 export const topOf = (root) => (root === "v3" ? "" : "/");
 export const parentOf = (root, path) =>
-  root === "v3" ? path.replace(/[^/]*\/?$/, "") : path.replace(/\/[^/]*$/, "") || "/";
+  root === "v3" ? path.slice(0, path.slice(0, -1).lastIndexOf("/") + 1) : path.slice(0, path.lastIndexOf("/")) || "/";
 export const childOf = (root, path, { name, dir }) =>
   root === "v3" ? path + name + (dir ? "/" : "") : `${path === "/" ? "" : path}/${name}`;

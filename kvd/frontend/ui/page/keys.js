@@ -1,15 +1,17 @@
 // The Keys screen: the tree, and the details of the open key or directory.
 import {
-  api, Copy, copy, Diff, download, encodeName, format, go, html, Icon, link, parentOf, registerScreen, stream, topOf,
-  useCallback, useEffect, useKeys, useLayoutEffect, useNow, useRef, useState, useWindow, Value,
+  Copy, copy, Diff, encodeName, follow, format, go, html, Icon, link, parentOf, registerScreen, REPLAYED, stores, topOf,
+  useEffect, useKeys, useLayoutEffect, useNow, useRef, useState, useWindow, Value,
 } from "./shell.js";
+import { arrayOf } from "./bytes.js";
 import { drafts, Editor, Remove } from "./edit.js";
 import { DEEP, KeyTree, lifetime, Tree, useLoading, useTree } from "./tree.js";
 import { compareLines, describeValue, isJson, linesOf, VIEWS } from "./value.js";
 
 const ROW_PX = 29;
 const PAUSE_MS = 250;
-const DIRECTORY_MS = 3000;
+const RETRY_MS = 3000;
+const HISTORY_MAX = 50;
 
 const textsOf = (value) => linesOf(value).map((line) => line.map(([, text]) => text).join(""));
 
@@ -25,43 +27,57 @@ function freshLines(old, now) {
   return marked;
 }
 
-// Load a key or directory, and reload it when it changes: [{entry, problem, fresh}, reload].
+// Load a key or directory, and reload a key when it changes: [{entry, problem, fresh, history}, reload].
+// v2 keeps no history of a key, so that consists of the changes that its watch reports.
 function useEntry(root, path) {
   const [state, setState] = useState({});
-  const place = useRef(null);
-  const load = useCallback(
-    async (more) => {
-      // After one quorum read, reloads use quorum reads too.
-      const here = (place.current = { ...place.current, ...more });
-      try {
-        const entry = { ...(await api("key", { root, path, ...here })), root, at: Date.now() };
-        if (place.current !== here) return;
-        setState((old) => ({ root, path, entry, fresh: old.path === path && old.entry ? freshLines(old.entry, entry) : null }));
-      } catch (problem) {
-        if (place.current !== here) return;
-        // Keep the last data while the member or the quorum is unavailable.
-        setState((old) => ((!problem.status || problem.status >= 500) && old.entry && old.path === path ? old : { root, path, problem }));
-      }
-    },
-    [root, path],
-  );
+  const reload = useRef(null);
   useLayoutEffect(() => {
-    load();
-    let timer = null;
-    const soon = () => {
-      timer ??= setTimeout(() => {
-        timer = null;
-        load();
-      }, PAUSE_MS);
+    const store = stores[root];
+    let now = { root, path };
+    let [quorum, loading, timer, unfollow, closed] = [false, Promise.resolve(), null, null, false];
+    const update = (more) => closed || setState((now = { ...now, ...more }));
+    const later = (ms) => (timer ??= setTimeout(() => ((timer = null), reload.current()), ms));
+    const onChanges = (changes) => {
+      if (!store.history) update({ history: { changes: [...changes, ...(now.history?.changes ?? [])].slice(0, HISTORY_MAX) } });
+      if (changes.at(-1).index > now.index) later(PAUSE_MS);
     };
-    const stop = stream({ root, key: path }, { key: soon, broken: (error) => error.status && soon(), open: soon });
+    const load = async () => {
+      if (closed) return;
+      try {
+        const entry = { ...(await store.entry(path, { quorum })), root, at: Date.now(), quorum };
+        update({ entry, index: entry.index, problem: null, fresh: freshLines(now.entry, entry) });
+      } catch (problem) {
+        const isTemporary = !problem.status || problem.status >= 500;
+        if (isTemporary && !closed) later(RETRY_MS);
+        // Keep the last data while the member or the quorum is unavailable.
+        if (!isTemporary || !now.entry) update({ entry: null, problem, index: problem.data?.index });
+        if (problem.code !== "not-found") return;
+      }
+      if (closed || now.entry?.dir || now.problem?.data.dir) return;
+      const refresh = () => later(PAUSE_MS);
+      const options = { after: store.history ? now.index : now.index - REPLAYED, previous: false };
+      unfollow ??= follow(root, path, options, { changes: onChanges, missed: refresh, broken: refresh });
+      loadHistory();
+    };
+    let histories = Promise.resolve();
+    const loadHistory = () => {
+      const extend = async () => closed || now.history?.index === now.index || update({ history: await store.history(path, now.index, now.history), unknown: false });
+      if (store.history) histories = histories.then(extend).catch(() => update({ unknown: true }));
+    };
+    // After one quorum read, reloads use quorum reads too.
+    reload.current = (options) => {
+      quorum ||= options?.quorum;
+      return (loading = loading.then(load));
+    };
+    reload.current();
     return () => {
-      stop();
+      closed = true;
+      unfollow?.();
       clearTimeout(timer);
-      place.current = null;
     };
-  }, [load]);
-  return [state.root === root && state.path === path ? state : {}, load];
+  }, [root, path]);
+  return [state.root === root && state.path === path ? state : {}, (options) => reload.current(options)];
 }
 
 function Path({ root, path }) {
@@ -79,14 +95,13 @@ function Path({ root, path }) {
 }
 
 function Change({ change, restore }) {
-  const { time, index, action, version, by, old, new: now, old_size: before, new_size: after } = change;
+  const { index, action, version, old, new: now, old_size: before, new_size: after } = change;
   const unseen = (value, size) => value == null && size != null;
   const ends = now == null && after == null;
   return html`<li>
-    <span title=${format.moment(time)}>${format.clock(time)}</span><span class="dim" title=${version && `Version ${version}`}>${format.number(index)}</span>
+    <span class="dim" title=${version && `Version ${version}`}>${format.number(index)}</span>
     <div>
       ${(ends || (old == null && before == null)) && html`<span class="dim">${action}</span>`}
-      ${by && html`<span class="dim"> by ${by}</span>`}
       ${unseen(old, before) || unseen(now, after)
         ? html`<p>${[before, after].filter((size) => size != null).map(format.bytes).join(" → ")}</p>`
         : html`<${Diff} old=${old} now=${now} max=${12} />`}
@@ -95,22 +110,38 @@ function Change({ change, restore }) {
   </li>`;
 }
 
-// `restore` is called with an older value. `modified` is the current value's index.
-function Changes({ changes, since, modified, restore }) {
-  const told = since ? ` since ${format.moment(since)}` : "";
+// `restore` is called with an older value.
+function Changes({ root, state: { history, unknown, entry }, restore }) {
+  const changes = history?.changes ?? [];
+  if (!entry && !changes.length) return null;
+  const scope = root === "v3" ? "since the last compaction" : `among the store's last ${REPLAYED} writes and later ones`;
+  const count = changes.length === HISTORY_MAX ? `The last ${HISTORY_MAX} changes` : `${format.count(changes.length, "change")} ${scope}`;
   return html`<div class="sheet-head">
       <h2>History</h2>
-      <span class="dim">${changes.length ? format.count(changes.length, "change") + told : `No changes${told}`}</span>
+      <span class="dim">${unknown ? "Could not be loaded" : history || root === "v2" ? count : ""}</span>
     </div>
     <ol class="changes">
-      ${changes.map((change) => html`<${Change} key=${change.index} change=${change} restore=${change.index !== modified && restore} />`)}
+      ${changes.map((change) => html`<${Change} key=${change.index} change=${change} restore=${change.index !== entry?.modified && restore} />`)}
     </ol>`;
 }
 
-function Content({ root, entry, fresh }) {
+function download({ path, binary }) {
+  const anchor = document.createElement("a");
+  // With another type, a browser could render the value as a page with the member's origin.
+  anchor.href = URL.createObjectURL(new Blob([arrayOf(binary)], { type: "application/octet-stream" }));
+  anchor.download = path.split("/").pop() || "value";
+  anchor.click();
+  setTimeout(() => URL.revokeObjectURL(anchor.href), 10_000);
+}
+
+function Content({ entry, fresh }) {
   const [view, setView] = useState(VIEWS[0]);
-  const { value, head, size, path } = entry;
-  const save = html`<button class="button" onClick=${() => download({ root, path })}>Download</button>`;
+  const { value, head, size, lossy } = entry;
+  if (lossy) {
+    return html`<div class="sheet-head"><h2>Value</h2><span class="dim">Binary. The v2 API replaces bytes that are not UTF-8.</span></div>
+      <${Value} text=${lossy} view="Raw" />`;
+  }
+  const save = html`<button class="button" onClick=${() => download(entry)}>Download</button>`;
   if (value == null) {
     return html`<div class="sheet-head">
         <h2>Value</h2>
@@ -131,35 +162,36 @@ function Content({ root, entry, fresh }) {
     <${Value} text=${value} view=${shown} fresh=${fresh} />`;
 }
 
-function Entries({ tree, directory }) {
-  useTree(tree);
+// Names are shown relative to `path`.
+function Entries({ tree, directory, path }) {
   const now = useNow();
-  const { children = [], more, total, root, match, problem } = directory;
-  const rows = children.map((entry, at) => ({ entry, at }));
-  if (more) rows.push({ directory, shown: children.length });
-  const [list, first, last] = useWindow(rows.length, ROW_PX);
-  const shown = rows.slice(first, last);
+  const { children = [], next, root, match, problem } = directory;
+  const count = children.length + (next ? 1 : 0);
+  const [list, first, last] = useWindow(count, ROW_PX);
+  const shown = children.slice(first, last).map((entry, at) => ({ entry, at: first + at }));
+  if (next && last === count) shown.push({ directory });
+  const above = directory.path === path ? "" : directory.path.replace(/\/?$/, "/");
   useLoading(tree, shown, now);
   useEffect(() => {
     if (!directory.children) tree.load(directory);
   }, [directory]);
   if (problem && !directory.children) return html`<p class="problem">${problem.message}</p>`;
   if (!directory.children) return html`<${Waiting} />`;
-  if (!total) {
+  if (!count) {
     const hidden = root === "v2" && " Hidden keys (names that start with _) are not listed. Enter the full path to open one.";
     return html`<p class="dim empty">${match ? `No names contain “${match}”.` : "This directory is empty."}${hidden}</p>`;
   }
-  const space = { paddingTop: `${first * ROW_PX}px`, paddingBottom: `${(rows.length - last) * ROW_PX}px` };
+  const space = { paddingTop: `${first * ROW_PX}px`, paddingBottom: `${(count - last) * ROW_PX}px` };
   const row = ({ entry, at }) =>
     entry
       ? html`<div role="row" key=${entry.path} aria-rowindex=${at + 2}>
-          <span role="cell"><a href=${link.keys(root, entry.path)} class=${entry.dir ? "dir" : ""}>${entry.name || "/"}</a></span>
+          <span role="cell"><a href=${link.keys(root, entry.path)} class=${entry.dir ? "dir" : ""}>${above + entry.name || "/"}</a></span>
           <span role="cell" class="peek">${entry.dir ? inside(entry) : entry.text === false ? "binary" : entry.value}</span>
           <span role="cell" class="num">${format.bytes(entry.size)}</span>
           <span role="cell" class="num">${lifetime(entry, now)}</span>
         </div>`
-      : html`<div role="row" key="more"><span role="cell" class="dim">${format.number(children.length)} of ${format.number(total)}</span></div>`;
-  return html`<div class="entries" role="table" aria-label="Entries" aria-rowcount=${total + 1}>
+      : html`<div role="row" key="more"><span role="cell" class="dim">Loading…</span></div>`;
+  return html`<div class="entries" role="table" aria-label="Entries" aria-rowcount=${next ? -1 : count + 1}>
     <div role="row" class="names" aria-rowindex="1">
       <span role="columnheader">Name</span><span role="columnheader">Value</span>
       <span role="columnheader" class="num">Size</span><span role="columnheader" class="num">TTL</span>
@@ -173,8 +205,8 @@ const inside = ({ root, count }) =>
   count == null ? "" : root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries");
 
 // List the paths that the user may read. `to` turns a path into a link.
-export function ReadablePaths({ user, read = [], to }) {
-  const parts = read.map((pattern) => html` <a class="mono" href=${to(pattern.replace(/\/?\*.*$/, "") || "/")}>${pattern}</a>`);
+export function ReadablePaths({ user, root, to }) {
+  const parts = stores[root].readable().map(({ path, label }) => html` <a class="mono" href=${to(path)}>${label}</a>`);
   return html`<p>${user || "The guest user"} ${parts.length ? ["can only read", parts] : "cannot read any keys here"}.</p>`;
 }
 
@@ -209,7 +241,7 @@ function About({ root, path, entry, me, figures, reload }) {
     entry.version != null && ["Version", format.number(entry.version)],
     ["TTL", lifetime(entry, now) || (!entry.lease && !entry.dir && "none")],
     entry.lease && ["Lease", html`<span class="mono">${entry.lease}</span>`],
-    !entry.dir && ["Size", format.bytes(entry.size)],
+    entry.dir ? ["Contents", inside(entry)] : ["Size", format.bytes(entry.size)],
   ].filter((fact) => fact && fact[1]);
   const lost = figures?.members && !figures.leader;
   return html`<aside class="aside scroll">
@@ -220,11 +252,11 @@ function About({ root, path, entry, me, figures, reload }) {
     <section>
       <h2>Read consistency</h2>
       <p class="dim">
-        ${entry.asked_majority && !lost ? "Linearizable" : "Serializable (local)"} read from ${me.member}, ${lost
+        ${entry.quorum && !lost ? "Linearizable" : "Serializable (local)"} read from ${me.member}, ${lost
           ? `as of ${format.clock(figures.verdict?.since ?? entry.at)}. The cluster has no quorum, so this may be stale.`
-          : `at ${point} ${format.number(entry.index)} (${format.clock(entry.at)}). ${entry.asked_majority ? "Confirmed by a quorum" : "It may be stale"}.`}
+          : `at ${point} ${format.number(entry.index)} (${format.clock(entry.at)}). ${entry.quorum ? "Confirmed by a quorum" : "It may be stale"}.`}
       </p>
-      ${!entry.asked_majority && !lost && html`<p class="tools"><button class="button" onClick=${() => reload({ quorum: true })}>Read with quorum</button></p>`}
+      ${!entry.quorum && !lost && html`<p class="tools"><button class="button" onClick=${() => reload({ quorum: true })}>Read with quorum</button></p>`}
     </section>
     <section>
       <h2>Command line</h2>
@@ -233,30 +265,27 @@ function About({ root, path, entry, me, figures, reload }) {
   </aside>`;
 }
 
-function Missing({ root, path, problem, restore }) {
-  const { code, message, data } = problem;
+function Missing({ root, path, user, state, restore }) {
+  const { code, message } = state.problem;
   if (code === "forbidden") {
-    return html`<div class="empty"><h2>Permission denied</h2><${ReadablePaths} ...${data} to=${(path) => link.keys("v2", path)} /></div>`;
+    return html`<div class="empty"><h2>Permission denied</h2><${ReadablePaths} user=${user} root=${root} to=${(other) => link.keys(root, other)} /></div>`;
   }
   if (code !== "not-found") return html`<div class="empty"><h2>${message}</h2></div>`;
-  const nearest = data.nearest ?? parentOf(root, path);
+  const parent = parentOf(root, path);
   return html`<div class="empty">
       <h2>Not found</h2>
-      <p>Nearest existing directory: <a class="mono" href=${link.keys(root, nearest)}>${nearest || "v3"}</a></p>
+      <p>Parent directory: <a class="mono" href=${link.keys(root, parent)}>${parent || "v3"}</a></p>
     </div>
-    ${data.changes?.length > 0 && html`<${Changes} changes=${data.changes} restore=${restore} />`}`;
+    <${Changes} root=${root} state=${state} restore=${restore} />`;
 }
 
-function describeLifetime({ changed = {}, modified, ttl, lease }) {
-  const { time, before, action } = changed;
-  const when = time ? format.ago(time) : before ? `before ${format.moment(before)}` : `at index ${format.number(modified)}`;
+function describeLifetime({ root, modified, ttl, lease }) {
   const end = ttl == null && !lease ? "Does not expire." : `Expires with its ${lease ? "lease" : "TTL"} unless renewed.`;
-  return `Modified ${when}${action ? ` (${action})` : ""}. ${end}`;
+  return `Modified at ${root === "v3" ? "revision" : "index"} ${format.number(modified)}. ${end}`;
 }
 
-function Node({ tree, root, path, state, reload, me, allowed }) {
+function Node({ tree, directory, root, path, state, reload, me, allowed }) {
   const [mode, setMode] = useState(null);
-  useNow(10_000);
   const { entry, problem, fresh } = state;
   const isTop = path === topOf(root);
   const watched = link.events({ root: root === "v3" ? root : null, below: path });
@@ -281,11 +310,11 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
   let content = html`<${Waiting} />`;
   if (mode === "edit") content = html`<${Editor} ...${shared} entry=${entry ?? null} />`;
   else if (mode === "create") content = html`<${Editor} ...${shared} path=${entry?.dir && !path.endsWith("/") ? path + "/" : path} entry=${null} />`;
-  else if (problem) content = html`<${Missing} root=${root} path=${path} problem=${problem} restore=${restore} />`;
+  else if (problem) content = html`<${Missing} root=${root} path=${path} user=${me.user} state=${state} restore=${restore} />`;
   else if (mode === "remove" && entry) content = html`<${Remove} ...${shared} entry=${entry} />`;
   else if (entry?.dir && isTop && !entry.count) content = html`<${EmptyStore} root=${root} />`;
-  else if (entry?.dir) content = html`<${Entries} tree=${tree} directory=${tree.directory(root, path)} />`;
-  else if (entry) content = [html`<${Content} root=${root} entry=${entry} fresh=${fresh} />`, entry.changes && html`<${Changes} changes=${entry.changes} since=${entry.changes_since} modified=${entry.modified} restore=${restore} />`];
+  else if (entry?.dir) content = html`<${Entries} tree=${tree} directory=${directory} path=${path} />`;
+  else if (entry) content = [html`<${Content} entry=${entry} fresh=${fresh} />`, html`<${Changes} root=${root} state=${state} restore=${restore} />`];
   return html`<article class="node scroll">
     <header class="path">
       <${Path} root=${root} path=${path} />
@@ -336,29 +365,35 @@ let forest = null;
 
 function Keys({ route, me, figures, allowed }) {
   const { root, path } = route;
-  const whose = JSON.stringify([me.user, me.roots]);
+  const whose = JSON.stringify([me.user, me.roots, me.read, me.serving]);
   if (forest?.whose !== whose) forest = { whose, tree: new KeyTree(me.roots) };
   const { tree } = forest;
+  useTree(tree);
   const [state, reload] = useEntry(root, path);
   const isDirectory = state.entry?.dir ?? (path === topOf(root) || tree.directories.get(root + path)?.children);
-  const directory = tree.directory(root, isDirectory ? path : parentOf(root, path));
+  const directory = path === topOf(root) ? tree.firstBranch(root) : tree.directory(root, isDirectory ? path : parentOf(root, path));
   useLayoutEffect(() => {
-    for (const top of tree.tops) if (!top.children) tree.load(top);
+    tree.changed();
     tree.reveal(root, path);
   }, [tree, root, path]);
   // Reload the open directory periodically while the store changes.
   const newest = figures?.[root === "v3" ? "revision" : "index"];
   useEffect(() => {
-    if (newest <= directory.index || directory.problem?.status || Date.now() - directory.at < DIRECTORY_MS) return;
-    tree.load(directory);
-    if (state.entry?.dir) reload();
+    if (directory.loading || directory.match || !(Date.now() > directory.staleAt) || path.split("/").length > DEEP) return;
+    if (newest <= directory.index || directory.problem?.code === "forbidden") return;
+    directory.staleAt = Infinity;
+    const isListed = state.entry?.dir || state.problem?.data?.dir;
+    Promise.resolve(isListed && reload()).then(() => tree.load(directory));
+    if (path === topOf(root) && directory.path !== path) {
+      for (let at = directory.path; at !== path; ) tree.load(tree.directory(root, (at = parentOf(root, at))));
+    }
   }, [figures]);
   return html`<main class="screen" id="keys" aria-label="Keys">
     <div class="tree">
       <${NameFilter} key=${root + directory.path} tree=${tree} directory=${directory} />
       <${Tree} tree=${tree} route=${route} />
     </div>
-    <${Node} key=${root + path} tree=${tree} root=${root} path=${path} state=${state} reload=${reload} me=${me} allowed=${allowed} />
+    <${Node} key=${root + path} tree=${tree} directory=${directory} root=${root} path=${path} state=${state} reload=${reload} me=${me} allowed=${allowed} />
     ${state.entry ? html`<${About} root=${root} path=${path} entry=${state.entry} me=${me} figures=${figures} reload=${reload} />` : html`<aside class="aside" />`}
   </main>`;
 }

@@ -1,9 +1,135 @@
 // The Leases screen: v3 leases, and locks with their holders and waiters.
-import { format, html, link, registerScreen, usePolled, useState } from "./shell.js";
+//
+// The API cannot find leases by key, and lists them only for a user who may read all their keys. The
+// screen therefore scans the readable keys once, and then watches them.
+import { forEachLimited, sleep } from "./api.js";
+import { binaryOf, previewOf, textOf } from "./bytes.js";
+import { follow, format, html, link, registerScreen, useEffect, useNow, useRef, useState } from "./shell.js";
 import { Table } from "./cluster.js";
 import { Waiting } from "./keys.js";
+import { lifetime } from "./tree.js";
+import { call, leaseId, leaseTimes, prefixRange, range, scan } from "./v3.js";
 
-const TYPING_MS = 250;
+const ROWS_MAX = 100;
+const KEYS_SHOWN = 3;
+const WAITERS_SHOWN = 5;
+const TICK_MS = 250;
+const REFRESH_MS = 5000;
+
+// A lock or election named NAME is a queue of keys NAME/LEASE, each attached to the lease with that
+// hexadecimal ID. The oldest key holds the lock.
+const lockOf = (path, lease) => (path.endsWith(`/${leaseId(lease)}`) ? path.replace(/\/[^/]*$/, "") : null);
+
+// Returns null if the user may not read the whole queue.
+async function readLock(name) {
+  const oldest = { sort_target: "CREATE", sort_order: "ASCEND", limit: 1 + WAITERS_SHOWN };
+  try {
+    const { kvs, count } = await range(prefixRange(binaryOf(`${name}/`)), oldest);
+    const queue = kvs.map(({ key, lease, created, binary }) => ({ key: textOf(key), lease: leaseId(lease ?? 0), revision: created, value: previewOf(binary).value }));
+    return count ? { name, count, queue } : null;
+  } catch (error) {
+    if (error.code !== "forbidden") throw error;
+    return null;
+  }
+}
+
+// The leases of the readable keys, and what has been fetched about the displayed ones.
+class LeaseIndex {
+  leaseOfKey = new Map();
+  locks = new Map();
+  times = new Map();
+  listed = [];
+  listedAt = 0;
+  changed = true;
+
+  record(path, lease) {
+    const known = this.leaseOfKey.get(path);
+    if (!known && !lease) return;
+    this.changed = true;
+    this.locks.delete(lockOf(path, lease ?? known));
+    if (lease) this.leaseOfKey.set(path, lease);
+    else this.leaseOfKey.delete(path);
+    if (!lease) this.listedAt = 0;
+  }
+
+  // Only the Lease service knows the leases that have no keys.
+  async list() {
+    const { leases = [] } = await call("lease/leases", {}, { signal: AbortSignal.timeout(REFRESH_MS) }).catch(() => ({}));
+    this.listed = leases.map(({ ID }) => ID);
+  }
+
+  async describe(match, mayList) {
+    this.changed = false;
+    if (Date.now() - this.listedAt > REFRESH_MS) {
+      this.listedAt = Date.now();
+      if (mayList) await this.list();
+    }
+    const keys = new Map(this.listed.map((lease) => [lease, []]));
+    for (const [path, lease] of this.leaseOfKey) (keys.get(lease) ?? keys.set(lease, []).get(lease)).push(path);
+    const names = new Set();
+    const leases = [];
+    for (const [lease, paths] of keys) {
+      const id = leaseId(lease);
+      const found = id.includes(match) ? paths : paths.filter((path) => path.includes(match));
+      for (const path of found) names.add(lockOf(path, lease));
+      if (found.length || id.includes(match)) leases.push({ lease, id, keys: found.slice(0, KEYS_SHOWN), count: paths.length });
+    }
+    names.delete(null);
+    const [shown, locked] = [leases.slice(0, ROWS_MAX), [...names].sort().slice(0, ROWS_MAX)];
+    const [locks, times] = [new Map(), new Map()];
+    // A change removes the promise of its lock, even while that is being read.
+    for (const name of this.locks.keys()) if (!locked.includes(name)) this.locks.delete(name);
+    await forEachLimited(locked, async (name) => locks.set(name, await (this.locks.get(name) ?? this.locks.set(name, readLock(name)).get(name))));
+    await forEachLimited(shown, async ({ lease }) => {
+      const known = this.times.get(lease);
+      times.set(lease, Date.now() - known?.at < REFRESH_MS ? known : await leaseTimes(lease));
+    });
+    this.times = times;
+    return {
+      leases: shown.map((row) => ({ ...row, ...times.get(row.lease) })),
+      locks: locked.map((name) => locks.get(name)).filter(Boolean),
+      count: leases.length,
+      more: names.size > ROWS_MAX,
+    };
+  }
+}
+
+function useLeases(match, me) {
+  const [state, setState] = useState({});
+  const wanted = useRef(match);
+  wanted.current = match;
+  useEffect(() => {
+    const closed = new AbortController();
+    const mayList = me.read.v3.some(([start, end]) => start <= "\0" && end === null);
+    // Scan and then watch, until the watch misses changes.
+    const show = async () => {
+      const index = new LeaseIndex();
+      let [after, scanned, missed, matched] = [null, 0, false, null];
+      for await (const batch of scan(closed.signal)) {
+        after ??= batch.index;
+        for (const { key, lease } of batch.kvs) if (lease) index.record(textOf(key), lease);
+        setState(({ found }) => ({ found, scanned: (scanned += batch.kvs.length) }));
+      }
+      const changes = (list) => list.forEach(({ path, lease }) => index.record(path, lease));
+      const stop = follow("v3", "", { recursive: true, after, previous: false }, { changes, missed: () => (missed = true) });
+      try {
+        for (; !missed && !closed.signal.aborted; await sleep(TICK_MS)) {
+          const isDue = index.changed || matched !== wanted.current || Date.now() - index.listedAt > REFRESH_MS;
+          if (isDue && !document.hidden) setState({ found: await index.describe((matched = wanted.current), mayList) });
+        }
+      } finally {
+        stop();
+      }
+    };
+    const run = async () => {
+      while (!closed.signal.aborted) await show().catch((problem) => (setState({ problem }), sleep(REFRESH_MS)));
+    };
+    if (me.read.v3.length) run();
+    else setState({ problem: { message: me.user ? `${me.user} cannot read any v3 keys.` : "Sign in to see leases." } });
+    return () => closed.abort();
+  }, []);
+  return state;
+}
 
 const keyLink = (key, text = key) => html`<a class="mono" href=${link.keys("v3", key)}>${text}</a>`;
 const rest = (count) => count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
@@ -12,22 +138,22 @@ const contender = ({ key, lease, value }) => html`<div>${keyLink(key, lease)} <s
 function lockRow({ name, count, queue: [holder, ...waiters] }) {
   return [
     keyLink(`${name}/`, name),
-    holder ? contender(holder) : "Too many keys to determine",
-    holder && [waiters.map(contender), rest(count - 1 - waiters.length)],
+    contender(holder),
+    [waiters.map(contender), rest(count - 1 - waiters.length)],
     format.number(count - 1),
-    format.number(holder?.revision),
+    format.number(holder.revision),
   ];
 }
 
-const leaseRow = ({ id, keys, count, owner, ttl, granted }) => [
+const leaseRow = ({ id, keys, count, ttl, granted, at }) => [
   html`<span class="mono">${id}</span>`,
   [keys.map((key) => html`<div>${keyLink(key)}</div>`), rest(count - keys.length)],
-  owner,
-  format.duration(ttl),
+  lifetime({ ttl, at }, Date.now()),
   format.duration(granted),
 ];
 
 function Lists({ leases, locks, count, more }) {
+  useNow();
   const none = html`<p class="dim">None.</p>`;
   return html`<h2>Locks and elections</h2>
     ${locks.length
@@ -35,15 +161,15 @@ function Lists({ leases, locks, count, more }) {
       : none}
     <h2>Leases</h2>
     ${leases.length
-      ? html`<${Table} label="Leases" words=${3} names=${["ID", "Keys", "Owner", "Expires in", "Granted TTL"]} rows=${leases.map(leaseRow)} />`
+      ? html`<${Table} label="Leases" words=${2} names=${["ID", "Keys", "Expires in", "Granted TTL"]} rows=${leases.map(leaseRow)} />`
       : none}
     ${rest(count - leases.length)}
-    ${more && html`<p class="note">There are too many leases or locks to list them all.</p>`}`;
+    ${more && html`<p class="note">There are too many locks to list them all.</p>`}`;
 }
 
-function Leases() {
+function Leases({ me }) {
   const [match, setMatch] = useState("");
-  const { found, problem } = usePolled("leases", { root: "v3", match }, match, match ? TYPING_MS : 0);
+  const { found, problem, scanned } = useLeases(match, me);
   const label = "Filter by key or lease ID";
   return html`<main class="screen report" id="leases" aria-label="Leases">
     <div class="now scroll">
@@ -51,7 +177,7 @@ function Leases() {
         <h1>Leases and locks</h1>
         <input class="input" type="search" placeholder=${label} aria-label=${label} onInput=${(event) => setMatch(event.target.value)} />
       </header>
-      ${found ? html`<${Lists} ...${found} />` : problem ? html`<p role="alert">${problem.message}</p>` : html`<${Waiting} />`}
+      ${found ? html`<${Lists} ...${found} />` : problem ? html`<p role="alert">${problem.message}</p>` : scanned ? html`<p class="dim" role="status">Scanned ${format.count(scanned, "key")} so far.</p>` : html`<${Waiting} />`}
     </div>
   </main>`;
 }

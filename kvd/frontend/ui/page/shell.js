@@ -4,7 +4,8 @@ import { useEffect, useState } from "./parts.js";
 
 export * from "./parts.js";
 export * from "./format.js";
-export { api, download, stream } from "./api.js";
+export { api } from "./api.js";
+export { follow, REPLAYED, stores } from "./stores.js";
 export { Diff, Value } from "./value.js";
 
 const POLL_MS = 2000;

@@ -1,16 +1,13 @@
 // The key tree: a cache of paginated directory listings, and its rows.
-import { api } from "./api.js";
-import { childOf, format, go, html, Icon, link, parentOf, topOf, useEffect, useKeys, useLayoutEffect, useNow, useState, useWindow } from "./shell.js";
+import { forEachLimited } from "./api.js";
+import { childOf, format, go, html, Icon, link, parentOf, stores, topOf, useEffect, useKeys, useLayoutEffect, useNow, useState, useWindow } from "./shell.js";
 
 export const DEEP = 100; // A key may have half a million levels.
-const PAGE = 200;
+const UNFOLDED_ROWS = 24;
 const ROW_PX = 25;
 
-// The sort key of an entry. In v3, a directory's name includes its slash.
-const sorted = ({ root, name, dir }) => (root === "v3" && dir ? name + "/" : name);
-
-// Entries are the API's children plus `root` and `path`. An opened directory has `children` and
-// their `total`. `count` comes from its own entry, and in v3 includes all nested keys.
+// Entries are a store's children plus `root` and `path`. An opened directory has `children`, and
+// `next` if more of them follow. In v3, a directory's `count` includes all nested keys.
 export class KeyTree {
   constructor(roots) {
     this.directories = new Map();
@@ -33,12 +30,12 @@ export class KeyTree {
   changed() {
     this.rows = [];
     const add = (directory, level) => {
-      const { children = [], more, total } = directory;
+      const { children = [], next } = directory;
       children.forEach((entry, at) => {
-        this.rows.push({ entry, level, at, count: total });
+        this.rows.push({ entry, level, at, count: next ? -1 : children.length });
         if (entry.open) add(entry, level + 1);
       });
-      if (more) this.rows.push({ directory, level, shown: children.length });
+      if (next) this.rows.push({ directory, level });
     };
     if (this.tops.length === 1) add(this.tops[0], 0);
     else
@@ -49,41 +46,79 @@ export class KeyTree {
     for (const listener of [...this.listeners]) listener();
   }
 
-  // Load the page of children that starts at offset `from`.
-  async load(directory, from = 0) {
+  // Load the page of children that begins at `start`, and keep those of other pages.
+  async load(directory, start = "") {
     if (directory.loading) return directory.loading;
     const { root, path, match } = directory;
-    const before = directory.children?.[from - 1];
-    const after = before && sorted(before);
-    const ask = async () => {
+    const started = Date.now();
+    const fetchPage = async () => {
       try {
-        const page = await api("children", { root, of: path, after, match, limit: PAGE });
+        const page = await stores[root].list(path, { start, match });
         if (match !== directory.match) return;
         const at = Date.now();
+        const old = directory.children ?? [];
+        const unchanged = new Map(old.filter(({ modified }) => modified).map((entry) => [entry.sort, entry]));
         const loaded = page.children.map((child) => {
           const full = childOf(root, path, child);
-          return Object.assign(child.dir ? this.directory(root, full) : {}, child, { root, path: full, at });
+          const known = unchanged.get(child.sort);
+          if (known && known.modified === child.modified) return known;
+          return Object.assign(child.dir ? this.directory(root, full) : {}, child, { root, path: full, at, detailed: false });
         });
-        const old = directory.children ?? [];
-        const behind = page.more ? old.slice(from).filter((entry) => sorted(entry) > sorted(loaded.at(-1))) : [];
-        const more = behind.length ? directory.more : page.more;
-        const children = [...old.slice(0, from), ...loaded, ...behind];
-        Object.assign(directory, { children, more, total: page.count, index: page.index, problem: null, at });
-        if (!match && (root === "v2" || !path)) directory.count = page.count;
+        const behind = page.next ? old.filter(({ sort }) => sort >= page.next) : [];
+        const children = [...old.filter(({ sort }) => sort < start), ...loaded, ...behind];
+        Object.assign(directory, { children, next: behind.length ? directory.next : page.next, index: page.index, problem: null });
+        if (!match && root === "v2") directory.count = children.length;
       } catch (problem) {
-        Object.assign(directory, { problem, more: false, at: Date.now() });
+        Object.assign(directory, { problem, next: null });
       }
+      // A listing that took long is reloaded less often.
+      directory.staleAt = Date.now() + Math.max(2000, 20 * (Date.now() - started));
     };
-    directory.loading = ask();
+    directory.loading = fetchPage();
     await directory.loading;
     directory.loading = null;
     if (match !== directory.match) return this.load(directory);
     return this.changed();
   }
 
+  // Fetch the counts and values of visible entries. v3 cannot limit a response's size, so a listing
+  // has only names.
+  async loadDetails(entries) {
+    const wanted = entries.filter(({ root, detailed }) => stores[root].details && !detailed).slice(0, 12);
+    if (this.detailing || !wanted.length) return;
+    this.detailing = true;
+    await forEachLimited(wanted, async (entry) => {
+      Object.assign(entry, await stores[entry.root].details(entry).catch(() => ({})), { detailed: true });
+    });
+    this.detailing = false;
+    this.changed();
+  }
+
   narrow(directory, match) {
-    Object.assign(directory, { match, children: undefined, more: false });
+    Object.assign(directory, { match, children: undefined, next: null });
     return this.load(directory);
+  }
+
+  // The first directory below the top that offers more than one subdirectory.
+  firstBranch(root) {
+    let directory = this.directory(root, topOf(root));
+    while (!directory.match && !directory.next && directory.children?.length === 1 && directory.children[0].open) [directory] = directory.children;
+    return directory;
+  }
+
+  // Open directories, top first, while they fit on a screen. In v2, where a listing may be a large
+  // download, open only those without siblings.
+  async unfold(top) {
+    const queue = [top];
+    for (const directory of queue) {
+      if (!directory.children) await this.load(directory);
+      const { children = [], root } = directory;
+      const isOnly = directory === top || this.directory(root, parentOf(root, directory.path)).children?.length === 1;
+      if (!isOnly && this.rows.length + children.length > UNFOLDED_ROWS) continue;
+      this.toggle(directory, true);
+      const inner = root === "v3" || children.length === 1 ? children.filter(({ dir }) => dir) : [];
+      queue.push(...inner.slice(0, UNFOLDED_ROWS - queue.length));
+    }
   }
 
   toggle(directory, open = !directory.open) {
@@ -95,29 +130,33 @@ export class KeyTree {
   // Open the directories above a path.
   async reveal(root, path) {
     if (path.split("/").length > DEEP) return;
-    const above = path === topOf(root) ? [path] : [];
+    if (path === topOf(root)) return this.unfold(this.directory(root, path));
+    const above = [];
     for (let at = path; at !== topOf(root); ) above.unshift((at = parentOf(root, at)));
     for (const [level, at] of above.entries()) {
       const directory = this.directory(root, at);
       await this.toggle(directory, true);
       const next = above[level + 1] ?? path;
-      const isThere = () => next === at || directory.more || directory.children?.some((entry) => entry.path === next);
+      const isThere = () => directory.next || directory.children?.some((entry) => entry.path === next);
       if (!directory.problem && !isThere()) await this.load(directory);
       if (!isThere()) return;
     }
   }
 
   // Reload entries whose TTL has expired.
-  refresh({ entry, at }) {
+  refresh({ entry }) {
     const directory = this.directory(entry.root, parentOf(entry.root, entry.path));
-    if (Date.now() - directory.at > 2000) this.load(directory, at - (at % PAGE));
+    if (Date.now() < directory.staleAt) return;
+    // A lease may have been renewed without a change to the key.
+    Object.assign(entry, { detailed: false, ttl: null });
+    this.load(directory, entry.root === "v3" ? entry.sort : "");
   }
 }
 
 // Re-render when the tree changes.
 export function useTree(tree) {
   const [, render] = useState(0);
-  useEffect(() => tree.subscribe(() => render((count) => count + 1)), [tree]);
+  useLayoutEffect(() => tree.subscribe(() => render((count) => count + 1)), [tree]);
 }
 
 const remaining = ({ ttl, at }, now) => ttl - (now - at) / 1000;
@@ -128,9 +167,10 @@ export const lifetime = (entry, now) =>
 export function useLoading(tree, rows, now) {
   useEffect(() => {
     for (const row of rows) {
-      if (row.directory) tree.load(row.directory, row.shown);
+      if (row.directory) row.directory.next && tree.load(row.directory, row.directory.next);
       else if (row.entry.ttl != null && remaining(row.entry, now) < -1) tree.refresh(row);
     }
+    tree.loadDetails(rows.map(({ entry }) => entry).filter(Boolean));
   });
 }
 
@@ -140,9 +180,8 @@ function Row({ row, id, here, active, now, onClick }) {
   const { entry, level } = row;
   const style = { "--level": level };
   if (!entry) {
-    const { shown, directory } = row;
     return html`<li role="none" style=${style}>
-      <span class="leaf" /><span class="dim">${format.number(shown)} of ${format.number(directory.total)}</span>
+      <span class="leaf" /><span class="dim">Loading…</span>
     </li>`;
   }
   const { dir, open, value, text, count } = entry;
