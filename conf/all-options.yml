@@ -355,9 +355,6 @@ segment-preallocate-bytes: 4194304
 # served
 disk-reserve-bytes: 67108864
 
-# how often to check free disk space, in milliseconds
-disk-check-interval: 1000
-
 # how often the leader starts a corruption check that compares the members'
 # data, in milliseconds; a member that differs from the majority exits; 0
 # disables the check
@@ -365,15 +362,6 @@ state-check-interval: 3600000
 
 # maximum size in bytes of a v2 request body
 max-v2-request-bytes: 10485760
-
-# maximum total size of a request's headers, in bytes
-header-bytes-max: 1048576
-
-# maximum number of headers in a request
-header-count-max: 500
-
-# maximum size of an HTTP request line, in bytes
-request-line-bytes-max: 1048576
 
 # maximum number of path components in a v2 key
 path-depth-max: 4096
@@ -406,26 +394,11 @@ watchers-max: 100000
 # survives restarts; etcd keeps 1000
 event-history: 1000
 
-# maximum number of events that the client of a streaming v2 watch may fall
-# behind
-stream-backlog-max: 1000
-
 # maximum number of writes waiting to be committed
 proposals-pending-max: 20000
 
 # maximum total size in bytes of writes waiting for a leader to accept them
 outbox-bytes-max: 268435456
-
-# maximum size in bytes of the messages queued for one peer; further messages
-# are dropped
-peer-queue-bytes-max: 16777216
-
-# maximum nesting depth of a JSON request body
-json-depth-max: 64
-
-# maximum number of valid credentials to cache; the same number of invalid
-# ones is cached
-auth-cache-max: 10000
 
 # maximum number of concurrent password checks; each one uses a CPU core
 auth-checks-running-max: 2

@@ -671,11 +671,6 @@ class Config:
         "served",
         old_names=("disk-floor-bytes",),
     )
-    disk_check_interval: int = kvd_option(
-        1_000,
-        milliseconds_type(10, _HOUR),
-        "how often to check free disk space, in milliseconds",
-    )
     state_check_interval: int = kvd_option(
         3_600_000,
         milliseconds_type(0, 365 * 24 * _HOUR),
@@ -689,24 +684,6 @@ class Config:
         "maximum size in bytes of a v2 request body",
         old_names=("request-bytes-max",),
         reached=("400 with code 210, http: POST too large; the connection is closed"),
-    )
-    header_bytes_max: int = kvd_option(
-        1 << 20,
-        bytes_type(1024, 1 << 26),
-        "maximum total size of a request's headers, in bytes",
-        reached="431; the connection is closed",
-    )
-    header_count_max: int = kvd_option(
-        500,
-        Integer(8, 100_000),
-        "maximum number of headers in a request",
-        reached="431; the connection is closed",
-    )
-    request_line_bytes_max: int = kvd_option(
-        1 << 20,
-        bytes_type(256, 1 << 26),
-        "maximum size of an HTTP request line, in bytes",
-        reached="431; the connection is closed",
     )
     path_depth_max: int = kvd_option(
         4_096,
@@ -772,13 +749,6 @@ class Config:
         "survives restarts; etcd keeps 1000",
         reached="An older waitIndex gets 400 with code 401, as in etcd",
     )
-    stream_backlog_max: int = kvd_option(
-        1000,
-        Integer(1, 1_000_000),
-        "maximum number of events that the client of a streaming v2 watch may fall "
-        "behind",
-        reached="The stream is closed; the client resumes with waitIndex",
-    )
     proposals_pending_max: int = kvd_option(
         20_000,
         Integer(1, 10_000_000),
@@ -790,29 +760,6 @@ class Config:
         bytes_type(1 << 20, 16 * _GIBIBYTE),
         "maximum total size in bytes of writes waiting for a leader to accept them",
         reached="500 with code 300, etcdserver: too many requests",
-    )
-    peer_queue_bytes_max: int = kvd_option(
-        16 << 20,
-        bytes_type(1 << 20, 16 * _GIBIBYTE),
-        "maximum size in bytes of the messages queued for one peer; further messages "
-        "are dropped",
-        reached="No error; dropped messages are sent again",
-    )
-    json_depth_max: int = kvd_option(
-        64,
-        Integer(4, 500),
-        "maximum nesting depth of a JSON request body",
-        reached="400 with an error message",
-    )
-    auth_cache_max: int = kvd_option(
-        10_000,
-        Integer(1, 10_000_000),
-        "maximum number of valid credentials to cache; the same number of invalid ones "
-        "is cached",
-        reached=(
-            "No error; the least recently used credentials are evicted and checked "
-            "again on next use"
-        ),
     )
     auth_checks_running_max: int = kvd_option(
         2,

@@ -151,7 +151,6 @@ def node_settings(
         outbox_bytes_max=config.outbox_bytes_max,
         request_bytes_max=write_bytes_max + _COMMAND_OVERHEAD_BYTES,
         disk_reserve_bytes=config.disk_reserve_bytes,
-        disk_check_seconds=config.disk_check_interval / 1000,
         cluster_size=config.intended_voters,
         is_read_replica=config.read_replica,
         state_check_seconds=config.state_check_interval / 1000,
@@ -310,7 +309,7 @@ class Components:
             may_lead=self.raft.could_be_leader,
             cluster_info=self._describe_cluster,
             version=partial(version_json, cluster, self.config),
-            settings=PeerSettings(queue_bytes_max=self.config.peer_queue_bytes_max),
+            settings=PeerSettings(),
         )
 
     @cached_property

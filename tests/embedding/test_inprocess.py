@@ -471,8 +471,9 @@ def test_streaming_watch_delivers_chunks_with_flow_control(embedded):
     assert len(body.chunks) == 3
 
 
-def test_unread_response_stream_is_closed_when_too_much_data_is_buffered():
-    embedded = EmbeddedMember(stream_backlog_max=3)
+def test_unread_response_stream_is_closed_when_too_much_data_is_buffered(monkeypatch):
+    monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 3)
+    embedded = EmbeddedMember()
     response, body = stream(embedded), BodyRecorder()
     for number in range(5):
         embedded.settle(embedded.client().set("/a", str(number)))

@@ -13,6 +13,9 @@ import re
 from collections.abc import Mapping
 from typing import Any, TypeAlias, cast
 
+DEPTH_MAX = 64
+"""Maximum nesting depth of arrays and objects."""
+
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.?+[^"\\]*+)*+"?', re.DOTALL)
 _BRACKETS = re.compile(rb"[\[\]{}]")
 _SURROGATE = re.compile("[\ud800-\udfff]")
@@ -37,28 +40,27 @@ Fields: TypeAlias = dict[str, Any]
 """The decoded values of the fields that were present, keyed by struct field name."""
 
 
-def parse_json(data: bytes, *, depth_max: int) -> object:
+def parse_json(data: bytes) -> object:
     """
     Parse exactly one JSON document, like Go's ``json.Unmarshal``.
 
-    :param depth_max: the maximum nesting depth of arrays and objects.
     :returns: None, a bool, a str, a list, an :class:`JsonObject`, or 0 for any number.
     :raises BadDocumentError: the document is malformed, is nested too deeply, or has
         more than about ten thousand values.
     """
-    document, rest = _parse_with_remainder(data, depth_max)
+    document, rest = _parse_with_remainder(data)
     if rest.strip(_BLANKS):
         raise BadDocumentError("invalid JSON: unexpected data after the document")
     return document
 
 
-def parse_first_document(data: bytes, *, depth_max: int) -> object:
+def parse_first_document(data: bytes) -> object:
     """
     Parse the first JSON document and ignore the rest, like Go's ``json.Decoder``.
 
     :raises BadDocumentError: the first document is invalid.
     """
-    document, _ = _parse_with_remainder(data, depth_max)
+    document, _ = _parse_with_remainder(data)
     return document
 
 
@@ -74,14 +76,14 @@ def unmarshal_struct(document: object, struct: Struct) -> Fields:
     return fields
 
 
-def _parse_with_remainder(data: bytes, depth_max: int) -> tuple[object, str]:
+def _parse_with_remainder(data: bytes) -> tuple[object, str]:
     """Parse the first JSON document, and return it with the remaining text."""
     if sum(map(data.count, _MARKS)) > _MARKS_MAX:
         raise BadDocumentError("the JSON document has too many values")
     depth = 0
     for bracket in _BRACKETS.finditer(_STRING.sub(b"", data)):
         depth += 1 if bracket[0] in b"[{" else -1
-        if depth > depth_max:
+        if depth > DEPTH_MAX:
             raise BadDocumentError("the JSON document is nested too deeply")
     text = data.decode("utf-8", "surrogateescape").lstrip(_BLANKS)
     try:

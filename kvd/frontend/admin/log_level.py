@@ -21,9 +21,7 @@ def put_log_level(member: MemberContext, request: Request) -> Response:
     if request.form_problem:
         return _INVALID_BODY
     try:
-        document = json_struct.parse_first_document(
-            request.body, depth_max=member.config.json_depth_max
-        )
+        document = json_struct.parse_first_document(request.body)
         shown = json_struct.unmarshal_struct(document, _BODY).get("Level", "")
     except json_struct.BadDocumentError:
         return _INVALID_BODY

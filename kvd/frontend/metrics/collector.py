@@ -296,9 +296,6 @@ class MemberCollector(Collector):
         yield Sample("kvd_reads_pending", len(node.reads))
         watchers = max(site.watches.watcher_count, self.watches.watcher_count)
         pending, checks = max(len(node.proposals), len(node.reads)), len(self.checks)
-        queued = max(
-            (peer.unsent_bytes for peer in self.transport.peer_metrics()), default=0
-        )
         for event in EVENTS:
             count = site.admission.events[event]
             yield Sample("kvd_admission_events_total", count, (event,))
@@ -314,7 +311,6 @@ class MemberCollector(Collector):
                 "watchers-max": (watchers, config.watchers_max),
                 "proposals-pending-max": (pending, config.proposals_pending_max),
                 "outbox-bytes-max": (size, config.outbox_bytes_max),
-                "peer-queue-bytes-max": (queued, config.peer_queue_bytes_max),
                 "auth-checks-waiting-max": (checks, config.auth_checks_waiting_max),
                 "tls-handshakes-max": self.runtime.handshakes(),
             }

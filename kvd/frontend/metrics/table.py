@@ -119,7 +119,7 @@ histogram kvd_event_loop_iteration_seconds                    CPU time per event
 histogram kvd_gc_pause_seconds{generation}                    Duration of Python garbage collection pauses; not exported when embedded
 gauge     kvd_outbox_requests                                 Number of writes waiting for a leader to accept them
 gauge     kvd_reads_pending                                   Number of linearizable reads in progress
-gauge     kvd_peer_queue_bytes{To}                            Bytes queued for sending to a peer; limited by peer-queue-bytes-max
+gauge     kvd_peer_queue_bytes{To}                            Bytes queued for sending to a peer; limited to 16 MiB
 gauge     kvd_storage_jobs                                    Number of disk operations queued or running
 gauge     kvd_storage_job_seconds                             How long the current disk operation has been running
 gauge     kvd_save_seconds                                    How long the current write of Raft state to disk has been running

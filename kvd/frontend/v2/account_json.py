@@ -40,13 +40,13 @@ class UserRequestBody(NamedTuple):
         return f"UserRequestBody({self.name!r})"
 
 
-def read_user(body: bytes, depth_max: int) -> UserRequestBody:
+def read_user(body: bytes) -> UserRequestBody:
     """
     Parse the body of a request that creates or changes a user.
 
     :raises BadDocumentError: the body is malformed or a field has the wrong type.
     """
-    document = json_struct.parse_first_document(body, depth_max=depth_max)
+    document = json_struct.parse_first_document(body)
     fields = json_struct.unmarshal_struct(document, _USER)
     return UserRequestBody(
         fields.get("user", ""),
@@ -57,13 +57,13 @@ def read_user(body: bytes, depth_max: int) -> UserRequestBody:
     )
 
 
-def read_role(body: bytes, depth_max: int) -> PutRole:
+def read_role(body: bytes) -> PutRole:
     """
     Parse the body of a request that creates or changes a role.
 
     :raises BadDocumentError: the body is malformed or a field has the wrong type.
     """
-    document = json_struct.parse_first_document(body, depth_max=depth_max)
+    document = json_struct.parse_first_document(body)
     fields = json_struct.unmarshal_struct(document, _ROLE)
     return PutRole(
         fields.get("role", ""),

@@ -360,15 +360,13 @@ class AuthApi:
 
     # -- Responses ---------------------------------------------------------------------
 
-    def _parse_body(
-        self, request: Request, read: Callable[[bytes, int], T]
-    ) -> T | Response:
+    def _parse_body(self, request: Request, read: Callable[[bytes], T]) -> T | Response:
         """Parse a user or role from a request body, or return an error response."""
         if request.form_problem == TOO_LARGE:
             return self._message_response(413, "request body too large")
         with suppress(BadDocumentError):
             if not request.form_problem:
-                return read(request.body, self._member.config.json_depth_max)
+                return read(request.body)
         return self._message_response(400, "Invalid JSON in request body.")
 
     def _internal_error(self) -> Response:

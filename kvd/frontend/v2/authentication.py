@@ -29,6 +29,9 @@ _BASE64 = re.compile(
     rb"(?:[A-Za-z0-9+/]{4})*+(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?"
 )
 
+CACHE_MAX = 10_000
+"""Maximum number of accepted credentials to cache, and of rejected ones."""
+
 
 @attrs.frozen
 class Credentials:
@@ -88,9 +91,6 @@ class Authentication:
         hash_of: Callable[[str], str],
         auth_index: Callable[[], int] = lambda: 0,
     ) -> None:
-        # The cache size limit applies separately to accepted and to rejected
-        # credentials.
-        cache_max = config.auth_cache_max
         self._find_hash = hash_of
         self._auth_index = auth_index
         self._checks = checks
@@ -99,8 +99,8 @@ class Authentication:
         self._unknown_user_hash = dummy_hash(self._cost)
         # The caches are keyed by the whole ``Authorization`` header rather than the
         # password, so that response times do not reveal which users exist.
-        self._accepted = PasswordCache(secret, cache_max)
-        self._rejected = PasswordCache(secret, cache_max)
+        self._accepted = PasswordCache(secret, CACHE_MAX)
+        self._rejected = PasswordCache(secret, CACHE_MAX)
         self._in_flight: dict[bytes, _PendingPasswordCheck] = {}
 
     def authenticate(

@@ -133,10 +133,9 @@ class MembersApi:
             return common_responses.plain_error(
                 405, "Method Not Allowed", self._member.cluster_id_header
             )
-        depth_max = self._member.config.json_depth_max
         try:
             member_id = 0 if method == "POST" else read_member_id(rest)
-            urls = () if method == "DELETE" else read_peer_urls(request, depth_max)
+            urls = () if method == "DELETE" else read_peer_urls(request)
         except BadMemberRequestError as error:
             return self._message_response(error.status, error.text)
         membership = self._membership.with_observer(request.audit_observer())
@@ -226,7 +225,7 @@ class BadMemberRequestError(Exception):
         self.text = text
 
 
-def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
+def read_peer_urls(request: Request) -> tuple[str, ...]:
     """
     Parse a member's peer URLs from a JSON request body, and return them sorted.
 
@@ -245,7 +244,7 @@ def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
     if request.form_problem:
         raise BadMemberRequestError(400, request.form_problem)
     try:
-        document = json_struct.parse_json(request.body, depth_max=depth_max)
+        document = json_struct.parse_json(request.body)
         given = json_struct.unmarshal_struct(document, _BODY).get("peerURLs")
         return normalize_peer_urls(given or ())
     except (json_struct.BadDocumentError, BadUrlError) as error:

@@ -25,6 +25,9 @@ from kvd.store.v2.events import Event
 from kvd.store.v2.watchers import WatchResult
 
 _log: Final = Logger(__name__)
+BACKLOG_EVENTS_MAX: Final = 1000
+"""Maximum number of events queued for a client that is not reading."""
+
 BACKLOG_BYTES_MAX: Final = 16 << 20
 """
 Maximum size of the events queued for one watch. An empty queue accepts one event of any
@@ -92,11 +95,7 @@ Rendered: TypeAlias = bytes | ChunkedEvent
 
 
 class Watches:
-    """
-    Tracks all open v2 watches of a member.
-
-    :ivar backlog_max: maximum number of events queued for a client that is not reading.
-    """
+    """Tracks all open v2 watches of a member."""
 
     def __init__(
         self, member: MemberContext, scheduler: Scheduler, heartbeats: Heartbeats
@@ -106,7 +105,6 @@ class Watches:
         self._cluster_id = f"{member.node.cluster_id:x}"
         self._wall_time_ns = member.wall_time_ns
         self._watchers_max = member.config.watchers_max
-        self.backlog_max = member.config.stream_backlog_max
         self.watcher_count = 0
         self.scheduler = scheduler
         self.ledger = member.admission.ledger
@@ -269,7 +267,7 @@ class Watch:
             not backlog
             or rendered is None
             or (
-                len(backlog) < self._watches.backlog_max
+                len(backlog) < BACKLOG_EVENTS_MAX
                 and self._backlog_bytes + size <= BACKLOG_BYTES_MAX
             )
         ):

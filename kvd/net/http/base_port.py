@@ -60,7 +60,7 @@ class BasePort(Factory):
     ) -> None:
         self.settings = config
         self.connections_max = config.connections_max
-        self.blocks = HeaderBlockCache(count_max=config.header_count_max)
+        self.blocks = HeaderBlockCache()
         self.framing = ResponseEncoder(cors=config.cors, wall_time_ns=wall_time_ns)
         self.is_open = False
         self.early: tuple[bytes, ...] = ()

@@ -19,6 +19,9 @@ from kvd.base.value_class import ValueClass
 HOST: Final = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;='\[\]_~]*")
 """Matches a valid HTTP/1 ``Host`` value. HTTP/2 has no such restriction."""
 
+HEADER_COUNT_MAX: Final = 500
+"""Maximum number of header fields in a request."""
+
 CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
 """
 A ``Connection`` header option with which a client asks to be authenticated by its TLS
@@ -154,8 +157,7 @@ class HeaderBlockCache:
         block with an ``Authorization`` field.
     """
 
-    def __init__(self, *, count_max: int) -> None:
-        self._count_max = count_max
+    def __init__(self) -> None:
         self.known: dict[bytes, HeaderBlock] = {}
 
     def parse(self, block: bytes, is_http10: bool) -> HeaderBlock:
@@ -168,7 +170,7 @@ class HeaderBlockCache:
         :raises BadRequestError: the block is malformed or has too many fields.
         """
         line_feeds = block.count(b"\n")
-        if line_feeds >= self._count_max:
+        if line_feeds >= HEADER_COUNT_MAX:
             raise BadRequestError(HEADERS_TOO_LARGE)
         fields = _parse_fields(block, line_feeds + 1) if block else []
         parsed = _interpret_fields(fields, is_http10)

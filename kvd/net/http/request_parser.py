@@ -45,6 +45,9 @@ _HEAD_END = re.compile(rb"\n\r?\n")
 # As in Go, this many CR or LF bytes are ignored after a POST request.
 _BLANK_BYTES_MAX: Final = 4
 
+HEAD_BYTES_MAX: Final = 1 << 20
+"""Maximum size of a request line and its headers together, as in Go."""
+
 
 class ParsedRequest(ValueClass):
     """
@@ -86,7 +89,6 @@ class RequestParser:
 
     def __init__(self, port: BasePort) -> None:
         self._port = port
-        self._settings = port.settings
         self._blocks = port.blocks
         self.secure = False
         self._data: bytes | bytearray = b""
@@ -159,7 +161,7 @@ class RequestParser:
         """The memory that the arriving request may need until its next part starts."""
         body = self._body
         if body is None:
-            return self._settings.header_bytes_max
+            return HEAD_BYTES_MAX
         if body.chunked is not None:
             return self.head_bytes + body.limit
         return self.head_bytes + (body.request.headers.length if body.wanted else 0)
@@ -178,7 +180,6 @@ class RequestParser:
         at = self._position
         if at >= len(buffer):
             return None
-        settings = self._settings
         if at or self._scanned or not isinstance(buffer, bytes):
             end = buffer.find(b"\r\n\r\n", at + self._scanned)
             head = bytes(buffer[at:end]) if end >= 0 else b""
@@ -187,18 +188,14 @@ class RequestParser:
             # the time of find() and a slice.
             head, found, _ = buffer.partition(b"\r\n\r\n")
             end = len(head) if found else -1
-        if end < 0 or len(head) > settings.header_bytes_max:
+        if end < 0 or len(head) > HEAD_BYTES_MAX:
             return self._parse_next_slow_path()
         line, _, block = head.partition(b"\r\n")
         common_line = parse_typical_request_line(line)
         fields = self._blocks.known.get(block)
         if fields is None and block == self._credentials_block:
             fields = self._credentials_fields
-        if (
-            common_line is None
-            or fields is None
-            or len(line) > settings.request_line_bytes_max
-        ):
+        if common_line is None or fields is None:
             if head.count(b"\n") != head.count(b"\r\n"):
                 return self._parse_next_slow_path()
             self._discard_input_up_to(end + 4)
@@ -221,7 +218,6 @@ class RequestParser:
         """Parse headers that use bare line feeds, are incomplete, or are too large."""
         buffer = self._data
         at = self._position
-        settings = self._settings
         # Resume the search for the end of the headers where it last stopped, so that
         # input is not rescanned if it arrives a few bytes at a time.
         found = _HEAD_END.search(buffer, at + self._scanned)
@@ -234,10 +230,7 @@ class RequestParser:
                 self._line_bytes = line_bytes
                 if self._first and not looks_like_http(self._first_line(line_bytes)):
                     raise NotHttpError
-        if (
-            size > settings.header_bytes_max
-            or line_bytes > settings.request_line_bytes_max
-        ):
+        if size > HEAD_BYTES_MAX:
             raise BadRequestError(HEADERS_TOO_LARGE)
         if found is None:
             # The last three bytes may be the start of CRLF CRLF.
@@ -277,8 +270,6 @@ class RequestParser:
 
         :param common_line: the request line, if the fast path has already parsed it.
         """
-        if len(line) > self._settings.request_line_bytes_max:
-            raise BadRequestError(HEADERS_TOO_LARGE)
         parsed = common_line or parse_request_line(line, first=self._first)
         self._first = False
         headers = self._blocks.parse(block, parsed.is_http10)

@@ -1,4 +1,4 @@
-"""etcd options that kvd recognizes but does not support, each with the reason."""
+"""Options of etcd and of earlier releases that have no effect, each with the reason."""
 
 from __future__ import annotations
 
@@ -61,6 +61,17 @@ _ROTATION_DEFAULT = (
 _OBSOLETE_IN_ETCD = "etcd has also ignored it since 0.5"
 _COUNT = Integer(0, 10**18 - 1)
 _DURATION = Milliseconds()
+# Options of kvd 2.0 that are now constants.
+_FIXED_LIMITS = {
+    "auth-cache-max": 10_000,
+    "disk-check-interval": 1_000,
+    "header-bytes-max": 1_048_576,
+    "header-count-max": 500,
+    "json-depth-max": 64,
+    "peer-queue-bytes-max": 16_777_216,
+    "request-line-bytes-max": 1_048_576,
+    "stream-backlog-max": 1_000,
+}
 
 
 def _boolean_option(name: str, why: str, *inert: str) -> UnsupportedOption:
@@ -99,9 +110,11 @@ UNSUPPORTED: Final = (
         kind=Integer(1, 10_000),
     ),
     *(
-        UnsupportedOption(
-            name, "the web UI now uses the public APIs", ("", default), kind=_COUNT
-        )
+        UnsupportedOption(name, f"it is now fixed at {value}", ("", str(value)))
+        for name, value in _FIXED_LIMITS.items()
+    ),
+    *(
+        UnsupportedOption(name, "the web UI now uses the public APIs", ("", default))
         for name, default in (
             ("ui-changes-bytes-max", "16777216"),
             ("ui-streams-max", "100"),

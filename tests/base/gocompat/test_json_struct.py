@@ -79,7 +79,7 @@ MISTAKES = [
 @pytest.mark.parametrize("data", MISTAKES, ids=repr)
 def test_json_that_go_would_reject_is_also_rejected_by_kvd(data):
     with pytest.raises(BadDocumentError, match=r"^invalid JSON: "):
-        json_struct.parse_json(data, depth_max=9)
+        json_struct.parse_json(data)
 
 
 TYPES = [
@@ -99,7 +99,7 @@ TYPES = [
 
 @pytest.mark.parametrize("text", TYPES, ids=repr)
 def test_value_of_wrong_type_is_rejected(text):
-    document = json_struct.parse_json(text.encode(), depth_max=9)
+    document = json_struct.parse_json(text.encode())
     with pytest.raises(
         BadDocumentError, match=r"^(the document|peerURLs): expected an? "
     ):
@@ -108,9 +108,7 @@ def test_value_of_wrong_type_is_rejected(text):
 
 def fields(text: bytes | str, struct: Struct = MEMBER) -> json_struct.Fields:
     data = text.encode() if isinstance(text, str) else text
-    return json_struct.unmarshal_struct(
-        json_struct.parse_json(data, depth_max=9), struct
-    )
+    return json_struct.unmarshal_struct(json_struct.parse_json(data), struct)
 
 
 def peer_urls(text: bytes | str) -> list[str] | None:
@@ -180,18 +178,16 @@ def test_invalid_unicode_becomes_replacement_character():
 
 
 def test_reading_only_the_first_json_document_ignores_trailing_data():
-    assert json_struct.parse_first_document(b' {"a":1} trailing', depth_max=9) == [
-        ("a", 0)
-    ]
+    assert json_struct.parse_first_document(b' {"a":1} trailing') == [("a", 0)]
     with pytest.raises(BadDocumentError):
-        json_struct.parse_json(b'{"a":1} trailing', depth_max=9)
+        json_struct.parse_json(b'{"a":1} trailing')
     with pytest.raises(BadDocumentError):
-        json_struct.parse_first_document(b"", depth_max=9)
+        json_struct.parse_first_document(b"")
 
 
 def test_huge_json_number_is_accepted_without_the_cost_of_parsing_it():
     # Python's int() rejects this many digits, and would be slow to parse them.
-    assert json_struct.parse_json(b"9" * 100_000, depth_max=9) == 0
+    assert json_struct.parse_json(b"9" * 100_000) == 0
 
 
 pieces = st.one_of(
@@ -207,6 +203,6 @@ def test_parser_accepts_the_same_input_as_json_loads(text):
         json.loads(text)
     except ValueError:
         with pytest.raises(BadDocumentError):
-            json_struct.parse_json(data, depth_max=20)
+            json_struct.parse_json(data)
     else:
-        json_struct.parse_json(data, depth_max=20)
+        json_struct.parse_json(data)

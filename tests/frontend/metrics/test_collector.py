@@ -72,17 +72,11 @@ OF_EACH_CLIENT = {
     "max-concurrent-streams",
     "tls-handshake-timeout",
     "max-v2-request-bytes",
-    "header-bytes-max",
-    "header-count-max",
-    "request-line-bytes-max",
     "path-depth-max",
     "path-bytes-max",
     "header-timeout",
     "body-timeout",
     "idle-timeout",
-    "stream-backlog-max",
-    "json-depth-max",
-    "auth-cache-max",
     "auth-checks-running-max",
 }
 # These have dedicated metrics: kvd_history_first_index and

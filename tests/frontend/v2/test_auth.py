@@ -465,8 +465,9 @@ def test_bcrypt_runs_in_a_thread_and_its_result_is_cached(port):
     assert port.threads.ran == 1
 
 
-def test_cached_wrong_passwords_never_evict_correct_ones(make_port):
-    port = make_port(auth_cache_max=2)
+def test_cached_wrong_passwords_never_evict_correct_ones(monkeypatch, make_port):
+    monkeypatch.setattr("kvd.frontend.v2.authentication.CACHE_MAX", 2)
+    port = make_port()
     enable_auth(port)
     assert request_as(port, "GET", "/v2/keys/a", "ann").status == 404
     for number in range(5):
@@ -479,8 +480,9 @@ def test_cached_wrong_passwords_never_evict_correct_ones(make_port):
     assert port.threads.ran == 7
 
 
-def test_password_cache_evicts_the_least_recently_used_entry(make_port):
-    port = make_port(auth_cache_max=2)
+def test_password_cache_evicts_the_least_recently_used_entry(monkeypatch, make_port):
+    monkeypatch.setattr("kvd.frontend.v2.authentication.CACHE_MAX", 2)
+    port = make_port()
     enable_auth(port)
     apply_auth_change(port, PutUser("bob", HASH, roles=("a",)))
     for user in ("ann", "root", "ann", "bob", "ann"):
@@ -699,8 +701,8 @@ def test_header_cache_never_stores_credentials(port):
 
 
 def test_authorization_header_counts_toward_the_header_size_limit(make_port):
-    port = make_port(header_count_max=8)
-    fields = "".join(f"X{number}: 1\r\n" for number in range(7))
+    port = make_port()
+    fields = "".join(f"X{number}: 1\r\n" for number in range(499))
     head = f"GET /version HTTP/1.1\r\nHost: k\r\n{fields}%s\r\n"
     assert port.fetch(head % "")[0].startswith(b"HTTP/1.1 200 ")
     assert port.fetch(head % f"{basic_auth_header('ann')}\r\n")[0].startswith(

@@ -169,8 +169,9 @@ def test_request_pipelined_behind_a_watch_waits_until_the_watch_completes(port, 
     assert b"etcdserver" in client.output
 
 
-def test_slow_watcher_is_closed_without_blocking_others(make_port):
-    port = make_port(stream_backlog_max=5)
+def test_slow_watcher_is_closed_without_blocking_others(monkeypatch, make_port):
+    monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 5)
+    port = make_port()
     slow = port.connect().send(watch("stream=true"))
     quick = port.connect().send(watch("stream=true"))
     head, quick_head = slow.output, quick.output
@@ -190,12 +191,14 @@ def test_slow_watcher_is_closed_without_blocking_others(make_port):
 
 
 def test_slow_watcher_buffers_all_events_if_the_backlog_limit_is_lifted(
+    monkeypatch,
     make_port,
 ):
     """
     A mutation test: with no limit, all events are kept for a client that never reads.
     """
-    port = make_port(stream_backlog_max=10**9)
+    monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 10**9)
+    port = make_port()
     slow = port.connect().send(watch("stream=true"))
     slow.wire.capacity = 0
     for number in range(20):
@@ -205,9 +208,11 @@ def test_slow_watcher_buffers_all_events_if_the_backlog_limit_is_lifted(
 
 
 def test_slow_client_receives_all_buffered_events_if_within_the_backlog_limit(
+    monkeypatch,
     make_port,
 ):
-    port = make_port(stream_backlog_max=5)
+    monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 5)
+    port = make_port()
     client = port.connect().send(watch("stream=true"))
     assert client.output
     client.wire.capacity = 0
@@ -220,8 +225,11 @@ def test_slow_client_receives_all_buffered_events_if_within_the_backlog_limit(
     assert values(client.output) == ["6"]
 
 
-def test_buffered_watch_events_are_sent_in_batches_as_the_client_reads(make_port):
-    port = make_port(stream_backlog_max=5)
+def test_buffered_watch_events_are_sent_in_batches_as_the_client_reads(
+    monkeypatch, make_port
+):
+    monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 5)
+    port = make_port()
     client = port.connect().send(watch("stream=true"))
     assert client.output
     client.wire.capacity = 0
@@ -406,8 +414,9 @@ def test_the_backlog_of_a_slow_client_is_bounded_in_bytes(port, monkeypatch):
 
 
 @pytest.mark.parametrize("how", ["too slow", "stopping", "says no more"])
-def test_response_never_ends_in_the_middle_of_an_event(make_port, how):
-    port = make_port(stream_backlog_max=1)
+def test_response_never_ends_in_the_middle_of_an_event(monkeypatch, make_port, how):
+    monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 1)
+    port = make_port()
     client = port.connect().send(watch("stream=true"))
     assert client.output
     client.wire.capacity = 100_000
@@ -518,9 +527,10 @@ class UnblockedOutlet:
 
 @pytest.mark.parametrize("events", [1, 5, 6])
 def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
-    make_port, events
+    monkeypatch, make_port, events
 ):
-    port = make_port(stream_backlog_max=5)
+    monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 5)
+    port = make_port()
     opened = port.site._keys._watches.open(
         "/a",
         recursive=False,

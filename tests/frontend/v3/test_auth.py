@@ -48,7 +48,7 @@ class Cluster(ServiceHarness):
     """The v3 services of one member, with permission checks."""
 
     def __init__(self):
-        super().__init__(bcrypt_cost=4, auth_cache_max=2)
+        super().__init__(bcrypt_cost=4)
         self.threads = Threads()
         self.catches_up = False
         self.quota = Quota(self.context)
@@ -363,7 +363,7 @@ def test_correct_password_is_cached_after_one_bcrypt_check(cluster):
     assert len(checks) == 3
     for user in ("root", "ann", "root"):
         assert cluster.sign_in(user).token
-    assert len(checks) == 4, "the last two passwords are cached"
+    assert len(checks) == 4
 
 
 def test_password_is_checked_against_auth_state_from_a_linearizable_read(cluster):

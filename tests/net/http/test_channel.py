@@ -10,6 +10,7 @@ from zope.interface import alsoProvides
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http.exchange import Response
 from kvd.net.http.port import LAST_REQUEST_SECONDS
+from kvd.net.http.request_parser import HEAD_BYTES_MAX
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 HOST = "Host: kvd\r\n"
@@ -121,8 +122,8 @@ def test_request_in_progress_still_gets_its_response_while_the_transport_is_paus
 
 def test_long_request_line_is_accepted_up_to_the_size_limit(make_port, read):
     """etcd, in contrast, drops a connection whose first line is this long."""
-    port = make_port(request_line_bytes_max=10_000)
-    fits = "x" * (10_000 - len("GET /version? HTTP/1.1"))
+    port = make_port()
+    fits = "x" * (HEAD_BYTES_MAX - len(get("/version?")) + 2 + 2)
     output, end = port.fetch(get(f"/version?{fits}"))
     assert read(output)[0].status == 200
     assert end == "open"
@@ -133,8 +134,8 @@ def test_long_request_line_is_accepted_up_to_the_size_limit(make_port, read):
 
 @pytest.mark.parametrize("complete", [True, False])
 def test_headers_over_the_size_limit_get_431(make_port, read, complete):
-    port = make_port(header_bytes_max=5_000)
-    fits = 5_000 - len(get("/version", "A: \r\n")) + 2 + 2
+    port = make_port()
+    fits = HEAD_BYTES_MAX - len(get("/version", "A: \r\n")) + 2 + 2
     output, _ = port.fetch(get("/version", f"A: {'x' * fits}\r\n"))
     assert read(output)[0].status == 200
     data = get("/version", f"A: {'x' * (fits + 1)}\r\n")
@@ -144,15 +145,15 @@ def test_headers_over_the_size_limit_get_431(make_port, read, complete):
 
 
 def test_unterminated_request_line_gets_431(make_port):
-    port = make_port(request_line_bytes_max=5_000)
-    output, _ = port.fetch("x" * 5_001)
+    port = make_port()
+    output, _ = port.fetch("x" * (HEAD_BYTES_MAX + 1))
     assert output.startswith(b"HTTP/1.1 431 ")
 
 
 def test_too_many_header_fields_get_431(make_port, read):
-    port = make_port(header_count_max=10)
-    assert read(port.fetch(get("/version", "A: b\r\n" * 9))[0])[0].status == 200
-    assert port.fetch(get("/version", "A: b\r\n" * 10))[0].startswith(b"HTTP/1.1 431 ")
+    port = make_port()
+    assert read(port.fetch(get("/version", "A: b\r\n" * 499))[0])[0].status == 200
+    assert port.fetch(get("/version", "A: b\r\n" * 500))[0].startswith(b"HTTP/1.1 431 ")
 
 
 def test_body_limit_is_enforced_before_buffering(make_port, read):

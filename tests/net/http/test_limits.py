@@ -56,12 +56,14 @@ def too_many_requests(port):
     return port.fetch(form_of(7) + "value=1")
 
 
-def many_levels(port):
-    body = '{"a":' * 5 + "1" + "}" * 5
-    return port.fetch(
+@pytest.mark.parametrize(("levels", "is_too_deep"), [(64, False), (65, True)])
+def test_json_body_may_have_64_levels(port, levels, is_too_deep):
+    body = '{"a":' * levels + "1" + "}" * levels
+    output, _ = port.fetch(
         f"PUT /v2/members/1f HTTP/1.1\r\n{HOST}Content-Type: application/json\r\n"
         f"Content-Length: {len(body)}\r\n\r\n{body}"
     )
+    assert (b"depth" in output or b"nest" in output) == is_too_deep
 
 
 def too_many_passwords(port):
@@ -78,21 +80,6 @@ REACHED = {
         1024,
         lambda port: port.fetch(form_of(1025)),
         "POST too large",
-    ),
-    "header-bytes-max": (
-        1024,
-        lambda port: port.fetch(get("/version", f"A: {'x' * 1024}\r\n")),
-        "Too Large",
-    ),
-    "header-count-max": (
-        8,
-        lambda port: port.fetch(get("/version", "A: b\r\n" * 8)),
-        "Too Large",
-    ),
-    "request-line-bytes-max": (
-        256,
-        lambda port: port.fetch(get(f"/{'x' * 256}")),
-        "Too Large",
     ),
     "path-depth-max": (
         3,
@@ -115,7 +102,6 @@ REACHED = {
         too_many_passwords,
         "etcdserver: too many requests",
     ),
-    "json-depth-max": (4, many_levels, '"message"'),
 }
 STATUS = re.compile(r"(\d{3})(?: with code (\d+))?\b")
 DESCRIBED = [option for option in OPTIONS if STATUS.match(option.reached)]

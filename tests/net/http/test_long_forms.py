@@ -18,9 +18,7 @@ from kvd.net.http.query import parse_form_into
 from tests.admission import admission_control, step_clock, ticking_clock
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
-BLOCK = HeaderBlockCache(count_max=9).parse(
-    f"Host: k\r\n{FORM}".strip().encode(), False
-)
+BLOCK = HeaderBlockCache().parse(f"Host: k\r\n{FORM}".strip().encode(), False)
 LONG = "Gr\u00f6\u00dfe+%= \U0001f600" * 20_000
 GET = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n"
 

@@ -22,7 +22,7 @@ def test_chunked_body_rejects_an_overlong_chunk_size_line_or_trailer_section():
 
 
 def test_http_header_cache_is_bounded_and_skips_large_or_http_1_0_header_blocks():
-    blocks = HeaderBlockCache(count_max=500)
+    blocks = HeaderBlockCache()
     first = blocks.parse(b"Host: a", False)
     assert blocks.known == {b"Host: a": first}
     blocks.parse(b"Host: b", True)
@@ -36,7 +36,7 @@ def test_http_header_cache_is_bounded_and_skips_large_or_http_1_0_header_blocks(
 
 
 def test_rejected_header_block_is_not_cached():
-    blocks = HeaderBlockCache(count_max=500)
+    blocks = HeaderBlockCache()
     for _ in range(2):
         with pytest.raises(BadRequestError):
             blocks.parse(b"Host: a\r\nHost: a", False)
@@ -46,9 +46,7 @@ def test_rejected_header_block_is_not_cached():
 @pytest.mark.parametrize("digits", ["9223372036854775808", "9" * 20])
 def test_content_length_beyond_63_bits_is_rejected(digits):
     with pytest.raises(BadRequestError):
-        HeaderBlockCache(count_max=9).parse(
-            f"Host: a\r\nContent-Length: {digits}".encode(), False
-        )
+        HeaderBlockCache().parse(f"Host: a\r\nContent-Length: {digits}".encode(), False)
 
 
 def test_chunked_body_size_limit_applies_to_the_total_of_all_chunks():
@@ -86,12 +84,12 @@ def test_chunked_body_is_freed_without_the_garbage_collector():
 def test_header_block_cannot_hide_fields_after_a_blank_line():
     block = b"Host: a\r\nContent-Length: 99\r\n\r\nOrigin: b"
     with pytest.raises(BadRequestError):
-        HeaderBlockCache(count_max=9).parse(block, False)
+        HeaderBlockCache().parse(block, False)
 
 
 def test_repeated_fields_keep_the_first_value_or_form_a_list():
     block = b"Host: a\r\nOrigin: b \r\norigin: c\r\nConnection: x\r\nConnection: Close"
-    headers = HeaderBlockCache(count_max=9).parse(block, False)
+    headers = HeaderBlockCache().parse(block, False)
     assert (headers.origin, headers.keep_alive) == (b"b", False)
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from kvd.config import Config
 from kvd.net.admission.memory_ledger import STALL_SECONDS
+from kvd.net.http.request_parser import HEAD_BYTES_MAX
 from kvd.store.v2.commands import Command, Op, encode_command
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -90,7 +91,7 @@ def test_stalled_bodies_do_not_delay_the_body_of_another_client(make_port, read)
 
 
 def test_reading_large_incomplete_headers_pauses_until_memory_is_available(make_port):
-    port = make_port(client_memory_bytes=250 * Config().header_bytes_max)
+    port = make_port(client_memory_bytes=250 * HEAD_BYTES_MAX)
     started = "GET /version HTTP/1.1\r\nX: " + "y" * 20_000
     clients = [port.connect().send(started) for _ in range(12)]
     assert [client.wire.reading for client in clients] == [True] * 11 + [False]

@@ -761,7 +761,6 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         "auto-compaction-retention": "5m",
         "grpc-keepalive-timeout": "1m1.5s",
         "strict-reconfig-check": "false",
-        "json-depth-max": "7",
         "debug": "true",
         "log-package-levels": "http=debug",
         "logger": "zap",
@@ -831,6 +830,17 @@ def test_long_or_unprintable_value_is_truncated_and_escaped():
     (line,) = problems(flags=[("snapshot-count", "\x1b[31m" + "9" * 5000)])
     assert len(line) < 250
     assert "\x1b" not in line
+
+
+@pytest.mark.parametrize(
+    ("name", "default"), [("header-count-max", 500), ("ui-streams-max", 100)]
+)
+def test_limit_that_is_no_longer_an_option_warns_unless_it_has_its_default(
+    name, default
+):
+    assert not load_config(f"{name}: {default}\n").warnings
+    (warning,) = load_config(f"{name}: {default + 1}\n").warnings
+    assert f"option {name} is not supported and has no effect" in warning
 
 
 # -- proxies ---------------------------------------------------------------------------
