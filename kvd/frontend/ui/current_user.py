@@ -12,7 +12,6 @@ from typing import Final
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.base.process.logs import version_string
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.endpoints import QueryError
@@ -155,7 +154,6 @@ def describe_current_user(
         "access": access_version(port),
         "index": member.v2.index,
         "revision": member.v3.revision,
-        "version": version_string(),
         "roots": roots,
         "home": _default_api(member, viewer, has_patterns=bool(patterns), roots=roots),
         "hidden": "" if ranges else _hidden_v3_keys_notice(member, viewer),

@@ -82,7 +82,9 @@ class UiCluster:
 
     def get_cluster_page(self, member_id, **params):
         """Call a member's ``cluster`` endpoint and return the result."""
-        texts = {name.rstrip("_").encode(): b"%d" % value for name, value in params.items()}
+        texts = {
+            name.rstrip("_").encode(): b"%d" % value for name, value in params.items()
+        }
         page = self.pages[member_id]
         requested = page.describe_cluster(Query(texts))
         return self.world.result(Deferred.fromCoroutine(requested))

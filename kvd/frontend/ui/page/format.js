@@ -56,14 +56,6 @@ export const format = {
     if (ms == null) return "";
     return isToday(ms) ? time.format(ms) : date.format(ms).replace(/ \d{4},/, "");
   },
-
-  ago(ms, now = memberTime()) {
-    const seconds = Math.max(0, Math.round((now - ms) / 1000));
-    if (seconds < 5) return "just now";
-    if (seconds < 60) return `${many(seconds, "second")} ago`;
-    if (seconds < 3600) return `${many(Math.floor(seconds / 60), "minute")} ago`;
-    return `${format.duration(seconds)} ago`;
-  },
 };
 
 // Invalid UTF-8 bytes are lone surrogates in strings (U+DC80 to U+DCFF, as in Python's
