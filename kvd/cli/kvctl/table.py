@@ -141,7 +141,7 @@ COMMANDS: Final = (
     ),
     CliCommand(
         "import",
-        "transfer.import_command:run",
+        "move.import_command:run",
         "Import keys from an export file, or - for standard input.",
         argument("file", PATH),
         option("--prefix", "Import under this prefix instead of the original one."),

@@ -114,7 +114,7 @@ COMMANDS: Final = (
     ),
     CliCommand(
         "export",
-        "transfer.export_command:run",
+        "move.export_command:run",
         "Export keys to a file, or - for standard output.",
         argument("file", PATH),
         option("--prefix", "Key or directory to export.", KEY, "/"),

@@ -70,7 +70,7 @@ def test_modules_on_the_list_of_slow_imports_exist_and_can_be_imported():
 
 
 def test_export_and_import_do_not_import_twisted():
-    code = "import sys, kvd.cli.kvctl.transfer.import_command; print(*sys.modules)"
+    code = "import sys, kvd.cli.kvctl.move.import_command; print(*sys.modules)"
     assert (
         b"twisted" not in subprocess.check_output([sys.executable, "-c", code]).split()
     )

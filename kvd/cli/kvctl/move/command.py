@@ -25,14 +25,14 @@ from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.move.accounts import copy_v2_accounts, copy_v3_accounts
 from kvd.cli.kvctl.move.backlog import Store
 from kvd.cli.kvctl.move.clients import ClusterClients, Reporter
+from kvd.cli.kvctl.move.export_command import normalize_prefix
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
+from kvd.cli.kvctl.move.records import MARKER
 from kvd.cli.kvctl.move.v2_store import V2AsV3Store, V2Store
 from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.cli.kvctl.transfer.export_command import normalize_prefix
-from kvd.cli.kvctl.transfer.records import MARKER
 from kvd.client import (
     ClientError,
     Limits,

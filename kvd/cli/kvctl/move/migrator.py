@@ -24,9 +24,9 @@ from kvd.cli.kvctl.move.comparison import (
     WriteBatch,
     join_by_key,
 )
+from kvd.cli.kvctl.move.records import Record
 from kvd.cli.kvctl.move.timeline import ReplayedWrite, WriteOrder
 from kvd.cli.kvctl.move.v2_store import V2AsV3Store
-from kvd.cli.kvctl.transfer.records import Record
 from kvd.client import ClientError, Closed, KeysError, RequestRejected
 from kvd.client.v2 import Unauthorized, Watch
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied

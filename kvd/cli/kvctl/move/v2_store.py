@@ -14,7 +14,7 @@ from kvd.cli.kvctl.move.clients import (
     run_concurrently,
     try_import,
 )
-from kvd.cli.kvctl.transfer.records import (
+from kvd.cli.kvctl.move.records import (
     MARKER,
     REPLACEMENT,
     Record,

@@ -16,7 +16,7 @@ from kvd.cli.kvctl.move.clients import (
     run_concurrently,
     try_import,
 )
-from kvd.cli.kvctl.transfer.records import MARKER, Record, Revisions, next_page_limit
+from kvd.cli.kvctl.move.records import MARKER, Record, Revisions, next_page_limit
 from kvd.client import BadResponse
 from kvd.client.v3 import (
     Changes,

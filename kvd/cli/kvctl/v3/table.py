@@ -88,7 +88,7 @@ COMMANDS: Final = (
     ),
     CliCommand(
         "export",
-        "transfer.export_command:run",
+        "move.export_command:run",
         "Export keys to a file, or - for standard output.",
         argument("file", PATH),
         option("--prefix", "Export only keys with this prefix.", KEY),

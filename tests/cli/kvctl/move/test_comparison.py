@@ -10,7 +10,7 @@ from kvd.cli.kvctl.move.comparison import (
     ComparisonReport,
     WriteBatch,
 )
-from kvd.cli.kvctl.transfer.records import Record
+from kvd.cli.kvctl.move.records import Record
 
 
 @pytest.mark.parametrize(

@@ -14,9 +14,9 @@ from kvd.cli.kvctl.move import migration
 from kvd.cli.kvctl.move.clients import try_import
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
+from kvd.cli.kvctl.move.records import MARKER
 from kvd.cli.kvctl.move.v2_store import V2AsV3Store, V2Store
 from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
-from kvd.cli.kvctl.transfer.records import MARKER
 from kvd.client import RequestRejected
 from kvd.client.v2 import EventIndexCleared, KeyNotFound
 from kvd.client.v3 import Compacted, Put, prefix

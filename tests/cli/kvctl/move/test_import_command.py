@@ -7,9 +7,9 @@ import os
 import pytest
 
 from kvd.cli.kvctl.errors import EndpointFailed
-from kvd.cli.kvctl.transfer.records import EndMarker, Header, encode
+from kvd.cli.kvctl.move.records import EndMarker, Header, encode
 from tests.cli.kvctl.fake_transport import make_context, run, run_command
-from tests.cli.kvctl.transfer.fake_store import (
+from tests.cli.kvctl.move.fake_store import (
     FakeStore,
     FakeStoreTransport,
     error_response,

@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvd.cli.kvctl.transfer.record_writer import ImportOutcome
-from kvd.cli.kvctl.transfer.records import Revisions, decode, encode
-from tests.cli.kvctl.transfer.fake_store import FakeStore, v2_record
-from tests.cli.kvctl.transfer.test_import_command import export_file, run_import
-from tests.cli.kvctl.transfer.test_import_run import make_import_run, numbered
+from kvd.cli.kvctl.move.record_writer import ImportOutcome
+from kvd.cli.kvctl.move.records import Revisions, decode, encode
+from tests.cli.kvctl.move.fake_store import FakeStore, v2_record
+from tests.cli.kvctl.move.test_import_command import export_file, run_import
+from tests.cli.kvctl.move.test_import_run import make_import_run, numbered
 
 CREATED = {"/p/a": 9, "/p/b": 4, "/p/c": 30, "/p/d": 5}
 RECORDS = [

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.cli.kvctl.transfer.records import (
+from kvd.cli.kvctl.move.records import (
     EndMarker,
     Header,
     MalformedLine,

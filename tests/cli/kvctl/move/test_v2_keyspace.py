@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from kvd.cli.kvctl.move.keyspaces import V2Keyspace
 from kvd.cli.kvctl.node import V2Node
-from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace
 from tests.cli.kvctl import fake_transport
-from tests.cli.kvctl.transfer.fake_store import v2_record
+from tests.cli.kvctl.move.fake_store import v2_record
 
 NOT_FOUND = (404, {"errorCode": 100, "message": "Key not found", "index": 7})
 

@@ -12,8 +12,8 @@ from typing import Final
 import attrs
 
 from kvd.cli.kvctl.errors import ErrorResponse, KeysApiError
-from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
-from kvd.cli.kvctl.transfer.records import Record
+from kvd.cli.kvctl.move.record_writer import ImportOutcome, RecordWriter
+from kvd.cli.kvctl.move.records import Record
 
 # A position in a (number, record) pair.
 _RECORD: Final = 1

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from kvd.cli.kvctl.errors import ErrorResponse, InvalidResponse, KeysApiError
-from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace
-from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
-from kvd.cli.kvctl.transfer.records import Header, encode_with_replacement
-from tests.cli.kvctl.transfer.fake_store import (
+from kvd.cli.kvctl.move.keyspaces import V2Keyspace
+from kvd.cli.kvctl.move.record_writer import ImportOutcome, RecordWriter
+from kvd.cli.kvctl.move.records import Header, encode_with_replacement
+from tests.cli.kvctl.move.fake_store import (
     FakeStore,
     error_response,
     make_response,

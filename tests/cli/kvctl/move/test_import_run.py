@@ -7,9 +7,9 @@ from concurrent.futures import Executor, Future
 import pytest
 
 from kvd.cli.kvctl.errors import ErrorResponse
-from kvd.cli.kvctl.transfer.import_run import NOTES_MAX, ImportRun, ImportStopped
-from kvd.cli.kvctl.transfer.record_writer import ImportOutcome
-from tests.cli.kvctl.transfer.fake_store import v2_record
+from kvd.cli.kvctl.move.import_run import NOTES_MAX, ImportRun, ImportStopped
+from kvd.cli.kvctl.move.record_writer import ImportOutcome
+from tests.cli.kvctl.move.fake_store import v2_record
 
 
 class SynchronousExecutor(Executor):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import BinaryIO, Final
 
-from kvd.cli.kvctl.transfer.records import (
+from kvd.cli.kvctl.move.records import (
     LINE_BYTES_MAX,
     EndMarker,
     Header,

@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, BinaryIO, Final, cast
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, CommandError, command_error
 from kvd.cli.kvctl.gateway import connect_gateway
-from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transfer.export_command import normalize_prefix
-from kvd.cli.kvctl.transfer.import_file import (
+from kvd.cli.kvctl.move.export_command import normalize_prefix
+from kvd.cli.kvctl.move.import_file import (
     InvalidExportFile,
     read_records,
     records_in_creation_order,
     validate_file,
 )
-from kvd.cli.kvctl.transfer.import_run import ImportRun, ImportStopped
-from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace, V3Keyspace
-from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, Keyspace, RecordWriter
-from kvd.cli.kvctl.transfer.records import Header
+from kvd.cli.kvctl.move.import_run import ImportRun, ImportStopped
+from kvd.cli.kvctl.move.keyspaces import V2Keyspace, V3Keyspace
+from kvd.cli.kvctl.move.record_writer import ImportOutcome, Keyspace, RecordWriter
+from kvd.cli.kvctl.move.records import Header
+from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transport import error_text
 
 if TYPE_CHECKING:

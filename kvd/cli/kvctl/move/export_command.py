@@ -18,10 +18,10 @@ from kvd.cli.kvctl.errors import (
     command_error,
 )
 from kvd.cli.kvctl.gateway import connect_gateway
+from kvd.cli.kvctl.move.keyspaces import V2Keyspace, V3Keyspace
+from kvd.cli.kvctl.move.records import EndMarker, Header, Record, encode
 from kvd.cli.kvctl.other_api import warn_about_unexported_keys
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace, V3Keyspace
-from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
 from kvd.cli.kvctl.transport import error_text
 
 if TYPE_CHECKING:

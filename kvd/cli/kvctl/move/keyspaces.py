@@ -25,14 +25,7 @@ from kvd.cli.kvctl.gateway import (
     as_bytes,
     prefix_range_end,
 )
-from kvd.cli.kvctl.node import (
-    KeysResponse,
-    V2Node,
-    encode_form,
-    key_request_path,
-    parse_response,
-)
-from kvd.cli.kvctl.transfer.records import (
+from kvd.cli.kvctl.move.records import (
     MARKER,
     REPLACEMENT,
     Header,
@@ -40,6 +33,13 @@ from kvd.cli.kvctl.transfer.records import (
     Revisions,
     next_page_limit,
     record_of_v2_node,
+)
+from kvd.cli.kvctl.node import (
+    KeysResponse,
+    V2Node,
+    encode_form,
+    key_request_path,
+    parse_response,
 )
 from kvd.cli.kvctl.transport import FORM, ClientRequest
 from kvd.errors import ErrorCode

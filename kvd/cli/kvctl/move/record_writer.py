@@ -12,8 +12,8 @@ import attrs
 
 from kvd.cli.kvctl.errors import KeysApiError
 from kvd.cli.kvctl.gateway import as_bytes
-from kvd.cli.kvctl.transfer.keyspaces import V2Keyspace, V3Keyspace
-from kvd.cli.kvctl.transfer.records import Header, Record, encode_with_replacement
+from kvd.cli.kvctl.move.keyspaces import V2Keyspace, V3Keyspace
+from kvd.cli.kvctl.move.records import Header, Record, encode_with_replacement
 from kvd.errors import ErrorCode
 
 Keyspace: TypeAlias = V2Keyspace | V3Keyspace

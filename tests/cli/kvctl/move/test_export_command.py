@@ -8,7 +8,7 @@ import os
 import pytest
 
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
-from kvd.cli.kvctl.transfer.export_command import normalize_prefix
+from kvd.cli.kvctl.move.export_command import normalize_prefix
 from tests.cli.kvctl import fake_transport
 
 COUNT = "/v3/kv/range"

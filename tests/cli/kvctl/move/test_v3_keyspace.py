@@ -9,10 +9,10 @@ import pytest
 
 from kvd.cli.kvctl.errors import ClusterError, EndpointFailed, ErrorResponse
 from kvd.cli.kvctl.gateway import BlockingGatewayClient
-from kvd.cli.kvctl.transfer import keyspaces
-from kvd.cli.kvctl.transfer.import_file import InvalidExportFile, validate_file
-from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
-from kvd.cli.kvctl.transfer.records import (
+from kvd.cli.kvctl.move import keyspaces
+from kvd.cli.kvctl.move.import_file import InvalidExportFile, validate_file
+from kvd.cli.kvctl.move.record_writer import ImportOutcome, RecordWriter
+from kvd.cli.kvctl.move.records import (
     EndMarker,
     Header,
     MalformedLine,

@@ -7,7 +7,7 @@ from threading import Lock
 from urllib.parse import unquote_to_bytes
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.transfer.records import Record, encode_with_replacement
+from kvd.cli.kvctl.move.records import Record, encode_with_replacement
 from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.net.client_core import parse_endpoint
 
