@@ -343,11 +343,7 @@ def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path)
     run_ok(servers, "set", "/tree/b/c", "mine")
     result = run_kvctl(*endpoint_flags(servers), "import", file)
     assert result.status == 1
-    assert (
-        "line 3: /tree/b/c already exists with different content; use --overwrite "
-        "or --skip"
-    ) in result.err
-    assert "stopped after line 2;" in result.err
+    assert "line 3: /tree/b/c already exists with different content" in result.err
     done = run_ok(servers, "import", "--skip", file).out
     assert done == "7 unchanged, 1 skipped; 8 in the file\n"
     assert run_ok(servers, "get", "/tree/b/c").out == "mine\n"
@@ -400,9 +396,10 @@ def test_invalid_import_file_is_reported_by_line_and_changes_nothing(servers, tm
     result = run_kvctl(*endpoint_flags(servers), "import", str(file))
     assert result.status == 1
     assert result.err == (
-        f"Error: {file}: line 3: expected one JSON object per line\n"
-        f"{file}: the end marker is missing: the export did not finish, or the file is "
-        "truncated\nkvctl: nothing was imported\n"
+        f"Error: nothing was imported, because {file} is invalid\n"
+        "line 3: expected one JSON object per line\n"
+        "the end marker is missing: the export did not finish, or the file is "
+        "truncated\n"
     )
     assert run_kvctl(*endpoint_flags(servers), "get", "/broken/a").status == 4
 
@@ -447,11 +444,10 @@ def test_interrupted_import_can_be_resumed(three, tmp_path):
     status, out, err = stop_with_signal(process, signal.SIGINT)
     assert status == 130
     assert "Traceback" not in err
-    far = int(err.partition("stopped after line ")[2].split(";")[0])
+    assert "run the command again to resume" in err
+    far = int(out.split()[0])
     assert 2 < far < count
     assert three[0].fetch(f"/v2/keys/long/{far - 2}?quorum=true")[0] == 200
-    done = int(out.split()[0])
-    assert far - 1 <= done < count
     # Resume with the same file, shortened to 50 records beyond the imported part.
     shorter = lines[: far + 50]
     file.write_text("\n".join([*shorter, f'{{"end":{len(shorter) - 1}}}', ""]))
@@ -460,7 +456,7 @@ def test_interrupted_import_can_be_resumed(three, tmp_path):
         int(part.split()[0]) for part in again.partition(";")[0].split(",")
     )
     assert created + unchanged == len(shorter) - 1
-    assert unchanged >= far - 1
+    assert unchanged >= far
     remove(three, "/long")
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
 
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.errors import (
@@ -181,26 +181,6 @@ def tls_files(context: Context) -> TlsFiles:
         key=_flag_or_env_var(context, "key-file"),
         server_name="" if insecure else domain.rstrip("."),
     )
-
-
-def client_options(
-    urls: Sequence[str], files: TlsFiles, auth: tuple[str, str] | None
-) -> dict[str, Any]:  # The values have the types of the clients' parameters.
-    """
-    Return the TLS and login arguments for a client of :mod:`kvd.client`.
-
-    :raises CommandError: if a TLS file is unusable.
-    """
-    from kvd.client import TLS  # noqa: PLC0415 -- slow import
-
-    files.check()
-    is_plain = all(url.startswith(("http://", "unix://")) for url in urls)
-    if is_plain or not (files.ca or files.certificate):
-        return {"auth": auth}
-    tls = TLS.from_files(
-        ca_file=files.ca, cert_file=files.certificate, key_file=files.key
-    )
-    return {"auth": auth, "tls": tls}
 
 
 def read_credentials(

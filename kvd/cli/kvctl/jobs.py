@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
+from functools import partial
 from threading import Semaphore, Thread
 from typing import Final, TypeVar
 
@@ -13,6 +14,15 @@ JOBS_MAX: Final = 16
 _WAKE_SECONDS: Final = 0.2
 In = TypeVar("In")
 Out = TypeVar("Out")
+
+
+def wait_for_result(pending: Future[Out]) -> Out:
+    """Wait for a future, and handle Ctrl-C promptly meanwhile."""
+    # Python can miss a signal that arrives just as a blocking wait starts, until that
+    # wait returns.
+    while not pending.done():
+        wait([pending], _WAKE_SECONDS)
+    return pending.result()
 
 
 class JobPool:
@@ -37,19 +47,11 @@ class JobPool:
             with self._slots:
                 try:
                     pending.set_result(job(*args))
-                except BaseException as error:  # noqa: BLE001 -- result() raises it
+                except BaseException as error:  # noqa: BLE001 -- raised by the waiter
                     pending.set_exception(error)
 
-        def result() -> Out:
-            # Poll with a short timeout, so that Ctrl-C is handled promptly. Python can
-            # miss a signal that arrives just as a blocking wait starts, until that wait
-            # returns.
-            while not pending.done():
-                wait([pending], _WAKE_SECONDS)
-            return pending.result()
-
         Thread(target=run, daemon=True).start()
-        return result
+        return partial(wait_for_result, pending)
 
     def map(self, job: Callable[[In], Out], items: Iterable[In]) -> list[Out]:
         """Run a job for each item; return the results in the items' order."""

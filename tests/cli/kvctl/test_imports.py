@@ -67,10 +67,3 @@ def test_modules_on_the_list_of_slow_imports_exist_and_can_be_imported():
         check=False,
     )
     assert done.returncode == 0, done.stderr
-
-
-def test_export_and_import_do_not_import_twisted():
-    code = "import sys, kvd.cli.kvctl.move.import_command; print(*sys.modules)"
-    assert (
-        b"twisted" not in subprocess.check_output([sys.executable, "-c", code]).split()
-    )

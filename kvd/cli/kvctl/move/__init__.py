@@ -1,5 +1,6 @@
 """
-``kvctl move``: migrates keys to another cluster while clients continue to write.
+Copies keys between clusters (``move``), or between a cluster and a file (``export`` and
+``import``). All three commands use the same stores, on :mod:`kvd.client`.
 
 This package may import the layers below ``cli``, and siblings that do not import it.
 """

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from http import HTTPStatus
+from math import inf
 from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
 
 import attrs
 from twisted.internet.defer import DeferredList, DeferredSemaphore
 
-from kvd.client import ClientError, RequestRejected
+from kvd.base.reactor import Reactor
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.library import client_options
+from kvd.cli.kvctl.tls import TlsFiles
+from kvd.client import ClientError, Limits, RequestRejected
 from kvd.client.retries import is_no_response_error
 from kvd.client.v2 import Client, Unauthorized
 from kvd.client.v3 import Client as V3Client
@@ -22,6 +28,9 @@ T = TypeVar("T")
 KeyFilter: TypeAlias = Sequence[bytes] | None
 """A sorted list of keys to read, or None to read all keys."""
 Reporter = Callable[[str], object]
+LIMITS: Final = Limits(
+    request_seconds=30.0, body_bytes_max=32 << 20, changes_max=500, idle_max=16
+)
 _REQUESTS_MAX: Final = 16
 _REPORT_INTERVAL_SECONDS: Final = 10.0
 # The error text with which kvd rejects an import request until all members have been
@@ -37,13 +46,15 @@ class ClusterClients:
     The v2 and v3 clients of one cluster.
 
     :param name: ``source`` or ``target``, for use in messages.
+    :param patience_seconds: how long a request is retried.
     """
 
     name: str
     v2: Client
     v3: V3Client
     report: Reporter
-    _reported_seconds: float = attrs.field(default=float("-inf"), init=False)
+    patience_seconds: float = inf
+    _reported_seconds: float = attrs.field(default=-inf, init=False)
 
     async def send(
         self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
@@ -56,11 +67,18 @@ class ClusterClients:
         :raises ClientError: if the error is permanent.
         """
         send = partial(request, *args, **kwargs)
-        return await self.v3.retries.until_response(send, retry_if=self._should_retry)
+        deadline = self.v3.clock.seconds() + self.patience_seconds
+        return await self.v3.retries.until_response(
+            send, retry_if=self._should_retry, deadline_seconds=deadline
+        )
 
     async def call(self, method: str, **message: Any) -> dict[str, Any]:  # noqa: ANN401
         """Call an idempotent v3 method by name, retrying transient errors."""
         return await self.send(self.v3.call, method, message, reads=True)
+
+    async def close(self) -> None:
+        await self.v2.close()
+        await self.v3.close()
 
     def _should_retry(self, problem: ClientError) -> bool:
         message = problem.message if isinstance(problem, RequestRejected) else ""
@@ -72,6 +90,33 @@ class ClusterClients:
             self._reported_seconds = now
             self.report(f"waiting for the {self.name}: {problem}")
         return True
+
+
+def make_clients(
+    reactor: Reactor,
+    report: Reporter,
+    name: str,
+    urls: Sequence[str],
+    files: TlsFiles,
+    auth: tuple[str, str] | None,
+    **options: Any,  # noqa: ANN401 -- further arguments of the clients
+) -> ClusterClients:
+    """
+    Create the v2 and v3 clients for one cluster.
+
+    They use only the given URLs. An advertised URL such as ``localhost`` could reach
+    the other cluster from this host.
+
+    :raises CommandError: if the flags are invalid.
+    """
+    # The library would log each outage, which ``report`` already covers.
+    logging.getLogger("kvd.client").addHandler(logging.NullHandler())
+    try:
+        options = {"limits": LIMITS, **client_options(urls, files, auth), **options}
+        v2, v3 = Client(reactor, urls, **options), V3Client(reactor, urls, **options)
+    except (OSError, ValueError) as problem:
+        raise CommandError(f"invalid {name} options: {problem}") from None
+    return ClusterClients(name, v2, v3, report)
 
 
 async def create_if_absent(request: Awaitable[object]) -> bool:
@@ -107,12 +152,14 @@ async def try_import(importing: Awaitable[object]) -> bool:
 
 
 async def run_concurrently(
-    items: Iterable[T], work: Callable[[T], Coroutine[Any, Any, object]]
+    items: Iterable[T],
+    work: Callable[[T], Coroutine[Any, Any, object]],
+    limit: int = _REQUESTS_MAX,
 ) -> None:
     """
     Run ``work`` on all items with bounded concurrency, then raise the first error.
     """
-    semaphore = DeferredSemaphore(_REQUESTS_MAX)
+    semaphore = DeferredSemaphore(limit)
     pending = [semaphore.run(work, item) for item in items]
     # Results may be Failures, which Twisted's annotations do not express.
     outcomes: list[tuple[bool, Any]] = await DeferredList(pending, consumeErrors=True)

@@ -1,47 +1,37 @@
 """``kvctl move``: parses the flags, runs the migration in a reactor, and reports."""
 
-# Relax mypy, because Twisted has no type annotations for Failure.
-# mypy: allow-untyped-calls
-
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
 from threading import Thread
-from typing import TYPE_CHECKING, Any, Final, cast
-
-from twisted.internet.threads import blockingCallFromThread
+from typing import TYPE_CHECKING, Final
 
 from kvd.base.reactor import Reactor
 from kvd.cli.kvctl.cluster_access import (
     build_settings,
-    client_options,
     configured_endpoints,
     read_credentials,
 )
-from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError, command_error
-from kvd.cli.kvctl.jobs import JobPool
+from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
+from kvd.cli.kvctl.library import background_reactor, library_error, run_coroutine
 from kvd.cli.kvctl.move.accounts import copy_v2_accounts, copy_v3_accounts
 from kvd.cli.kvctl.move.backlog import Store
-from kvd.cli.kvctl.move.clients import ClusterClients, Reporter
-from kvd.cli.kvctl.move.export_command import normalize_prefix
+from kvd.cli.kvctl.move.clients import ClusterClients, make_clients
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
 from kvd.cli.kvctl.move.records import MARKER
-from kvd.cli.kvctl.move.v2_store import V2AsV3Store, V2Store
+from kvd.cli.kvctl.move.v2_store import V2AsV3Store, V2Store, normalize_prefix
 from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.client import (
     ClientError,
-    Limits,
     NoResponse,
     OutcomeUnknown,
     RequestRejected,
 )
-from kvd.client.v2 import Client
-from kvd.client.v3 import Client as V3Client
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
@@ -51,9 +41,6 @@ _REACH_TIMEOUT_SECONDS: Final = 5.0
 """
 How long to wait for a cluster's first response before reporting it as unreachable.
 """
-LIMITS: Final = Limits(
-    request_seconds=30.0, body_bytes_max=32 << 20, changes_max=500, idle_max=16
-)
 
 
 def run(context: Context) -> int:
@@ -64,27 +51,20 @@ def run(context: Context) -> int:
     :raises KeyboardInterrupt: if interrupted. Running the command again resumes the
         migration.
     """
-    from twisted.internet import reactor as installed  # noqa: PLC0415 -- lazy import
-
-    # Cast to Any, because no single type covers all the reactor's interfaces.
-    reactor = cast(Any, installed)
+    reactor = background_reactor()
     source, target = _connect_clusters(context, reactor)
-    Thread(target=reactor.run, args=(False,), daemon=True).start()
     try:
         with progress_bar(context, "move", None) as advance:
             shown = advance if context.streams.err.isatty() else None
-            # Wait in a worker thread, because blockingCallFromThread waits without a
-            # timeout and would make the main thread miss Ctrl-C. The result is typed as
-            # Any because Twisted's annotations omit coroutine results.
-            move = partial(_run_migration, context, reactor, source, target, shown)
-            jobs = JobPool()
-            migration: Any = jobs.submit(blockingCallFromThread, reactor, move)()
+            migration = run_coroutine(
+                _run_migration(context, reactor, source, target, shown)
+            )
     except ClientError as problem:
-        raise command_error(problem, SERVER_ERROR) from None
+        raise library_error(problem, SERVER_ERROR) from None
     except KeyboardInterrupt:
         context.warn("kvctl: interrupted; run the same command again to resume")
         raise
-    return _print_report(context, cast(Migration, migration), target)
+    return _print_report(context, migration, target)
 
 
 def _connect_clusters(
@@ -126,30 +106,6 @@ def _connect_clusters(
         urls = context.string_flag(flag).split(",")
         all_clients.append(connect(name, urls, files, auth))
     return all_clients[0], all_clients[1]
-
-
-def make_clients(
-    reactor: Reactor,
-    report: Reporter,
-    name: str,
-    urls: Sequence[str],
-    files: TlsFiles,
-    auth: tuple[str, str] | None,
-) -> ClusterClients:
-    """
-    Create the v2 and v3 clients for one cluster.
-
-    They use only the given URLs. An advertised URL such as ``localhost`` could reach
-    the other cluster from this host.
-
-    :raises CommandError: if the flags are invalid.
-    """
-    try:
-        options = client_options(urls, files, auth) | {"limits": LIMITS}
-        v2, v3 = Client(reactor, urls, **options), V3Client(reactor, urls, **options)
-    except (OSError, ValueError) as problem:
-        raise CommandError(f"move: invalid {name} options: {problem}") from None
-    return ClusterClients(name, v2, v3, report)
 
 
 async def _run_migration(

@@ -1,32 +1,31 @@
-"""``kvctl export``: writes the keys under a prefix to a file, atomically."""
+"""``kvctl export``: copies the keys under a prefix to a file, atomically."""
 
 from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import BinaryIO, Final
+
+import attrs
 
 from kvd.base.fsync import fsync
-from kvd.cli.kvctl.errors import (
-    SERVER_ERROR,
-    ClusterError,
-    CommandError,
-    InvalidResponse,
-    KeysApiError,
-    command_error,
-)
-from kvd.cli.kvctl.gateway import connect_gateway
-from kvd.cli.kvctl.move.keyspaces import V2Keyspace, V3Keyspace
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.gateway import as_bytes
+from kvd.cli.kvctl.move.clients import ClusterClients
+from kvd.cli.kvctl.move.file_transfer import connect_end
 from kvd.cli.kvctl.move.records import EndMarker, Header, Record, encode
+from kvd.cli.kvctl.move.v2_store import V2Store, normalize_prefix
+from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.other_api import warn_about_unexported_keys
-from kvd.cli.kvctl.progress import progress_bar
+from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
 from kvd.cli.kvctl.transport import error_text
+from kvd.client import BadResponse
 
-if TYPE_CHECKING:
-    from kvd.cli.kvctl.command import Context
-
+LEASES_MAX: Final = 100_000
+"""Maximum number of lease TTLs that an export caches to avoid repeated queries."""
 _PROGRESS_EVERY_RECORDS: Final = 1000
 
 Write = Callable[[bytes], object]
@@ -34,18 +33,26 @@ Write = Callable[[bytes], object]
 
 def run(context: Context) -> None:
     """Export the keys, and warn about values that could not be read exactly."""
-    (path,) = context.args
-    is_v3 = context.string_flag("api") == "3"
+    prefix, is_v2 = context.string_flag("prefix"), context.string_flag("api") == "2"
+    if is_v2:
+        prefix = normalize_prefix(prefix)
+    end = connect_end(context, context.duration_flag("wait") if is_v2 else 0)
     try:
-        header, records = _read_export(context)
-        with _open_output(context, path) as write:
-            count, lossy = _write_records(context, write, header, records)
-    except (ClusterError, KeysApiError) as error:
-        # Its subclasses stand for responses that could be read.
-        if type(error) is InvalidResponse and not is_v3:
-            hint = "kvctl: try --piecewise, which reads one directory per request"
-            raise CommandError(f"{error}\n{hint}", SERVER_ERROR) from None
-        raise command_error(error, 1 if is_v3 else SERVER_ERROR) from None
+        header, records = end.run(
+            read_v2(end.clients, prefix, piecewise=context.is_set("piecewise"))
+            if is_v2
+            else read_v3(end.clients, prefix)
+        )
+    except CommandError as failure:
+        if is_v2 and isinstance(failure.__cause__, BadResponse):
+            failure.hint = "try --piecewise, which reads one directory per request"
+        raise
+    warn_about_unexported_keys(context, end.cluster, prefix)
+    with (
+        _open_output(context, context.args[0]) as write,
+        progress_bar(context, "export", None) as advance,
+    ):
+        count, lossy = end.run(_write_records(write, header, records, advance))
     context.warn(
         f"kvctl: exported {count} records under {header.prefix or 'the root'} at "
         f"index {header.index}"
@@ -58,62 +65,68 @@ def run(context: Context) -> None:
         )
 
 
-def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
-    """
-    Return the export's header and a lazy iterator over the selected keys.
+async def read_v2(
+    clients: ClusterClients, prefix: str, *, piecewise: bool = False
+) -> tuple[Header, AsyncIterator[Record]]:
+    """Start to read a v2 tree, without the directories that their contents imply."""
+    index, records = await V2Store(clients, prefix).snapshot(piecewise=piecewise)
 
-    :raises ClusterError: if no endpoint responds. The iterator may raise it too.
-    :raises KeysApiError: if the cluster rejects a request.
-    """
-    prefix = context.string_flag("prefix")
-    if context.string_flag("api") == "3":
-        gateway = connect_gateway(context)
-        cluster = gateway.cluster
-        export = V3Keyspace(gateway).export(prefix)
-    else:
-        cluster, prefix = context.cluster, normalize_prefix(prefix)
-        keyspace = V2Keyspace(cluster, context.duration_flag("wait"))
-        export = keyspace.export(prefix, piecewise=context.is_set("piecewise"))
-    warn_about_unexported_keys(context, cluster, prefix)
-    return export
+    async def without_implied_directories() -> AsyncIterator[Record]:
+        directory = None
+        async for record in records:
+            if directory is not None and not record.key.startswith(directory.key):
+                yield directory
+            is_implied = record.key.endswith(b"/") and record.ttl is None
+            directory = record if is_implied else None
+            if not is_implied:
+                yield record
+        if directory is not None:
+            yield directory
 
-
-def normalize_prefix(text: str) -> str:
-    """
-    Normalize a v2 prefix to have a leading slash and no trailing slash.
-
-    :raises CommandError: if the prefix is not a valid key.
-    """
-    names = text.strip("/").split("/")
-    if names != [""] and any(name in {"", ".", ".."} for name in names):
-        raise CommandError(
-            f"--prefix {text} must not have an empty, . or .. path component"
-        )
-    try:
-        text.encode("utf-8")
-    except UnicodeEncodeError:
-        raise CommandError("--prefix must be valid UTF-8") from None
-    return "/" + "/".join(names)
+    header = Header(prefix=prefix, index=index, piecewise=piecewise)
+    return header, without_implied_directories()
 
 
-def _write_records(
-    context: Context, write: Write, header: Header, records: Iterator[Record]
+async def read_v3(
+    clients: ClusterClients, prefix: str
+) -> tuple[Header, AsyncIterator[Record]]:
+    """Start to read v3 keys at one revision, with the remaining TTL of each lease."""
+    store = V3Store(clients, LeaseMirror(clients, clients), as_bytes(prefix))
+    revision, records = await store.snapshot()
+
+    async def with_ttls() -> AsyncIterator[Record]:
+        ttls: dict[int, int] = {}
+        async for record in records:
+            if not record.lease:
+                yield record
+                continue
+            if record.lease not in ttls:
+                if len(ttls) == LEASES_MAX:
+                    ttls.clear()
+                found = await clients.call("lease/timetolive", ID=record.lease)
+                ttls[record.lease] = int(found.get("TTL", 0))
+            if ttls[record.lease] > 0:
+                yield attrs.evolve(record, ttl=ttls[record.lease])
+
+    return Header(prefix=prefix, index=revision, api="3"), with_ttls()
+
+
+async def _write_records(
+    write: Write,
+    header: Header,
+    records: AsyncIterator[Record],
+    advance: ProgressCallback,
 ) -> tuple[int, int]:
-    """
-    Write the export file. Return the counts of all keys and of possibly altered keys.
-
-    The v2 API alters a key or value that is not valid UTF-8.
-    """
+    """Write the export file. Return the counts of all records and of lossy ones."""
     count = lossy = 0
-    with progress_bar(context, "export", None) as advance:
-        write(encode(header))
-        for record in records:
-            write(encode(record, header.api))
-            count += 1
-            lossy += record.lossy
-            if count % _PROGRESS_EVERY_RECORDS == 0:
-                advance(count)
-        write(encode(EndMarker(count)))
+    write(encode(header))
+    async for record in records:
+        write(encode(record, header.api))
+        count += 1
+        lossy += record.lossy
+        if count % _PROGRESS_EVERY_RECORDS == 0:
+            advance(count)
+    write(encode(EndMarker(count)))
     return count, lossy
 
 
@@ -136,7 +149,7 @@ def _open_output(context: Context, path: str) -> Iterator[Write]:
         with _atomic_file(os.path.realpath(path)) as file:
             yield file.write
     except OSError as error:
-        raise CommandError(f"export: {path}: {error_text(error)}") from None
+        raise CommandError(f"cannot write {path}: {error_text(error)}") from None
 
 
 @contextmanager

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import BinaryIO, Final
 
+from kvd.base.gocompat.strings import printable
+from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move.records import (
     LINE_BYTES_MAX,
     EndMarker,
@@ -17,7 +19,7 @@ from kvd.cli.kvctl.move.records import (
 PROBLEMS_MAX: Final = 20
 
 
-class InvalidExportFile(Exception):
+class InvalidExportFile(CommandError):
     """
     The file cannot be imported.
 
@@ -25,7 +27,7 @@ class InvalidExportFile(Exception):
     """
 
     def __init__(self, problems: Sequence[str]) -> None:
-        super().__init__("\n".join(problems))
+        super().__init__("\n".join(map(printable, problems)))
         self.problems = tuple(problems)
 
 

@@ -295,9 +295,12 @@ def _parse_bytes_field(document: Mapping[str, object], name: str) -> bytes:
 def _parse_key(document: Mapping[str, object], name: str, api: str) -> bytes:
     """Parse a key, or a prefix of keys."""
     if api == "3":
-        return _parse_bytes_field(
+        data = _parse_bytes_field(
             document, f"{name}64" if f"{name}64" in document else name
         )
+        if name == "key" and not data:
+            raise MalformedLine('the "key" field must not be empty')
+        return data
     key = document.get(name)
     if not isinstance(key, str) or not key.startswith("/"):
         raise MalformedLine(f'the "{name}" field must be a key that begins with /')

@@ -1,13 +1,15 @@
-"""Reads and writes a v2 key tree for a migration."""
+"""Reads and writes a v2 key tree for a migration, an export or an import."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TypeAlias
 
 import attrs
 
+from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move.clients import (
     ClusterClients,
     KeyFilter,
@@ -22,10 +24,11 @@ from kvd.cli.kvctl.move.records import (
     encode_with_replacement,
     record_of_v2_node,
 )
-from kvd.client import BadResponse
+from kvd.client import BadResponse, CompareFailed
 from kvd.client.v2 import (
     Event,
     EventIndexCleared,
+    KeyExists,
     KeyNotFound,
     Node,
     NotADirectory,
@@ -116,10 +119,29 @@ class V2Store:
     async def count(self) -> int:
         return 0
 
-    async def records(self, _: KeyFilter = None) -> AsyncIterator[Record]:
+    def records(self, _: KeyFilter = None) -> AsyncIterator[Record]:
+        """Yield the tree's records, in as few requests as the size limit allows."""
+        return self._walk(Node(self._top, dir=True), is_loaded=False, piecewise=False)
+
+    async def snapshot(self, *, piecewise: bool) -> tuple[int, AsyncIterator[Record]]:
         """
-        Yield the tree's records, using as few requests as the response size limit
-        allows.
+        Return the current index, and the records at that index.
+
+        :param piecewise: True to read one directory per request instead, each at the
+            time when the iteration reaches it.
+        :raises KeyNotFound: if the top key does not exist.
+        """
+        found = await self._clients.send(
+            self._clients.v2.get, self._top, quorum=True, recursive=not piecewise
+        )
+        records = self._walk(found.node, is_loaded=not piecewise, piecewise=piecewise)
+        return found.etcd_index, records
+
+    async def _walk(
+        self, top: Node, *, is_loaded: bool, piecewise: bool
+    ) -> AsyncIterator[Record]:
+        """
+        Yield the records of a tree, reading the directories that are not loaded yet.
 
         Children are sorted by key, with a trailing slash for directories. This yields
         all keys in byte order, the same order as the v3 API. Expired nodes that the
@@ -128,11 +150,11 @@ class V2Store:
         self.size = 0
         now = self._clients.v3.clock.seconds
         # A stack of (node, whether its descendants are loaded, time when it was read).
-        stack = [(Node(self._top, dir=True), False, now())]
+        stack = [(top, is_loaded, now())]
         while stack:
             node, is_recursive, read = stack.pop()
             if node.dir and not is_recursive:
-                found = await self._read(node.key, is_recursive=True)
+                found = await self._read(node.key, is_recursive=not piecewise)
                 read = now()
                 if found is not None:
                     node, is_recursive = found
@@ -218,6 +240,36 @@ class V2Store:
             [it for it in records if it not in expiring], self._write_record
         )
 
+    async def create(self, record: Record) -> Record | None:
+        """Create a key and return None, or return the record that already exists."""
+        client = self._clients.v2
+        while True:
+            with suppress(KeyExists):
+                await self._send_record(record, client.create, client.mkdir)
+                return None
+            # Try again if the existing key has been deleted in the meantime.
+            if (existing := await self.find(record.key)) is not None:
+                return existing
+
+    async def replace(self, record: Record, existing: Record) -> None:
+        """Overwrite an existing key. An existing directory keeps its contents."""
+        client = self._clients.v2
+        to_dir = client.update_dir if self.is_directory(existing) else client.set_dir
+        await self._send_record(record, client.set, to_dir)
+
+    async def has_value(self, record: Record) -> bool:
+        """
+        Return whether a key has exactly this value, by swapping it for the same value.
+
+        Unlike a read, this works for values that are not valid UTF-8.
+        """
+        swap = partial(self._clients.v2.compare_and_swap, prev_value=record.value)
+        try:
+            await self._send_record(record, swap)
+        except CompareFailed:
+            return False
+        return True
+
     async def import_records(self, records: tuple[Record, ...]) -> None:
         """
         Write records through kvd's import API, which preserves their source indexes.
@@ -259,12 +311,15 @@ class V2Store:
                 # let the next comparison recreate it.
                 await self._delete_key(record.key)
 
-    async def _send_record(self, record: Record, to_key: _Write) -> None:
-        """Write a directory, or write a key with the client method ``to_key``."""
+    async def _send_record(
+        self, record: Record, to_key: _Write, to_dir: _Write | None = None
+    ) -> None:
+        """Write a record with a client method. ``to_dir`` defaults to ``set_dir``."""
         # Use a TTL of at least 1 second, because 0 would mean no expiry.
         ttl = None if record.ttl is None else max(1, record.ttl)
         if record.key.endswith(b"/"):
-            await self._clients.send(self._clients.v2.set_dir, record.key, ttl=ttl)
+            to_dir = to_dir or self._clients.v2.set_dir
+            await self._clients.send(to_dir, record.key, ttl=ttl)
         else:
             await self._clients.send(to_key, record.key, record.value, ttl=ttl)
 
@@ -300,6 +355,24 @@ class V2AsV3Store(V2Store):
         index, records = super().decode_event(event)
         keys = (record for record in records if not self.is_directory(record))
         return index, tuple(attrs.evolve(record, ttl=None) for record in keys)
+
+
+def normalize_prefix(text: str) -> str:
+    """
+    Normalize a v2 prefix to have a leading slash and no trailing slash.
+
+    :raises CommandError: if the prefix is not a valid key.
+    """
+    names = text.strip("/").split("/")
+    if names != [""] and any(name in {"", ".", ".."} for name in names):
+        raise CommandError(
+            f"--prefix {text} must not have an empty, . or .. path component"
+        )
+    try:
+        text.encode("utf-8")
+    except UnicodeEncodeError:
+        raise CommandError("--prefix must be valid UTF-8") from None
+    return "/" + "/".join(names)
 
 
 def _key_bytes(node: Node) -> bytes:

@@ -1,4 +1,4 @@
-"""Reads and writes v3 keys and their leases for a migration."""
+"""Reads and writes v3 keys and their leases for a migration, export or import."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ from kvd.client.v3 import (
     Put,
     TxnResult,
     Watch,
+    absent,
     prefix,
 )
 
@@ -218,8 +219,19 @@ class V3Store:
                 for kv in (kv for found in done.results for kv in found.kvs):
                     yield _kv_to_record(kv)
             return
+        async for record in self._scan(revision=0):
+            yield record
+
+    async def snapshot(self) -> tuple[int, AsyncIterator[Record]]:
+        """Return the current revision, and the records at that revision."""
+        found = await self._clients.send(
+            self._clients.v3.range, prefix(self._first), limit=1, keys_only=True
+        )
+        return found.revision, self._scan(found.revision)
+
+    async def _scan(self, revision: int) -> AsyncIterator[Record]:
         keys, limit = prefix(self._first), 100
-        reading = Deferred.fromCoroutine(self._read_page(keys, limit))
+        reading = Deferred.fromCoroutine(self._read_page(keys, limit, revision))
         while True:
             page = await reading
             self.size = self.size or page.count
@@ -227,19 +239,19 @@ class V3Store:
             if page.more:  # Prefetch the next page of keys while this one is processed.
                 keys = Interval(page.kvs[-1].key + b"\0", keys.end)
                 limit = next_page_limit(records)
-                reading = Deferred.fromCoroutine(self._read_page(keys, limit))
+                reading = Deferred.fromCoroutine(self._read_page(keys, limit, revision))
             for record in records:
                 if record.key != self._marker_key:
                     yield record
             if not page.more:
                 return
 
-    async def _read_page(self, keys: Interval, limit: int) -> Listing:
+    async def _read_page(self, keys: Interval, limit: int, revision: int) -> Listing:
         """Read one page of keys, reducing the limit if the response is too large."""
         while True:
             try:
                 return await self._clients.send(
-                    self._clients.v3.range, keys, limit=limit
+                    self._clients.v3.range, keys, limit=limit, revision=revision
                 )
             except BadResponse:
                 if limit == 1:
@@ -249,6 +261,10 @@ class V3Store:
     async def read_keys(self, keys: Sequence[bytes]) -> list[Record]:
         """Read the given keys, skipping those that do not exist."""
         return [record async for record in self.records(keys)]
+
+    async def find(self, key: bytes) -> Record | None:
+        """Read one key, or return None if it does not exist."""
+        return next(iter(await self.read_keys([key])), None)
 
     def watch(self, after: int) -> Watch:
         return self._clients.v3.watch(prefix(self._first), after=after, relist=False)
@@ -278,6 +294,24 @@ class V3Store:
     async def write(self, records: tuple[Record, ...]) -> None:
         """Write records in one transaction, skipping those whose lease has expired."""
         await self._write(records)
+
+    async def create(self, record: Record) -> Record | None:
+        """Create a key and return None, or return the record that already exists."""
+        done = await self._write_with_leases(
+            (record,),
+            lambda _: self._clients.send(
+                self._clients.v3.txn,
+                when=[absent(record.key)],
+                then=[Put(record.key, record.value or b"", lease=record.lease)],
+                otherwise=[Get(record.key)],
+                idempotent=True,
+            ),
+        )
+        return None if done.succeeded else _kv_to_record(done.results[0].kvs[0])
+
+    async def replace(self, record: Record, _existing: Record) -> None:
+        """Overwrite an existing key."""
+        await self._write((record,))
 
     async def import_records(self, records: tuple[Record, ...]) -> None:
         """

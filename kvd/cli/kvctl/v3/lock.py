@@ -16,10 +16,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NoReturn
 
-from kvd.cli.kvctl.cluster_access import client_options, tls_files
+from kvd.cli.kvctl.cluster_access import tls_files
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
 from kvd.cli.kvctl.gateway import as_bytes, connect_gateway, prefix_range_end
+from kvd.cli.kvctl.library import client_options, library_error
 from kvd.cli.kvctl.transport import error_text
 from kvd.cli.kvctl.v3.keys import usage_error
 from kvd.client import ClientError
@@ -89,16 +90,18 @@ def _acquire(context: Context, name: str, ttl: int) -> Held:
         context.warn(f"kvctl: waiting for the lock {name}")
     urls = gateway.cluster.endpoints
     options = client_options(urls, tls_files(context), gateway.auth)
-    client = context.closing.enter_context(Client(urls, **options))
     timeout = context.duration_flag("wait") if context.is_given("wait") else None
     try:
+        client = context.closing.enter_context(Client(urls, **options))
         return client.lock(
             name, timeout=timeout, ttl=ttl, margin_seconds=ttl * _MARGIN_FRACTION
         )
     except TimeoutError:
         problem = f"another client holds the lock {name}"
         raise CommandError(problem, NOT_ACQUIRED) from None
-    except (ClientError, ValueError) as error:
+    except ClientError as error:
+        raise library_error(error, BAD_ARGUMENTS) from None
+    except ValueError as error:
         raise CommandError(f"cannot acquire the lock {name}: {error}") from None
 
 

@@ -2,6 +2,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from kvd.cli.kvctl.move import export_command, file_transfer, import_command
+from tests.cli.kvctl.move.files import FileTransfers
 from tests.cli.kvctl.move.two_clusters import TwoClusters
 
 
@@ -10,3 +12,13 @@ def clusters() -> Iterator[TwoClusters]:
     both = TwoClusters()
     yield both
     both.close()
+
+
+@pytest.fixture
+def transfers(monkeypatch) -> Iterator[FileTransfers]:
+    made = FileTransfers()
+    monkeypatch.setattr(file_transfer, "run_coroutine", made.result_of)
+    for command in (export_command, import_command):
+        monkeypatch.setattr(command, "connect_end", made.connect_end)
+    yield made
+    made.member.close()

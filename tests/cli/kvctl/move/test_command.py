@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.move.command import check_reachable, make_clients
+from kvd.cli.kvctl.move.clients import make_clients
+from kvd.cli.kvctl.move.command import check_reachable
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.testing import InMemoryMember
 from tests.cli.kvctl.conftest import run_kvctl
@@ -18,7 +19,7 @@ from tests.cli.kvctl.conftest import run_kvctl
         ("move --from http://m1", "move: --to is required: give the target's"),
         (
             "move --from m1:x --to m2",
-            "move: invalid source options: invalid endpoint 'm1:x'",
+            "invalid source options: invalid endpoint 'm1:x'",
         ),
         ("move away", "Error: Got unexpected extra argument"),
         ("move --from m1 --to m2 --only 4", "Error: Invalid value for '--only'"),

@@ -15,6 +15,7 @@ from kvd.cli.kvctl.move.records import (
     Record,
     decode,
     encode,
+    encode_with_replacement,
 )
 
 NAMES = st.text(
@@ -123,3 +124,30 @@ def test_malformed_line_error_says_what_was_expected(name):
 
 def test_unknown_fields_are_ignored():
     assert decode(b'{"key":"/a","value":"b","owner":"c"}') == Record(b"/a", b"b")
+
+
+def test_v3_lines_round_trip():
+    header = Header(prefix="/a", index=7, api="3")
+    for line in (header, Record(b"/a\xff", b"\xff", 42, 5), Record(b"no slash//", b"")):
+        assert decode(encode(line, "3"), "3") == line
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        '"key":"a","dir":true',
+        '"key":"a","value":"","lease":"x"',
+        '"key":"a","value":"","ttl":5',
+        '"key":"a","value":"","lease":"2a"',
+        '"key":"","value":""',
+    ],
+)
+def test_invalid_v3_record_is_rejected(fields):
+    with pytest.raises(MalformedLine):
+        decode(f"{{{fields}}}".encode(), "3")
+
+
+def test_invalid_utf8_is_replaced_byte_by_byte_as_the_v2_server_does():
+    text = b"\xf0\x9f\x98".decode(errors="surrogateescape")
+    assert encode_with_replacement(text) == ("\ufffd" * 3).encode()
+    assert encode_with_replacement("ä") == "ä".encode()

@@ -5,8 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.cli.kvctl.move.clients import ClusterClients
-from kvd.cli.kvctl.move.command import LIMITS
+from kvd.cli.kvctl.move.clients import LIMITS, ClusterClients
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
 from kvd.cli.kvctl.move.v2_store import V2Store
