@@ -21,7 +21,11 @@ from treq.client import HTTPClient
 from treq.cookies import IndexableCookieJar
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.endpoints import TCP4ClientEndpoint, wrapClientTLS
+from twisted.internet.endpoints import (
+    TCP4ClientEndpoint,
+    UNIXClientEndpoint,
+    wrapClientTLS,
+)
 from twisted.internet.error import ConnectError, DNSLookupError
 from twisted.internet.interfaces import (
     IHostResolution,
@@ -92,6 +96,8 @@ class ConnectionPool:
 
     async def addresses(self) -> list[str]:
         """Resolve the endpoint's host. The address that failed last comes last."""
+        if self.endpoint.socket_path:
+            return [self.endpoint.socket_path]
         found = await _resolve(self.reactor, self.endpoint.host)
         failed = {address: self._failed_seconds.get(address, -inf) for address in found}
         self._failed_seconds = failed
@@ -156,8 +162,9 @@ class Connection:
         self._cache.retryAutomatically = False
         self._cache.cachedConnectionTimeout = cast(int, pool.limits.idle_seconds)
         agent = Agent.usingEndpointFactory(pool.reactor, self, self._cache)
+        url = "http://localhost" if pool.endpoint.socket_path else pool.endpoint.url
         self._treq = HTTPClient(
-            _EndpointAgent(agent, pool.endpoint.url.encode("ascii")),
+            _EndpointAgent(agent, url.encode("ascii")),
             _NoCookies(),
             BytesProducer,
         )
@@ -209,8 +216,10 @@ class Connection:
         self.address = address
         reactor, target = self._pool.reactor, self._pool.endpoint
         # Despite its name, TCP4ClientEndpoint accepts IPv6 addresses.
-        endpoint: IStreamClientEndpoint = TCP4ClientEndpoint(
-            reactor, address, target.port, seconds
+        endpoint: IStreamClientEndpoint = (
+            UNIXClientEndpoint(reactor, address, seconds)
+            if target.socket_path
+            else TCP4ClientEndpoint(reactor, address, target.port, seconds)
         )
         if target.secure:
             name = target.server_name.encode("ascii")

@@ -13,17 +13,17 @@ def normalize_endpoint(url: str, *, has_tls: bool = False) -> str:
     """
     Normalize an endpoint URL to ``scheme://host:port[/path]``.
 
-    The path is the prefix under which a site or a reverse proxy serves the member.
+    The path is the prefix under which a site or a reverse proxy serves the member. A
+    Unix socket becomes ``unix://host:port`` or ``unix:///path``.
 
     :param has_tls: the client has TLS settings, so the scheme defaults to ``https``.
-    :raises ValueError: the URL is not a valid HTTP or HTTPS endpoint, or would not use
-        the TLS settings.
+    :raises ValueError: the URL is invalid, or would not use the TLS settings.
     """
     endpoint = parse_endpoint(url, has_tls=has_tls)
-    if endpoint.socket_path:
-        raise ValueError(f"{url!r} is a Unix socket; use an http or https endpoint")
     if has_tls and not endpoint.secure:
         raise ValueError(f"{url!r} is not encrypted; use https, or omit tls")
+    if endpoint.socket_path:
+        return f"{endpoint.scheme}://{endpoint.socket_path}"
     host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host.lower()
     return f"{endpoint.scheme}://{host}:{endpoint.port}{endpoint.prefix}"
 
@@ -32,9 +32,10 @@ def normalize_endpoints(urls: Iterable[str]) -> tuple[str, ...]:
     """Normalize a member's client URLs, dropping duplicates and unusable URLs."""
     found: dict[str, None] = {}
     for url in urls:
-        # Skip a URL that the client cannot use, such as a Unix socket URL.
         with suppress(ValueError):
-            found[normalize_endpoint(url)] = None
+            # A member's Unix socket is probably on another machine.
+            if not parse_endpoint(url).socket_path:
+                found[normalize_endpoint(url)] = None
     return tuple(found)
 
 
@@ -66,7 +67,7 @@ class Endpoints:
                 f"more than {self._max} endpoints; raise Limits.endpoints_max"
             )
         self._order = list(self._configured)
-        self._secure = all(url.startswith("https:") for url in self._configured)
+        self._secure = all(parse_endpoint(url).secure for url in self._configured)
 
     @property
     def in_retry_order(self) -> tuple[str, ...]:

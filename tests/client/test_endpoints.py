@@ -31,7 +31,6 @@ def test_endpoint_is_normalized_to_scheme_host_and_port(url, endpoint):
         "",
         "http://",
         "ftp://a",
-        "unix://socket",
         "http://a/v2",
         "http://a/kvd/v3/",
         "http://a?x",

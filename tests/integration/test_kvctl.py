@@ -323,3 +323,11 @@ def test_kvctl_fails_over_past_dead_members(make_cluster):
         return b"no leader" in done.stderr
 
     until(names_the_cause)  # The leader takes an election timeout to step down.
+
+
+@pytest.mark.parametrize("url", ["unix://localhost:2379", "unix://{}/socket"])
+def test_commands_on_the_client_library_work_over_a_unix_socket(server, tmp_path, url):
+    (tmp_path / "socket").symlink_to(server.location.directory / "localhost:2379")
+    kvctl = [*PROGRAMS["kvctl"], *LONG_TIMEOUTS, "--endpoints", url.format(tmp_path)]
+    for words in (["export", "-"], ["lock", "/unix", "true"]):
+        subprocess.run([*kvctl, *words], cwd=server.location.directory, check=True)
