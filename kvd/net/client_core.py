@@ -1,5 +1,5 @@
 """
-The rules that every client of a cluster follows: the library, kvctl and v3 discovery.
+The rules that every client of a cluster follows, both the library and kvctl.
 
 This module parses endpoints, decides whether a request may be sent again, and
 recognizes the server's errors. It is sans-IO and imports only the standard library,

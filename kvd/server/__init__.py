@@ -6,6 +6,6 @@ components. ``options`` reads the configuration, ``bootstrap`` and ``discovery``
 new member its identity, and ``proxy`` forwards requests to a cluster. ``http_api`` is
 the root Klein application, and the place to look up a member's HTTP routes.
 
-This is the only layer that knows every component. It may import ``frontend`` and the
-layers below it, but not ``client``.
+This is the only layer that knows every component. It may import ``client``, which
+discovery uses, and the layers below it.
 """

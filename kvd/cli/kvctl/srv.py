@@ -7,10 +7,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from dns.exception import DNSException
-from dns.resolver import Resolver
+from twisted.internet.defer import TimeoutError as DeferredTimeout
+from twisted.internet.interfaces import IReactorTime
 
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.library import background_reactor, run_coroutine
+from kvd.server.discovery.dns_client import DnsClient
+from kvd.server.discovery.failures import LookupFailed, Unreachable
+from kvd.server.discovery.srv import DnsLookup
 
 TARGETS_MAX: Final = 1000
 TOTAL_SECONDS: Final = 6.0
@@ -19,14 +23,21 @@ TOTAL_SECONDS: Final = 6.0
 _KINDS: Final = (("https", "-ssl"), ("http", ""))
 
 
-def client_urls(
-    domain: str, service: str = "", resolver: Resolver | None = None
+def client_urls(domain: str, service: str) -> list[str]:
+    """Run :func:`look_up_client_urls` with the system's name servers."""
+    reactor = background_reactor()
+    return run_coroutine(
+        look_up_client_urls(DnsClient(reactor), reactor, domain, service)
+    )
+
+
+async def look_up_client_urls(
+    records: DnsLookup, clock: IReactorTime, domain: str, service: str = ""
 ) -> list[str]:
     """
     Look up the client URLs in a domain's SRV records, with https URLs first.
 
     :param service: suffix of the record names, for a domain with several clusters.
-    :param resolver: defaults to the system's DNS configuration.
     :raises CommandError: if there are no records of either kind.
     """
     urls = []
@@ -35,19 +46,15 @@ def client_urls(
         suffix = f"-{service}" if service else ""
         name = f"_etcd-client{kind}{suffix}._tcp.{domain.rstrip('.')}"
         try:
-            records = (resolver or Resolver()).resolve(
-                name, "SRV", lifetime=TOTAL_SECONDS
-            )
-        except (DNSException, ValueError) as problem:
-            problems.append(f"{name}: {problem}")
-            continue
-        offered = [record for record in records if str(record.target) != "."]
-        for record in offered[:TARGETS_MAX]:
-            host = record.target.to_text(omit_final_dot=True)
-            urls.append(f"{scheme}://{host}.:{record.port}")
+            targets = await records.look_up_srv(name).addTimeout(TOTAL_SECONDS, clock)
+        except (LookupFailed, Unreachable) as problem:
+            problems.append(f"  {name}: {problem}")
+        except DeferredTimeout:
+            problems.append(f"  {name}: no response within {TOTAL_SECONDS:g} s")
+        except UnicodeError:
+            problems.append(f"  {name}: not a valid domain name")
+        else:
+            urls += [f"{scheme}://{it.host}.:{it.port}" for it in targets[:TARGETS_MAX]]
     if not urls:
-        why = " and ".join(problems) or (
-            f"{domain} has no SRV records for client endpoints"
-        )
-        raise CommandError(f"cannot find the endpoints in DNS: {why}")
+        raise CommandError("\n".join(["cannot find the endpoints in DNS", *problems]))
     return urls

@@ -2,7 +2,7 @@
 ``/new`` creates discovery tokens, so that a member can act as a discovery service.
 
 The rest of the discovery protocol uses ordinary keys. Initial members register under
-the token's directory and watch it.
+the token's directory and wait for the others.
 """
 
 from __future__ import annotations

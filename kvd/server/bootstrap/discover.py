@@ -8,6 +8,7 @@ from functools import partial
 import attrs
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
+from twisted.web.iweb import IAgent
 
 from kvd.base.reactor import Reactor
 from kvd.config import Config
@@ -21,7 +22,6 @@ from kvd.server.discovery.failures import (
     DuplicateName,
     InitialMembers,
 )
-from kvd.server.discovery.registry import RegistryV2, RequestSender
 from kvd.server.discovery.srv import DnsLookup, SrvDiscovery
 from kvd.server.discovery.token import MemberRegistry, TokenDiscovery
 from kvd.store.membership.members import derive_member_id
@@ -32,7 +32,7 @@ class InitialMemberDiscovery:
     """
     Finds the initial members through a discovery service or DNS SRV records.
 
-    :param fetch: sends requests to the discovery service. Defaults to an HTTP client.
+    :param agent: sends requests to the discovery service, instead of the network.
     :param records: looks up DNS records. Defaults to the configured name servers.
     """
 
@@ -40,7 +40,7 @@ class InitialMemberDiscovery:
 
     _config: Config
     _reactor: Reactor
-    _fetch: RequestSender | None = None
+    _agent: IAgent | None = None
     _records: DnsLookup | None = None
 
     async def find(self, *, registrations: Storage, is_retry: bool) -> Config:
@@ -119,24 +119,12 @@ class InitialMemberDiscovery:
         )
 
     def _make_registry(self) -> MemberRegistry:
-        # Import lazily, because only members that use a discovery service need
-        # Twisted's HTTP client.
-        from kvd.server.discovery import fetch, registry_v3  # noqa: PLC0415
+        # Import lazily, because only members that use a discovery service need the
+        # client library.
+        from kvd.server.discovery.registry import RegistryV2, RegistryV3  # noqa: PLC0415
 
-        config, proxy = self._config, self._config.discovery_proxy
-        if config.discovery_endpoints:
-            agent = registry_v3.make_agent(self._reactor, config)
-            http = fetch.DiscoveryHttpClient(agent=agent, clock=self._reactor)
-            return registry_v3.RegistryV3(config, http, self._reactor)
-        return RegistryV2(
-            url=config.discovery,
-            fetch=self._fetch
-            or fetch.DiscoveryHttpClient(
-                agent=fetch.make_agent(self._reactor, proxy),
-                clock=self._reactor,
-                is_proxied=bool(proxy),
-            ),
-        )
+        kind = RegistryV3 if self._config.discovery_endpoints else RegistryV2
+        return kind(self._config, self._reactor, self._agent)
 
     def _make_srv_discovery(self) -> SrvDiscovery:
         from kvd.server.discovery.dns_client import DnsClient  # noqa: PLC0415

@@ -44,9 +44,5 @@ class Unreachable(KvdError):
     """The discovery service or DNS server gave no usable response. Retry later."""
 
 
-class TimedOut(Unreachable):
-    """A request to the discovery service timed out."""
-
-
 class LookupFailed(KvdError):
     """The DNS records do not exist, or the name server rejected the query."""

@@ -21,27 +21,59 @@ from kvd.server.discovery.failures import (
     DuplicateName,
     InitialMembers,
 )
-from kvd.server.discovery.registry import DiscoveryRegistration, RegistrySnapshot
 from kvd.server.discovery.retries import retry_until_reachable
 
-REREAD_DELAY_SECONDS: Final = 1.0
-"""Delay before reading the registrations again after a watch saw no change."""
+POLL_SECONDS: Final = 1.0
+"""
+Interval between reads of the registrations until all members have registered.
+
+A watch would not do: the keys in a v2 service's events need not match the token's URL.
+"""
+_POLLS_PER_LOG_LINE: Final = 60
+
+
+@attrs.frozen
+class DiscoveryRegistration:
+    """One member's registration with the discovery service."""
+
+    member_id: str
+    value: str
+    created_index: int
+
+
+@attrs.frozen
+class RegistrySnapshot:
+    """
+    All registrations under a discovery token, in order of creation.
+
+    :ivar index: the etcd index of the discovery service when they were read.
+    """
+
+    index: int
+    entries: tuple[DiscoveryRegistration, ...]
 
 
 class MemberRegistry(Protocol):
     """
-    The interface to a discovery token's registrations, in the v2 or the v3 API.
+    The registrations under a discovery token, in the v2 or the v3 API.
 
-    ``RegistryV2`` documents the methods.
+    Methods raise :class:`~kvd.server.discovery.failures.Unreachable` for temporary
+    failures and :class:`~kvd.server.discovery.failures.DiscoveryFailed` for permanent
+    ones.
     """
 
-    async def cluster_size(self) -> int: ...
+    async def cluster_size(self) -> int:
+        """Return the number of initial members that the token expects."""
 
-    async def read_registrations(self) -> RegistrySnapshot: ...
+    async def read_registrations(self) -> RegistrySnapshot:
+        """Return all members' registrations."""
 
-    async def register(self, member_id: str, value: str) -> int: ...
+    async def register(self, member_id: str, value: str) -> int:
+        """
+        Register a member, and return the etcd index of the registration.
 
-    async def wait_for_change(self, since: int) -> None: ...
+        :raises AlreadyRegistered: the member ID is already registered.
+        """
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -58,7 +90,7 @@ class TokenDiscovery:
                 read the registrations -- first N exclude us --> ClusterIsFull
                    |      ^
                 fewer     | a change, or a one-minute timeout
-                   +-> watch
+                   +-> poll
                    |
                 first N include us --> the initial members
 
@@ -133,18 +165,14 @@ class TokenDiscovery:
     async def _wait_for_change(
         self, snapshot: RegistrySnapshot, size: int
     ) -> RegistrySnapshot:
-        """Wait for a change or a timeout, and then read the registrations again."""
+        """Read the registrations until they change, but for at most a minute."""
         self._log_progress(snapshot, size)
-        # The discovery service may respond from a lagging member that does not have our
-        # registration yet. In that case, watch from our registration's index.
-        await self._registry.wait_for_change(
-            max(snapshot.index + 1, self._created_index)
-        )
-        now = await self._registry.read_registrations()
-        if now != snapshot:
-            return now
-        await deferLater(self._clock, REREAD_DELAY_SECONDS)
-        return await self._registry.read_registrations()
+        for _ in range(_POLLS_PER_LOG_LINE):
+            await deferLater(self._clock, POLL_SECONDS)
+            now = await self._registry.read_registrations()
+            if now.entries != snapshot.entries:
+                break
+        return now
 
     async def _register(self, snapshot: RegistrySnapshot, size: int) -> None:
         own = self._own_registration(snapshot)

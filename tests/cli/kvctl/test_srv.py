@@ -3,51 +3,47 @@
 from __future__ import annotations
 
 import pytest
-from dns.name import from_text
-from dns.rdata import from_text as record_of
-from dns.resolver import NXDOMAIN, Resolver
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.task import Clock
 
 from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.srv import TARGETS_MAX, client_urls
+from kvd.cli.kvctl.srv import TARGETS_MAX, TOTAL_SECONDS, look_up_client_urls
+from kvd.server.discovery.dns_client import DnsClient
+from kvd.server.discovery.failures import LookupFailed
+from kvd.server.discovery.srv import SrvTarget
 
 
-class FakeResolver(Resolver):
-    """
-    A fake DNS resolver.
-
-    :ivar records: (host, port) pairs by record name.
-    :ivar problem: the exception raised for any other name.
-    """
+class FakeRecords:
+    """:ivar records: (host, port) pairs by record name, or None for no response."""
 
     def __init__(self):
-        super().__init__(configure=False)
-        self.nameservers = ["192.0.2.1"]
         self.records = {}
-        self.problem = NXDOMAIN()
 
-    def resolve(self, qname, rdtype, *, lifetime):
-        name = from_text(qname).to_text(omit_final_dot=True)
+    def look_up_srv(self, name):
+        if self.records is None:
+            return Deferred()
         if name not in self.records:
-            raise self.problem
-        return [
-            record_of("IN", rdtype, f"0 0 {port} {host}")
-            for host, port in self.records[name]
-        ]
+            return fail(LookupFailed("no such name"))
+        return succeed([SrvTarget(0, *target) for target in self.records[name]])
 
 
 @pytest.fixture
 def records():
-    return FakeResolver()
+    return FakeRecords()
 
 
 def lookup_urls(records, domain="d.example", service=""):
-    return client_urls(domain, service, records)
+    clock, results = Clock(), []
+    looking = look_up_client_urls(records, clock, domain, service)
+    Deferred.fromCoroutine(looking).addBoth(results.append)
+    clock.pump([TOTAL_SECONDS] * 2)
+    return results[0] if isinstance(results[0], list) else results[0].raiseException()
 
 
 def test_discovered_https_endpoints_are_listed_before_http_endpoints(records):
     records.records = {
-        "_etcd-client._tcp.d.example": [("m1.example.", 2379)],
-        "_etcd-client-ssl._tcp.d.example": [("m2.example.", 2380)],
+        "_etcd-client._tcp.d.example": [("m1.example", 2379)],
+        "_etcd-client-ssl._tcp.d.example": [("m2.example", 2380)],
     }
     assert lookup_urls(records) == [
         "https://m2.example.:2380",
@@ -56,7 +52,7 @@ def test_discovered_https_endpoints_are_listed_before_http_endpoints(records):
 
 
 def test_service_name_selects_suffixed_srv_records(records):
-    records.records = {"_etcd-client-ssl-blue._tcp.d.example": [("m1.example.", 1)]}
+    records.records = {"_etcd-client-ssl-blue._tcp.d.example": [("m1.example", 1)]}
     assert lookup_urls(records, service="blue") == ["https://m1.example.:1"]
 
 
@@ -71,19 +67,19 @@ def test_missing_srv_records_error_names_both_lookups(records):
     assert [item in caught.value.text for item in both] == [True, True]
 
 
-def test_srv_record_whose_target_is_a_single_dot_means_no_service(records):
-    records.records = {"_etcd-client._tcp.d.example": [(".", 0)]}
-    with pytest.raises(CommandError, match="cannot find the endpoints in DNS"):
+def test_silent_name_server_is_reported(records):
+    records.records = None
+    with pytest.raises(CommandError, match="no response within 6 s"):
         lookup_urls(records)
 
 
 def test_number_of_srv_targets_is_limited(records):
-    many = [("m.example.", port) for port in range(1, TARGETS_MAX + 50)]
+    many = [("m.example", port) for port in range(1, TARGETS_MAX + 50)]
     records.records = {"_etcd-client._tcp.d.example": many}
     assert len(lookup_urls(records)) == TARGETS_MAX
 
 
 @pytest.mark.parametrize("domain", ["a" * 64 + ".example", "a..b", "\udcff.example"])
 def test_invalid_domain_is_rejected(domain):
-    with pytest.raises(CommandError, match="cannot find the endpoints in DNS"):
-        client_urls(domain)
+    with pytest.raises(CommandError, match="not a valid domain name"):
+        lookup_urls(DnsClient(Clock(), [("192.0.2.1", 53)]), domain)

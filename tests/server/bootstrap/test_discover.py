@@ -70,7 +70,7 @@ def service():
 
 
 def test_discovery_url_is_used_as_the_cluster_token(service):
-    config = discover_config(ME, fetch=service)
+    config = discover_config(ME, agent=service)
     own = derive_member_id(["http://10.0.0.2:2380"], URL)
     assert service.keys[f"{own:x}"][0] == B
     assert config == attrs.evolve(
@@ -88,7 +88,7 @@ def test_discovery_url_is_used_as_the_cluster_token(service):
 def test_peer_urls_are_registered_with_the_discovery_service_in_sorted_order(service):
     urls = ("http://10.0.0.3:2380", "http://10.0.0.2:2380")
     config = discover_config(
-        attrs.evolve(ME, initial_advertise_peer_urls=urls), fetch=service
+        attrs.evolve(ME, initial_advertise_peer_urls=urls), agent=service
     )
     assert config.initial_cluster[1] == ("b", urls[::-1])
 
@@ -96,20 +96,20 @@ def test_peer_urls_are_registered_with_the_discovery_service_in_sorted_order(ser
 def test_existing_discovery_registration_is_accepted_only_when_retrying_a_bootstrap(
     service,
 ):
-    discover_config(ME, fetch=service)
-    assert isinstance(discover_config(ME, fetch=service), AlreadyRegistered)
-    assert len(discover_config(ME, fetch=service, again=True).initial_cluster) == 2
+    discover_config(ME, agent=service)
+    assert isinstance(discover_config(ME, agent=service), AlreadyRegistered)
+    assert len(discover_config(ME, agent=service, again=True).initial_cluster) == 2
 
 
 def test_member_accepts_an_existing_registration_only_if_its_disk_has_a_record_of_it(
     service,
 ):
     disk = FakeRegistrationStore()
-    discover_config(ME, registrations=disk, fetch=service)
+    discover_config(ME, registrations=disk, agent=service)
     own = derive_member_id(["http://10.0.0.2:2380"], URL)
     assert disk.place == f"{own:x} at {URL}"
     assert (
-        len(discover_config(ME, registrations=disk, fetch=service).initial_cluster) == 2
+        len(discover_config(ME, registrations=disk, agent=service).initial_cluster) == 2
     )
     # The record does not cover another member ID or another discovery URL.
     for other in (
@@ -119,7 +119,7 @@ def test_member_accepts_an_existing_registration_only_if_its_disk_has_a_record_o
         service.put("_config/size", "9")
         own = derive_member_id(other.initial_advertise_peer_urls, other.discovery)
         service.put(f"{own:x}", "x=http://10.0.0.8:1")
-        error = discover_config(other, registrations=disk, fetch=service)
+        error = discover_config(other, registrations=disk, agent=service)
         assert isinstance(error, AlreadyRegistered)
 
 
@@ -127,7 +127,7 @@ def test_discovery_registration_is_recorded_on_disk_before_it_is_sent(service):
     disk = FakeRegistrationStore()
     disk.record_discovery_registration = lambda _: fail(StorageError("full"))
     assert isinstance(
-        discover_config(ME, registrations=disk, fetch=service), StorageError
+        discover_config(ME, registrations=disk, agent=service), StorageError
     )
     assert len(service.keys) == 2
 
@@ -229,7 +229,7 @@ def discover_peer_urls(config, **seams):
 
 def test_proxy_discovers_the_peer_urls_of_the_initial_members(service):
     service.put("b1", B)
-    assert discover_peer_urls(ME, fetch=service) == (
+    assert discover_peer_urls(ME, agent=service) == (
         "http://10.0.0.1:2380",
         "http://10.0.0.2:2380",
     )

@@ -28,7 +28,7 @@ def discovery(monkeypatch):
     service = FakeDiscoveryService(Clock(), "1")
     monkeypatch.setattr(
         "kvd.server.bootstrap.start.InitialMemberDiscovery",
-        partial(InitialMemberDiscovery, fetch=service),
+        partial(InitialMemberDiscovery, agent=service),
     )
     return service
 

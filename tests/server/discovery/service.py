@@ -3,21 +3,39 @@
 from __future__ import annotations
 
 import json
-from urllib.parse import parse_qs, unquote, urlsplit
+from io import BytesIO
+from typing import NamedTuple
+from urllib.parse import parse_qs, urlsplit
 
-from twisted.internet.defer import Deferred, fail, succeed
-
-from kvd.server.discovery.failures import TimedOut
-from kvd.server.discovery.registry import DiscoveryResponse
+from twisted.internet.defer import fail, succeed
+from twisted.python.failure import Failure
+from twisted.web.client import ResponseDone
+from twisted.web.http_headers import Headers
 
 HOST = "http://d.example:2379"
 TOKEN_PATH = "/v2/keys/_etcd/registry/T"
 URL = f"{HOST}{TOKEN_PATH}"
 
 
+class DiscoveryResponse(NamedTuple):
+    """The part of ``IResponse`` that a client uses."""
+
+    code: int
+    etcd_index: int
+    body: bytes
+
+    @property
+    def headers(self):
+        return Headers({"x-etcd-index": [str(self.etcd_index)]})
+
+    def deliverBody(self, protocol):
+        protocol.dataReceived(self.body)
+        protocol.connectionLost(Failure(ResponseDone()))
+
+
 class FakeDiscoveryService:
     """
-    A fake discovery service that stores its v2 keys in a dictionary.
+    A fake agent for a discovery service, which stores its v2 keys in a dictionary.
 
     :ivar scripted_responses: responses for the next requests. None means the real one.
     :ivar requests: the method and path of every request.
@@ -27,7 +45,6 @@ class FakeDiscoveryService:
         self.clock = clock
         self.index = 3
         self.keys = {}
-        self.watches = []
         self.scripted_responses = []
         self.requests = []
         self.lost = []  # errors that replace the responses to successful writes
@@ -36,20 +53,11 @@ class FakeDiscoveryService:
 
     def put(self, name, value):
         self.keys[name] = (value, self.index + 1)
-        self.notify_watchers()
+        self.index += 1
 
     def remove(self, name):
         del self.keys[name]
-        self.notify_watchers()
-
-    def notify_watchers(self):
         self.index += 1
-        watches, self.watches = self.watches, []
-        for since, watch in watches:
-            if not watch.called and self.index >= since:
-                watch.callback(self.make_response(200, {"action": "set"}))
-            else:
-                self.watches.append((since, watch))
 
     def make_response(self, status, document):
         return DiscoveryResponse(status, self.index, json.dumps(document).encode())
@@ -59,7 +67,8 @@ class FakeDiscoveryService:
             status, {"errorCode": code, "message": message, "cause": "c", "index": 9}
         )
 
-    def __call__(self, method, url, *, form="", seconds):
+    def request(self, method, url, headers, body):
+        method, url = method.decode(), url.decode()
         parts = urlsplit(url)
         assert url.startswith(HOST), url
         self.requests.append((method, parts.path))
@@ -69,32 +78,16 @@ class FakeDiscoveryService:
         if planned is not None:
             return succeed(planned)
         name = parts.path.removeprefix(TOKEN_PATH).removeprefix("/")
-        query = parse_qs(parts.query)
-        if query.get("wait") == ["true"]:
-            assert query["recursive"] == ["true"]
-            return self.watch(int(query["waitIndex"][0]), seconds)
         if method == "PUT":
-            return self.create(name, query, form)
+            body.startProducing(form := BytesIO())
+            return self.create(name, parse_qs(form.getvalue().decode()))
         return succeed(self.get(name))
 
-    def watch(self, since, seconds):
-        if self.index >= since:
-            return succeed(self.make_response(200, {"action": "set"}))
-        watch = Deferred()
-        self.watches.append((since, watch))
-
-        def late():
-            if not watch.called:
-                watch.errback(TimedOut("no answer"))
-
-        self.clock.callLater(seconds, late)
-        return watch
-
-    def create(self, name, query, form):
-        assert query == {"prevExist": ["false"]}
+    def create(self, name, form):
+        assert form["prevExist"] == ["false"]
         if name in self.keys:
             return succeed(self.error(105, "Key already exists", 412))
-        self.put(name, unquote(form.removeprefix("value=")))
+        self.put(name, form["value"][0])
         if self.lost:
             return fail(self.lost.pop())
         node = {"key": name, "createdIndex": self.index}
@@ -104,7 +97,9 @@ class FakeDiscoveryService:
         if name:
             if name not in self.keys:
                 return self.error(100, "Key not found")
-            return self.make_response(200, {"node": {"value": self.keys[name][0]}})
+            return self.make_response(
+                200, {"action": "get", "node": {"value": self.keys[name][0]}}
+            )
         nodes = [
             {"key": f"{TOKEN_PATH}/{key}", "value": value, "createdIndex": index}
             for key, (value, index) in self.keys.items()
@@ -113,5 +108,5 @@ class FakeDiscoveryService:
         nodes.reverse()  # deliberately not in order of creation
         hidden = {"key": f"{TOKEN_PATH}/_config", "dir": True}
         return self.make_response(
-            200, {"node": {"dir": True, "nodes": [hidden, *nodes]}}
+            200, {"action": "get", "node": {"dir": True, "nodes": [hidden, *nodes]}}
         )

@@ -1,64 +1,75 @@
 """Tests which errors of a v3 discovery service are retried."""
 
 import json
-from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
+from kvd.config import Config
+from kvd.net.tls.port import HandshakeError
 from kvd.server.discovery.failures import DiscoveryFailed, Unreachable
-from kvd.server.discovery.registry import DiscoveryResponse
-from kvd.server.discovery.registry_v3 import RegistryV3
+from kvd.server.discovery.registry import RegistryV3
+from tests.server.discovery.service import DiscoveryResponse
 
-CONFIG = SimpleNamespace(
+CONFIG = Config(
     discovery_endpoints=("a:1", "b:1"),
     discovery_token="t",
-    discovery_cert="cert.pem",
-    discovery_user="ann",
-    discovery_password="pw",
+    discovery_insecure_transport=False,
+    discovery_user="ann:pw",
 )
-SUCCESS = DiscoveryResponse(200, 0, b'{"token": "t", "kvs": [{"value": "Mw=="}]}')
+SIZE = {"key": "aw==", "value": "Mw==", "create_revision": "1", "mod_revision": "1"}
+SUCCESS = {"header": {"revision": "1"}, "token": "t", "kvs": [SIZE]}
 
 
-def registry_that_fails_once(status, message, urls):
-    error = json.dumps({"code": 9, "message": f"etcdserver: {message}"}).encode()
+class FailingService:
+    """An agent whose range requests to some hosts get an error."""
 
-    def fetch(_method, url, **_):
-        urls.append(url)
-        return succeed(
-            DiscoveryResponse(status, 0, error) if len(urls) == 2 else SUCCESS
-        )
+    def __init__(self, error, hosts="a"):
+        self.error, self.hosts = error, hosts
 
-    return RegistryV3(CONFIG, fetch, Clock())
+    def request(self, method, url, *_):
+        if url.decode() not in [f"https://{it}:1/v3/kv/range" for it in self.hosts]:
+            return succeed(DiscoveryResponse(200, 0, json.dumps(SUCCESS).encode()))
+        if isinstance(self.error, Exception):
+            return fail(self.error)
+        status, message = self.error
+        body = json.dumps({"code": 9, "message": f"etcdserver: {message}"}).encode()
+        return succeed(DiscoveryResponse(status, 0, body))
+
+    def cluster_size(self):
+        clock, results = Clock(), []
+        reading = RegistryV3(CONFIG, clock, self).cluster_size()
+        Deferred.fromCoroutine(reading).addBoth(results.append)
+        clock.pump([0.5] * 40)
+        return getattr(results[0], "value", results[0])
 
 
 @pytest.mark.parametrize(
-    ("status", "message"),
+    "error",
     [
         (503, "no leader"),
         (429, "too many requests"),
         (400, "rpc not supported for learner"),
-        (401, "invalid auth token"),
-        (400, "revision of auth store is old"),
+        HandshakeError("expired"),
     ],
 )
-def test_v3_discovery_logs_in_at_the_next_endpoint_after_a_temporary_error(
-    status, message
-):
-    urls = []
-    registry = registry_that_fails_once(status, message, urls)
-    with pytest.raises(Unreachable):
-        registry.cluster_size().send(None)
-    with pytest.raises(StopIteration, match="3"):
-        registry.cluster_size().send(None)
-    assert urls[2:] == ["https://b:1/v3/auth/authenticate", "https://b:1/v3/kv/range"]
+def test_temporary_error_leads_to_the_next_endpoint_and_then_to_a_retry(error):
+    assert FailingService(error).cluster_size() == 3
+    assert isinstance(FailingService(error, "ab").cluster_size(), Unreachable)
 
 
 @pytest.mark.parametrize(
-    ("status", "message"),
-    [(403, "permission denied"), (429, "database space exceeded")],
+    "error", [(401, "invalid auth token"), (400, "revision of auth store is old")]
 )
-def test_v3_discovery_fails_after_a_permanent_error(status, message):
-    with pytest.raises(DiscoveryFailed, match=message):
-        registry_that_fails_once(status, message, []).cluster_size().send(None)
+def test_token_that_is_rejected_repeatedly_leads_to_a_retry(error):
+    assert isinstance(FailingService(error).cluster_size(), Unreachable)
+
+
+@pytest.mark.parametrize(
+    "error", [(403, "permission denied"), (429, "database space exceeded")]
+)
+def test_v3_discovery_fails_after_a_permanent_error(error):
+    failure = FailingService(error).cluster_size()
+    assert isinstance(failure, DiscoveryFailed)
+    assert error[1] in str(failure)

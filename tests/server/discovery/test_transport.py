@@ -1,4 +1,4 @@
-"""The HTTP client for discovery, tested against an in-memory web server."""
+"""Redirects, limits and timeouts of discovery, against an in-memory web server."""
 
 from __future__ import annotations
 
@@ -18,15 +18,17 @@ from twisted.web.http_headers import Headers
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET
 
-from kvd.net.http_client import HostnameVerifier
-from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
-from kvd.server.discovery.fetch import (
-    BYTES_MAX,
-    REDIRECTS_MAX,
-    DiscoveryHttpClient,
-    _SystemTrustPolicy,
-    make_agent,
-)
+from kvd.config import Config
+from kvd.server.discovery.failures import DiscoveryFailed, Unreachable
+from kvd.server.discovery.registry import BYTES_MAX, RegistryV2
+from kvd.server.discovery.transport import REDIRECTS_MAX, make_v2_agent
+
+CREATED = b'{"action":"create","node":{"createdIndex":17}}'
+
+
+def register(url, agent, clock, proxy=""):
+    registry = RegistryV2(Config(discovery=url, discovery_proxy=proxy), clock, agent)
+    return Deferred.fromCoroutine(registry.register("id", "a"))
 
 
 class Server(Resource):
@@ -42,10 +44,10 @@ class Server(Resource):
         path = request.path.decode()
         self.seen.append((request.method, path))
         request.setHeader("X-Etcd-Index", "17")
-        match path.strip("/").split("/"):
+        match path.removesuffix("/id").strip("/").split("/"):
             case ["moved", status, *rest]:
                 request.setResponseCode(int(status))
-                request.setHeader("Location", "/" + "/".join(rest))
+                request.setHeader("Location", "/" + "/".join(rest) + "/id")
                 return b"there"
             case ["loop"]:
                 request.setResponseCode(302)
@@ -54,29 +56,26 @@ class Server(Resource):
                 request.setResponseCode(302)
                 request.setHeader("Location", "ftp://elsewhere/")
             case ["long", size]:
-                return b"x" * int(size)
+                return CREATED.ljust(int(size))
             case ["slow"]:
                 return NOT_DONE_YET
             case ["half"]:
                 request.setHeader("Content-Length", "10")
                 request.write(b"half")
                 return NOT_DONE_YET
-            case ["echo"]:
-                kind = request.getHeader("content-type") or "none"
-                return request.content.read() + b" " + kind.encode()
-            case ["odd"]:
-                request.setHeader("X-Etcd-Index", "9" * 30)
+            case ["keys"]:
+                assert b"value=a" in request.content.read()
+                return CREATED
         return b""
 
 
 class PendingFetch:
-    def __init__(self, path, method="GET", form="", server=None, **options):
+    def __init__(self, path, server=None, proxy=""):
         self.server = server or Server()
         self.agent = RequestTraversalAgent(self.server)
         self.clock = Clock()
         self.result = None
-        fetch = DiscoveryHttpClient(agent=self.agent, clock=self.clock, **options)
-        self.fetching = fetch(method, f"http://d{path}", form=form, seconds=5)
+        self.fetching = register(f"http://d{path}", self.agent, self.clock, proxy)
         self.fetching.addBoth(self.on_result)
         self.agent.flush()
 
@@ -84,22 +83,11 @@ class PendingFetch:
         self.result = getattr(result, "value", result)
 
 
-def test_discovery_response_has_the_http_status_the_etcd_index_and_the_body():
-    response = PendingFetch("/echo", "PUT", "value=a").result
-    assert (response.status, response.index) == (200, 17)
-    assert response.body == b"value=a application/x-www-form-urlencoded"
-    assert PendingFetch("/echo").result.body == b" none"
-
-
-def test_invalid_etcd_index_header_is_read_as_zero():
-    assert PendingFetch("/odd").result.index == 0
-
-
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
 def test_a_redirect_is_followed_with_the_same_method_and_form(status):
-    pending = PendingFetch(f"/moved/{status}/echo", "PUT", "value=a")
-    assert pending.result.body == b"value=a application/x-www-form-urlencoded"
-    assert pending.server.seen[-1] == (b"PUT", "/echo")
+    pending = PendingFetch(f"/moved/{status}/keys")
+    assert pending.result == 17
+    assert pending.server.seen[-1] == (b"PUT", "/keys/id")
 
 
 def test_redirect_loop_fails_after_the_maximum_number_of_redirects():
@@ -122,7 +110,7 @@ def test_redirect_to_https_is_rejected_when_using_a_proxy():
         or request.setHeader("Location", "https://safe/token")
         or b""
     )
-    pending = PendingFetch("/", server=server, is_proxied=True)
+    pending = PendingFetch("/", server=server, proxy="http://p:1")
     assert str(pending.result) == (
         "discovery: redirected to https://safe/token, but discovery-proxy does not "
         "support https"
@@ -140,7 +128,7 @@ def test_redirect_to_an_invalid_url_fails_discovery(place):
 
 
 def test_oversized_response_is_rejected():
-    assert len(PendingFetch(f"/long/{BYTES_MAX}").result.body) == BYTES_MAX
+    assert PendingFetch(f"/long/{BYTES_MAX}").result == 17
     pending = PendingFetch(f"/long/{BYTES_MAX + 1}")
     assert isinstance(pending.result, DiscoveryFailed)
     assert f"larger than {BYTES_MAX} bytes" in str(pending.result)
@@ -152,8 +140,8 @@ def test_discovery_request_times_out(path):
     pending.clock.advance(4.9)
     assert pending.result is None
     pending.clock.advance(0.1)
-    assert isinstance(pending.result, TimedOut)
-    assert str(pending.result) == "no response within 5 s"
+    assert isinstance(pending.result, Unreachable)
+    assert str(pending.result).endswith("no response within 5 s")
 
 
 @pytest.mark.parametrize("path", ["/slow", "/half"])
@@ -193,24 +181,18 @@ class FailingAgent:
     ],
 )
 def test_connection_failure_is_a_retryable_error(error, body):
-    fetch = DiscoveryHttpClient(agent=FailingAgent(error, body=body), clock=Clock())
     found = []
-    fetch("GET", "http://d/", seconds=5).addErrback(found.append)
+    register("http://d/", FailingAgent(error, body=body), Clock()).addErrback(
+        found.append
+    )
     assert isinstance(found[0].value, Unreachable)
     assert str(found[0].value)
-
-
-def test_unexpected_exception_is_propagated():
-    found = []
-    fetch = DiscoveryHttpClient(agent=FailingAgent(TypeError("ours")), clock=Clock())
-    fetch("GET", "http://d/", seconds=5).addErrback(found.append)
-    assert isinstance(found[0].value, TypeError)
 
 
 def destination_port(proxy):
     """Return the port to which a request connects. All names resolve to one address."""
     reactor = MemoryReactorClock()
-    agent = make_agent(reactor, proxy)
+    agent = make_v2_agent(reactor, proxy)
     assert isinstance(agent, ProxyAgent if proxy else Agent)
     requested: Deferred = agent.request(b"GET", b"http://10.0.0.7:99/a")
     requested.addErrback(lambda _: None)
@@ -218,22 +200,13 @@ def destination_port(proxy):
     return port
 
 
-def test_discovery_client_checks_the_host_name_in_the_certificate_of_the_service():
-    assert isinstance(
-        _SystemTrustPolicy().creatorForNetloc(b"d", 443), HostnameVerifier
-    )
-
-
 class HangingConnection:
     """A request to a host that neither accepts nor refuses the connection."""
 
     def __init__(self, proxy, url="http://10.0.0.7:99/a"):
         self.reactor = MemoryReactorClock()
-        fetch = DiscoveryHttpClient(
-            agent=make_agent(self.reactor, proxy), clock=self.reactor
-        )
         self.outcomes = []
-        self.fetching = fetch("GET", url, seconds=5)
+        self.fetching = register(url, None, self.reactor, proxy)
         self.fetching.addBoth(self.outcomes.append)
         (connector,) = self.reactor.connectors
         self.is_connecting = lambda: not connector.stoppedConnecting
@@ -246,8 +219,8 @@ def test_connecting_to_an_unresponsive_host_times_out(proxy):
     assert dialing.outcomes == []
     dialing.reactor.advance(0.1)
     (failure,) = dialing.outcomes
-    assert isinstance(failure.value, TimedOut)
-    assert str(failure.value) == "no response within 5 s"
+    assert isinstance(failure.value, Unreachable)
+    assert str(failure.value).endswith("no response within 5 s")
     assert not dialing.is_connecting()
 
 
@@ -267,9 +240,7 @@ def test_name_resolution_can_be_canceled():
             return Deferred(lambda looking: looking.errback(DNSLookupError("unknown")))
 
     outcomes = []
-    fetching = DiscoveryHttpClient(agent=Agent(), clock=Clock())(
-        "GET", "http://a/", seconds=5
-    )
+    fetching = register("http://a/", Agent(), Clock())
     fetching.addErrback(outcomes.append)
     fetching.cancel()
     (failure,) = outcomes
