@@ -35,13 +35,15 @@ declare -A about=(
 )
 for program in "${!about[@]}"; do
 	ln -s "/opt/kvd/bin/$program" "$root/usr/bin/"
+	help=--help
+	if [ "$program" = kvd ]; then help=--help-all; fi
 	{
 		echo ".TH $program 8"
 		echo ".SH NAME"
 		echo "$program \\- ${about[$program]}; docs: /usr/share/doc/kvd"
 		echo ".SH OPTIONS"
 		echo ".nf"
-		"$opt/bin/python" "$opt/bin/$program" --help | sed 's/\\/\\\\/g; s/^[.'\'']/\\\&&/; s/-/\\-/g'
+		"$opt/bin/python" "$opt/bin/$program" "$help" | sed 's/\\/\\\\/g; s/^[.'\'']/\\\&&/; s/-/\\-/g'
 	} | gzip -9n > "$root/usr/share/man/man8/$program.8.gz"
 done
 "$opt/bin/python" "$opt/bin/kvctl" completion bash > "$root/usr/share/bash-completion/completions/kvctl"

@@ -1,4 +1,4 @@
-# Configuration of the local kvd member. For all options, see kvd --help or
+# Configuration of the local kvd member. For all options, see kvd --help-all or
 # /usr/share/doc/kvd/docs/reference/configuration.rst. To apply changes: systemctl restart kvd
 name: kvd
 data-dir: /var/lib/kvd/data

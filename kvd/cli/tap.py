@@ -56,6 +56,30 @@ _IS_BOOLEAN_FLAG: Final = {
     **{option.name: option.boolean for option in UNSUPPORTED},
 }
 
+_COMMON_HELP: Final = """\
+Run a member of kvd, a distributed key-value store that is compatible with etcd.
+Without options, it serves a one-member cluster at http://localhost:2379.
+
+  --config FILE                       read options from a YAML or JSON file
+  --name NAME                         this member's name, unique in the cluster
+  --data-dir DIR                      where this member stores its data
+  --listen-client-urls URLS           where to listen for clients
+  --advertise-client-urls URLS        where clients can reach this member
+  --listen-peer-urls URLS             where to listen for other members
+  --initial-advertise-peer-urls URLS  where other members can reach this one
+  --initial-cluster NAME=URL,...      the peer URLs of all initial members
+  --initial-cluster-state existing    join a running cluster
+  --cert-file FILE  --key-file FILE   TLS certificate and key for clients
+  --trusted-ca-file FILE              CA that verifies client certificates
+  --log-level LEVEL                   debug, info, warn or error
+  --version                           print kvd's version and exit
+
+For all options and their defaults, see kvd --help-all.
+For backups, see kvd backup --help and kvd restore --help.
+To read and write keys, see kvctl help.
+"""
+"""The text of ``--help``. With the synopsis, it fits a terminal of 80 by 24."""
+
 # Maps each value of log-format to the equivalent value of the logger option.
 _LOGGERS = {"json": "zap", "console": "capnslog"}
 
@@ -100,6 +124,8 @@ class Options(usage.Options):
             names = {name for name, _ in flags}
             if "help" in names:
                 _print_and_exit(str(self))
+            if "help-all" in names:
+                _print_and_exit(f"{self.getSynopsis()}\n{self._describe_all_options()}")
             if "version" in names:
                 _print_and_exit(version_text())
             self.loaded = load(
@@ -127,18 +153,21 @@ class Options(usage.Options):
     def getSynopsis(self) -> str:
         return "Usage: kvd [options], or twistd [twistd options] kvd [options]\n"
 
-    def getUsage(self, width: int | None = None) -> str:
-        columns = width or 80
+    def getUsage(self, width: int | None = None) -> str:  # noqa: ARG002 -- fits in 80 columns
+        return _COMMON_HELP
+
+    def _describe_all_options(self) -> str:
         described = {"--config FILE": "read options from this YAML or JSON file"}
         for option in OPTIONS:
             value = f"[={option.kind.metavar}]" if option.boolean else ""
             flag = f"--{option.name}{value or f' {option.kind.metavar}'}"
             described[flag] = f"{option.meaning} [{option.default_text}]"
         described["--version"] = "print kvd's version and exit"
-        described["--help"] = "print this help and exit"
-        lines = [*textwrap.wrap(self.longdesc, columns - 2), "", "Options:"]
+        described["--help"] = "print the common options and exit"
+        described["--help-all"] = "print this help and exit"
+        lines = [*textwrap.wrap(self.longdesc, 78), "", "Options:"]
         for flag, meaning in described.items():
-            wrapped = textwrap.wrap(meaning, columns - 10, break_on_hyphens=False)
+            wrapped = textwrap.wrap(meaning, 70, break_on_hyphens=False)
             lines += [f"  {flag}", *(" " * 8 + line for line in wrapped)]
         lines += [
             "",
@@ -169,13 +198,13 @@ def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
 
 def _takes_value(name: str) -> bool:
     name = _SHORT.get(name, name)
-    if name in {"help", "version"}:
+    if name in {"help", "help-all", "version"}:
         return False
     is_switch = _IS_BOOLEAN_FLAG.get(current_option_name(name))
     if is_switch is None:
         near = closest_option_name(name)
         hint = f", did you mean --{near}?" if near else ""
-        raise undefined_flag_error(name, f"{hint} (kvd --help lists all options)")
+        raise undefined_flag_error(name, f"{hint} (kvd --help-all lists all options)")
     return not is_switch
 
 

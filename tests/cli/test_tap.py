@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import signal
 import sys
 from importlib import metadata
@@ -219,7 +220,7 @@ def test_a_wrong_command_line_is_exit_status_2(capsys):
     assert status == 2
     assert out == ""
     assert err == (
-        "kvd: flag provided but not defined: -nme, did you mean --name? (kvd --help "
+        "kvd: flag provided but not defined: -nme, did you mean --name? (kvd --help-all "
         "lists all options)\n"
     )
 
@@ -255,8 +256,18 @@ def test_version_flag_prints_etcd_kvd_twisted_and_python_versions(capsys):
     assert len(lines) == 4
 
 
-def test_help_names_every_option_with_its_default(capsys):
+def test_help_fits_one_screen_and_says_how_to_see_all_options(capsys):
     status, out, err = parse_and_exit(capsys, "--name", "x", "--help")
+    assert (status, err) == (0, "")
+    lines = out.splitlines()
+    assert len(lines) < 24 and max(map(len, lines)) <= 80
+    assert "kvd --help-all" in out
+    known = {"config", "version", "help", "help-all", *(it.name for it in OPTIONS)}
+    assert {*re.findall("--([a-z-]+)", out)} <= known
+
+
+def test_help_all_names_every_option_with_its_default(capsys):
+    status, out, err = parse_and_exit(capsys, "--name", "x", "--help-all")
     assert (status, err) == (0, "")
     text = " ".join(out.split())
     for option in OPTIONS:
