@@ -220,8 +220,8 @@ def test_a_wrong_command_line_is_exit_status_2(capsys):
     assert status == 2
     assert out == ""
     assert err == (
-        "kvd: flag provided but not defined: -nme, did you mean --name? (kvd --help-all "
-        "lists all options)\n"
+        "kvd: flag provided but not defined: -nme, did you mean --name? (kvd "
+        "--help-all lists all options)\n"
     )
 
 

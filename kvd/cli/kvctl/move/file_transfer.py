@@ -14,6 +14,7 @@ from kvd.cli.kvctl.errors import BAD_ARGUMENTS, SERVER_ERROR
 from kvd.cli.kvctl.gateway import connect_gateway
 from kvd.cli.kvctl.library import background_reactor, library_error, run_coroutine
 from kvd.cli.kvctl.move.clients import LIMITS, ClusterClients, make_clients
+from kvd.cli.kvctl.move.records import MARKER
 from kvd.cli.kvctl.transport import ClientRequest, curl_command
 from kvd.client import ClientError
 from kvd.net.client_core import parse_endpoint
@@ -58,8 +59,10 @@ def connect_end(context: Context, request_seconds: float = 0.0) -> ClusterEnd:
     """
     is_v3 = context.string_flag("api") == "3"
     cluster = connect_gateway(context).cluster if is_v3 else context.cluster
-    # The library would retry a wrong endpoint or certificate until the timeout.
-    reached = cluster.send(ClientRequest("GET", "/version", anonymous=True)).endpoint
+    # The library would retry a wrong endpoint or certificate until the timeout, and
+    # does not recognize a disabled v2 API.
+    target = "/version" if is_v3 else f"/v2/keys/_{MARKER}"
+    reached = cluster.send(ClientRequest("GET", target, anonymous=True)).endpoint
     urls = sorted(cluster.endpoints, key=lambda url: url != reached)
     total_seconds = context.duration_flag("total-timeout")
     limits = attrs.evolve(
