@@ -331,3 +331,13 @@ def test_commands_on_the_client_library_work_over_a_unix_socket(server, tmp_path
     kvctl = [*PROGRAMS["kvctl"], *LONG_TIMEOUTS, "--endpoints", url.format(tmp_path)]
     for words in (["export", "-"], ["lock", "/unix", "true"]):
         subprocess.run([*kvctl, *words], cwd=server.location.directory, check=True)
+
+
+@pytest.mark.parametrize(
+    ("scheme", "port", "hint"),
+    [("https", "client_port", "use http://"), ("http", "peer_port", "a peer port")],
+)
+def test_wrong_scheme_or_port_is_explained(server, scheme, port, hint):
+    url = f"{scheme}://127.0.0.1:{getattr(server.location, port)}"
+    done = run(PROGRAMS["kvctl"], server, "--api", "3", "--endpoints", url, "get", "a")
+    assert hint in done.stderr.decode()

@@ -50,7 +50,9 @@ _HINTS: Final = {
     "alert internal error": _REJECTED_CERTIFICATE,
     "closed the tls connection": "the server may require a client certificate "
     "(--cert and --key), or have rejected it; the server log has details",
-    "closed the connection": "if the server uses TLS, use https:// instead of http://",
+    "the connection without a response": "check that this is a client port rather "
+    "than a peer port, and whether it needs https://",
+    "during the tls handshake": "if the server does not use TLS, use http://",
     "not an http response": "if the server uses TLS, use https:// instead of http://",
     "does not use tls": "use http:// instead of https://",
     "certificate has expired": "run kvctl check to see which one expired, and when",
@@ -69,6 +71,7 @@ _HINTS: Final = {
     "root user does not exist": "run kvctl user add root first",
     "has been compacted": "the history before the last compaction is gone; use a "
     "later revision",
+    "is a future revision": "kvctl get KEY -w json shows the current revision",
     "lease not found": "the lease has expired or was revoked; see kvctl lease list",
     "database space exceeded": "the store or its disk is full; run kvctl check",
     "request is too large": "the limit is the members' max-request-bytes option",
@@ -215,13 +218,15 @@ def _find_hints(error: KvdError) -> Iterator[str]:
     # The other errors of the v2 API quote keys and values, which can contain anything.
     if isinstance(error, KeysApiError) and error.code in {*ErrorCode}:
         return
-    text = str(error).lower()
+    failures = error.failures if isinstance(error, AllEndpointsFailed) else ()
+    # An endpoint that was reached says more than those that were not.
+    reached = [str(failure) for failure in failures if not failure.connection]
+    text = "\n".join(reached or [str(error)]).lower()
     yield from (hint for fragment, hint in _HINTS.items() if fragment in text)
-    if isinstance(error, AllEndpointsFailed) and error.connection:
-        urls = {failure.endpoint for failure in error.failures}
-        if urls == {*DEFAULT_ENDPOINTS}:
-            yield "these are the defaults; set --endpoints or KVCTL_ENDPOINTS"
-        for url in urls:
-            endpoint = parse_endpoint(url)
-            if f":{endpoint.port}" not in url and not endpoint.socket_path:
-                yield f"{url} means port {endpoint.port}; members use {CLIENT_PORT}"
+    urls = [failure.endpoint for failure in failures if not reached]
+    if {*urls} == {*DEFAULT_ENDPOINTS}:
+        yield "these are the defaults; set --endpoints or KVCTL_ENDPOINTS"
+    for url in urls:
+        endpoint = parse_endpoint(url)
+        if f":{endpoint.port}" not in url and not endpoint.socket_path:
+            yield f"{url} means port {endpoint.port}; members use {CLIENT_PORT}"

@@ -8,9 +8,10 @@ Only the commands that need its retries, watches or locks import this module.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Coroutine, Sequence
 from concurrent.futures import Future
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from twisted.internet.defer import Deferred
 
@@ -27,6 +28,7 @@ from kvd.cli.kvctl.jobs import wait_for_result
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.client import (
     TLS,
+    Attempt,
     ClientError,
     KeysError,
     NoResponse,
@@ -36,6 +38,8 @@ from kvd.client import (
 from kvd.client.background import reactor_thread
 
 T = TypeVar("T")
+_CONNECT_ERROR: Final = re.compile(r"[A-Z][\w ]++: \d++: ([\w ]++)\.")
+"""Twisted's message for a failed connection, which ends with the system's."""
 
 
 def background_reactor() -> Reactor:
@@ -75,10 +79,16 @@ def client_options(
     return {"auth": auth, "tls": tls}
 
 
+def _endpoint_failure(attempt: Attempt) -> EndpointFailed:
+    if found := _CONNECT_ERROR.fullmatch(attempt.problem):
+        return EndpointFailed(attempt.endpoint, found[1].lower(), connection=True)
+    return EndpointFailed(attempt.endpoint, attempt.problem)
+
+
 def library_error(error: ClientError, status: int) -> CommandError:
     """Convert an error of the library to one that reads like kvctl's own."""
     if isinstance(error, NoResponse | OutcomeUnknown):
-        failures = [EndpointFailed(it.endpoint, it.problem) for it in error.attempts]
+        failures = list(map(_endpoint_failure, error.attempts))
         return command_error(AllEndpointsFailed(failures), status)
     if isinstance(error, KeysError):
         return command_error(

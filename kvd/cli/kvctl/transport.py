@@ -197,6 +197,8 @@ def _endpoint_failure(
     text = error_text(error)
     if isinstance(error, ConnectionResetError | BrokenPipeError):
         text = _CLOSED_TLS if endpoint.secure else _CLOSED
+    if text == _CLOSED_TLS and verdict is Verdict.NOT_APPLIED:
+        text = "the server closed the connection during the TLS handshake"
     # In TLS 1.3, the client learns that the handshake failed only after it has sent
     # the request, which the server has then not read (RFC 8446 4.4.2.4).
     if text in _TLS_ERRORS.values():

@@ -5,18 +5,22 @@ from __future__ import annotations
 import io
 
 import pytest
+from twisted.internet.error import ConnectionRefusedError as Refused
 
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.errors import (
     DEFAULT_ENDPOINTS,
     AllEndpointsFailed,
+    DeadlineExceeded,
     EndpointFailed,
     ErrorResponse,
     KeysApiError,
     command_error,
 )
+from kvd.cli.kvctl.library import library_error
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.transport import BlockingTransport, EndpointResponse
+from kvd.client import Attempt, NoResponse
 from tests.cli.kvctl.fake_transport import Terminal
 
 
@@ -89,6 +93,22 @@ def hint_for_unreachable(*urls):
 def test_failure_to_reach_the_default_endpoints_suggests_the_endpoints_flag():
     assert "--endpoints or KVCTL_ENDPOINTS" in hint_for_unreachable(*DEFAULT_ENDPOINTS)
     assert hint_for_unreachable(*DEFAULT_ENDPOINTS, "http://m1:2379") == ""
+
+
+def test_only_the_endpoints_that_were_reached_select_hints():
+    member, closed = DEFAULT_ENDPOINTS
+    failures = [
+        EndpointFailed(closed, "connection refused", connection=True),
+        DeadlineExceeded(member, "the member has no leader"),
+    ]
+    (hint,) = command_error(AllEndpointsFailed(failures)).hint.splitlines()
+    assert "majority" in hint
+
+
+def test_connection_error_of_the_client_library_is_worded_like_the_others():
+    problem = str(Refused(111, "Connection refused"))
+    error = library_error(NoResponse([Attempt("http://m1:1", problem)]), 1)
+    assert error.text == "http://m1:1: connection refused"
 
 
 def test_failure_to_reach_a_url_without_a_port_names_the_port():
