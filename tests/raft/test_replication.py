@@ -932,9 +932,9 @@ def test_heartbeats_are_sent_at_the_configured_interval_in_ticks():
     assert sent == [0, 0, 2, 0, 0, 2, 0]
 
 
-def freeze_follower():
+def freeze_follower(**config):
     """Return a cluster, its leader, and a follower with a disk write in flight."""
-    network = Network((1, 2, 3), inflight_messages_max=2)
+    network = Network((1, 2, 3), inflight_messages_max=2, **config)
     network.elect(1)
     leader, frozen = network[1], network[2]
     frozen.saves_at_once = False
@@ -974,4 +974,47 @@ def test_leader_resends_entries_that_a_follower_received_but_lost_in_a_crash():
 def test_receipt_beyond_the_leaders_log_is_ignored():
     _, leader, _ = freeze_follower()
     leader.step(AppendReceipt(1, 2, leader.raft.term, leader.log.last + 1))
+    assert leader.state.progress[2].received == 0
+
+
+def test_frozen_follower_is_held_back_once_too_many_committed_bytes_are_unsaved():
+    network, leader, frozen = freeze_follower(unsaved_bytes_max=500)
+    assert not frozen.raft.is_held_back_by_disk
+    for _ in range(20):
+        leader.propose(b"x" * 100)
+        network.settle()
+    assert frozen.raft.is_held_back_by_disk
+    assert frozen.log.bytes_between(frozen.log.stable, frozen.log.last) < 1000
+
+
+def test_frozen_follower_rejects_an_append_without_waiting_for_its_disk():
+    network, leader, frozen = freeze_follower()
+    network.isolate(2)
+    leader.propose(b"lost")
+    network.settle()
+    network.heal()
+    leader.propose(b"next")
+    network.settle()
+    assert frozen.applied == leader.applied
+
+
+def test_only_a_follower_with_a_leader_resends_proposals():
+    network = Network((1, 2, 3))
+    network[2].raft.resend([b"x"])
+    assert network[2].raft.messages == []
+    network.elect(1)
+    network[1].raft.resend([b"x"])
+    assert network[1].raft.messages == []
+    network[2].raft.resend([b"x"])
+    (message,) = network[2].raft.messages
+    assert (message.to, message.term, message.is_resent) == (
+        1,
+        network[1].raft.term,
+        True,
+    )
+
+
+def test_receipt_from_an_earlier_term_is_ignored():
+    _, leader, _ = freeze_follower()
+    leader.step(AppendReceipt(1, 2, leader.raft.term - 1, leader.log.last))
     assert leader.state.progress[2].received == 0
