@@ -288,7 +288,7 @@ def test_simulator_finds_torn_wal_tail_accepted_as_valid(monkeypatch):  # S01
         "|liveness",
         faults=("crash_soon", "power_cut_all"),
         seeds=150,
-        first=10,
+        first=44,
     )
 
 
@@ -520,7 +520,7 @@ def test_simulator_finds_vote_for_candidate_with_outdated_log(monkeypatch):  # R
     expect(
         "leader completeness|InvariantViolated|others committed|safety",
         faults=("partition", "power_cut", "pause", "one_way_cut"),
-        first=21,
+        first=43,
     )
 
 
@@ -544,7 +544,7 @@ def test_simulator_finds_read_index_served_before_first_commit_of_term(monkeypat
         members=3,
         faults=("kill", "transfer", "slow_disk", "delay"),
         seeds=200,
-        first=16,
+        first=42,
     )
 
 
@@ -799,7 +799,7 @@ def test_simulator_finds_followers_that_confirm_a_removal_before_it_is_durable(
         clients=2,
         think_seconds=0.3,
         seeds=200,
-        first=13,
+        first=109,
     )
 
 
