@@ -20,12 +20,11 @@ from kvd.client.aio import Client
 from kvd.client.v3 import owned
 
 ADDRESS = os.environ["ADDRESS"]
+ENDPOINTS = os.environ["ENDPOINTS"].split(",")
 log = logging.getLogger(__name__)
-client = Client(os.environ["ENDPOINTS"].split(","))
-election = client.election("/greeter/leader", ttl=10)
 
 
-async def lead(config):
+async def lead(client, election, config):
     """Do periodic work on one instance at a time."""
     while True:
         try:
@@ -41,6 +40,9 @@ async def lead(config):
 
 @asynccontextmanager
 async def lifespan(_app):
+    # A closed client cannot be reopened, so each start creates a new one.
+    client = Client(ENDPOINTS)
+    election = client.election("/greeter/leader", ttl=10)
     registry = client.registry("/services", ttl=10)
     defaults = {"greeting": "hello", "sweep-seconds": 5}
     async with (
@@ -49,8 +51,13 @@ async def lifespan(_app):
         registry.instances("greeter") as instances,
         registry.register("greeter", ADDRESS, f"http://{ADDRESS}"),
     ):
-        leading = asyncio.create_task(lead(config))
-        yield {"config": config, "instances": instances}
+        leading = asyncio.create_task(lead(client, election, config))
+        yield {
+            "kvd": client,
+            "election": election,
+            "config": config,
+            "instances": instances,
+        }
         leading.cancel()
         await asyncio.wait([leading])
 
@@ -60,7 +67,7 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/")
 async def status(request: Request):
-    leader = await election.leader(timeout=5)
+    leader = await request.state.election.leader(timeout=5)
     return {
         "greeting": request.state.config["greeting"],
         "instances": [instance.id for instance in request.state.instances.now],
@@ -69,9 +76,9 @@ async def status(request: Request):
 
 
 @app.post("/report")
-async def report():
+async def report(request: Request):
     try:
-        async with client.lock("/greeter/report", timeout=30) as held:
+        async with request.state.kvd.lock("/greeter/report", timeout=30) as held:
             return {"token": held.token}
     except (TimeoutError, NoResponse, LockLost) as problem:
         raise HTTPException(503, str(problem)) from None
