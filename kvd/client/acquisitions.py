@@ -107,6 +107,8 @@ def lock(
     """
     Acquire a :class:`~kvd.client.recipes.Lock`, which is not reentrant.
 
+    The result can also decorate a function, so that each call holds the lock.
+
     :param timeout: with 0, do not wait for another holder, but allow the cluster
         ``Limits.request_seconds`` to respond.
     :param ttl: the whole seconds after which a crashed holder's lock is released.

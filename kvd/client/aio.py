@@ -20,9 +20,10 @@ Canceling a task ends its wait, but a write that was sent may still be applied.
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import partial, wraps
 from typing import Any, Concatenate, Never, ParamSpec, Self, TypeVar, Unpack, cast
 
 from twisted.internet.defer import Deferred
@@ -31,6 +32,7 @@ from kvd.client import acquisitions, proxies, recipes, v3
 from kvd.client.background import BackgroundCall
 from kvd.client.errors import Closed, LockLost
 from kvd.client.proxies import MethodWithTimeout, WatchOptions
+from kvd.client.recipes.lock import check_decorated
 from kvd.client.v3.messages import Keys
 from kvd.client.validation import checked
 
@@ -131,7 +133,10 @@ def _wrap_acquisition(
         self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> Opening[R]:
         acquisition = function(self._twisted_object, *args, **kwargs)
-        return Opening(self._prepare_acquisition(kind, acquisition))
+        opening = Opening(self._prepare_acquisition(kind, acquisition))
+        if function is acquisitions.lock:
+            opening._again = partial(acquire, self, *args, **kwargs)  # noqa: SLF001
+        return opening
 
     return acquisitions.as_method(acquire, function, f"Opening[{kind.__name__}]")
 
@@ -153,6 +158,9 @@ class Opening(Coroutine[Any, Any, R]):
     it at the end of the block. ``await`` only acquires it.
     """
 
+    # Makes another Opening for the same lock. None if the resource is not a lock.
+    _again: Callable[[], Opening[R]] | None = None
+
     def __init__(self, call: BackgroundCall[R]) -> None:
         self._coroutine = _run_in_reactor_thread(call)
         self._is_used = False
@@ -162,6 +170,30 @@ class Opening(Coroutine[Any, Any, R]):
             raise RuntimeError("call the client again for each 'async with' or 'await'")
         self._is_used = True
         return self._coroutine.__await__()
+
+    def __call__(
+        self, function: Callable[P, Coroutine[Any, Any, T]]
+    ) -> Callable[P, Coroutine[Any, Any, T]]:
+        """
+        Decorate an async function, so that each call holds the lock.
+
+        :raises TypeError: the function is not async, or the resource is not a lock.
+
+        .. versionadded:: 2.1
+        """
+        self.close()
+        if (acquire := self._again) is None:
+            raise TypeError("only client.lock(path) can decorate a function")
+        check_decorated(function)
+        if not inspect.iscoroutinefunction(function):
+            raise TypeError("a plain function needs the Client from kvd.client.sync")
+
+        @wraps(function)
+        async def call_with_lock(*args: P.args, **kwargs: P.kwargs) -> T:
+            async with acquire():
+                return await function(*args, **kwargs)
+
+        return call_with_lock
 
     def acquire(self, *_: object, **__: object) -> Never:
         """Raise :exc:`TypeError` with the correct usage. Nothing is acquired."""
@@ -485,6 +517,27 @@ class Client(proxies.BaseClient):
     double_barrier = proxies.recipe_factory(DoubleBarrier, recipes.DoubleBarrier)
     topic = proxies.recipe_factory(Topic, recipes.Topic)
     registry = proxies.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
+
+    def locked(
+        self,
+        path: str,
+        *,
+        timeout: float | None = None,
+        ttl: int = 30,
+        margin_seconds: float | None = None,
+    ) -> Callable[
+        [Callable[P, Coroutine[Any, Any, T]]], Callable[P, Coroutine[Any, Any, T]]
+    ]:
+        """
+        Return a decorator that makes each call of a function hold a :meth:`lock`.
+
+        .. versionadded:: 2.1
+        """
+        opening = self.lock(
+            path, timeout=timeout, ttl=ttl, margin_seconds=margin_seconds
+        )
+        opening.close()
+        return opening.__call__
 
     async def scan(
         self, keys: Keys, *, page: int = 1000, timeout: float | None = None

@@ -117,7 +117,8 @@ class ReactorThread:
 
         Twisted itself prints unhandled failures.
         """
-        if self.is_current and event.get("log_namespace", "").startswith("kvd."):
+        is_ours = self.is_current or event.get("is_from_finalizer")
+        if is_ours and event.get("log_namespace", "").startswith("kvd."):
             level = _LOG_LEVELS.get(event["log_level"].name, logging.ERROR)
             logging.getLogger("kvd.client").log(level, "%s", formatEvent(event))
 

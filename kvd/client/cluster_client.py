@@ -130,7 +130,7 @@ class ClusterClient:
         # Limit the wait for connections to close, because closing a TLS connection
         # needs a response from the member.
         closed = self.retries.with_release_deadline(self._transport.close())
-        self.retries.cancel_overdue_releases()
+        self.retries.close()
         return closed
 
     def sync(self) -> Deferred[tuple[str, ...]]:

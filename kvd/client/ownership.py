@@ -7,17 +7,21 @@ Tracks ownership of a lock, leadership, claim or lease until it is lost or relea
 
 from __future__ import annotations
 
+import os
+import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar, cast
 
 import attrs
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.client.renewal import KeyRenewal, Renewal
 
 T = TypeVar("T")
+_log = Logger()
 
 
 @attrs.define(eq=False, repr=False)
@@ -109,6 +113,40 @@ def with_cleanup(
 
 
 @attrs.define(eq=False, repr=False)
+class _Loss:
+    """
+    Why a lock, claim or lease was lost, and who waits for that.
+
+    The renewal refers to this and not to the :class:`Ownership`, so that the garbage
+    collector can tell when the application has dropped the latter.
+    """
+
+    reason: str | None = None
+    listeners: Waiters[str] = attrs.field(factory=Waiters)
+
+    def record(self, reason: str) -> None:
+        if self.reason is None:
+            self.reason = reason
+            self.listeners.fire(reason)
+
+
+def _warn_if_still_held(renewal: Renewal, loss: _Loss, pid: int) -> None:
+    """
+    Warn about a dropped :class:`Ownership`. This may run in any thread.
+
+    The lock is not released, because the code that it protects may still be running.
+    """
+    if renewal.is_renewing and not loss.listeners and pid == os.getpid():
+        _log.warn(
+            "{subject} is still held, but nothing refers to it, so it cannot be "
+            "released until the client is closed; use a 'with' block, or keep the "
+            "result and call its release()",
+            subject=renewal.subject,
+            is_from_finalizer=True,
+        )
+
+
+@attrs.define(eq=False, repr=False)
 class Ownership:
     """
     A lock, leadership, queue claim or lease that is held until it is lost or released.
@@ -117,11 +155,12 @@ class Ownership:
     """
 
     _renewal: Renewal
-    _loss_reason: str | None = attrs.field(default=None, init=False)
-    _listeners: Waiters[str] = attrs.field(factory=Waiters, init=False)
+    _loss: _Loss = attrs.field(factory=_Loss, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._renewal.on_lost = self.end
+        self._renewal.on_lost = self._loss.record
+        arguments = self._renewal, self._loss, os.getpid()
+        weakref.finalize(self, _warn_if_still_held, *arguments).atexit = False
 
     @property
     def is_held(self) -> bool:
@@ -132,7 +171,7 @@ class Ownership:
         resumed and :meth:`when_lost` has not fired yet.
         """
         self._renewal.check_deadline()
-        return self._loss_reason is None
+        return self._loss.reason is None
 
     def peek_loss(self) -> str:
         """
@@ -142,14 +181,14 @@ class Ownership:
 
         :meta private:
         """
-        return self._loss_reason or self._renewal.peek_loss()
+        return self._loss.reason or self._renewal.peek_loss()
 
     def when_lost(self) -> Deferred[str]:
         """Fire with the reason when the lock, claim or lease is lost or released."""
         self._renewal.check_deadline()
-        if self._loss_reason is not None:
-            return succeed(self._loss_reason)
-        return self._listeners.add()
+        if self._loss.reason is not None:
+            return succeed(self._loss.reason)
+        return self._loss.listeners.add()
 
     def release(self) -> Deferred[None]:
         """
@@ -172,10 +211,7 @@ class Ownership:
 
         :meta private:
         """
-        if self._loss_reason is not None:
-            return
-        self._loss_reason = why
-        self._listeners.fire(why)
+        self._loss.record(why)
 
 
 @attrs.define(eq=False, repr=False)

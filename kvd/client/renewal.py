@@ -12,7 +12,6 @@ from typing import Any, ClassVar
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
-from twisted.internet.task import deferLater
 
 from kvd.client.errors import (
     ClientError,
@@ -75,6 +74,8 @@ class Renewal:
     expires the key or lease.
 
     :ivar loss_reason: why the key or lease was lost, or empty while it is held.
+    :ivar renewed_seconds: the clock time at which the last successful grant or renewal
+        was sent.
     :ivar on_lost: called once with the reason for the loss.
     """
 
@@ -85,12 +86,14 @@ class Renewal:
     _ttl_settings: TtlSettings
     loss_reason: str = attrs.field(default="", init=False)
     on_lost: Callable[[str], object] = attrs.field(default=lambda _: None, init=False)
+    renewed_seconds: float = attrs.field(default=0.0, init=False)
     _valid_until_seconds: float = attrs.field(default=0.0, init=False)
     """The clock time until which the key or lease is safely held."""
 
     _overdue_reason: str = attrs.field(default=_NOT_RENEWED, init=False)
     _deadline: IDelayedCall | None = attrs.field(default=None, init=False)
-    _renewal_loop: Deferred[str] | None = attrs.field(default=None, init=False)
+    _next_renewal: IDelayedCall | None = attrs.field(default=None, init=False)
+    _renewing: Deferred[None] | None = attrs.field(default=None, init=False)
 
     def start(self, start_seconds: float) -> None:
         """
@@ -99,12 +102,7 @@ class Renewal:
         :param start_seconds: the clock time at which the key or lease was requested.
         """
         self._extend_deadline(start_seconds)
-        self._renewal_loop = Deferred.fromCoroutine(
-            self._renew_until_lost(start_seconds)
-        )
-        self._renewal_loop.addCallbacks(
-            self._mark_lost, lambda failure: failure.trap(CancelledError)
-        )
+        self._renew_at(start_seconds + self._ttl_settings.ttl / 3)
 
     def check_deadline(self) -> None:
         """
@@ -125,6 +123,16 @@ class Renewal:
         is_overdue = self._retries.clock.seconds() >= self._valid_until_seconds
         return self.loss_reason or (self._overdue_reason if is_overdue else "")
 
+    @property
+    def is_renewing(self) -> bool:
+        """True if renewals will continue. Any thread may read this."""
+        return self._deadline is not None and not self._retries.is_closed
+
+    @property
+    def subject(self) -> str:
+        """The key or lease, as the log names it."""
+        raise NotImplementedError
+
     async def stop_and_remove(self) -> None:
         """
         Stop renewing and remove the key or lease, waiting up to ``release_seconds``.
@@ -144,27 +152,35 @@ class Renewal:
         """Remove the key or lease. Must be idempotent."""
         raise NotImplementedError
 
-    async def _renew_until_lost(self, start_seconds: float) -> str:
-        """Renew periodically until the key or lease is lost, and return the reason."""
-        due_seconds = start_seconds + self._ttl_settings.ttl / 3
-        while True:
-            now = self._retries.clock.seconds()
-            await deferLater(self._retries.clock, max(0.0, due_seconds - now))
-            start_seconds = self._retries.clock.seconds()
-            try:
-                if not await self._renew():
-                    return self._missing_reason
-            except Closed:
-                return "the client was closed"
-            except ClientError as problem:
-                self._overdue_reason = f"{_NOT_RENEWED}: {problem}"
-                due_seconds = self._retries.clock.seconds() + RETRY_DELAY_SECONDS
-                continue
-            due_seconds = start_seconds + self._ttl_settings.ttl / 3
-            self._extend_deadline(start_seconds)
+    def _renew_at(self, due_seconds: float) -> None:
+        def start_renewal() -> None:
+            self._renewing = Deferred.fromCoroutine(self._renew_and_reschedule())
+            self._renewing.addErrback(lambda failure: failure.trap(CancelledError))
+
+        clock = self._retries.clock
+        delay_seconds = max(0.0, due_seconds - clock.seconds())
+        self._next_renewal = clock.callLater(delay_seconds, start_renewal)
+
+    async def _renew_and_reschedule(self) -> None:
+        clock = self._retries.clock
+        start_seconds = clock.seconds()
+        try:
+            loss_reason = "" if await self._renew() else self._missing_reason
+        except Closed:
+            loss_reason = "the client was closed"
+        except ClientError as problem:
+            self._overdue_reason = f"{_NOT_RENEWED}: {problem}"
+            self._renew_at(clock.seconds() + RETRY_DELAY_SECONDS)
+            return
+        self._renewing = None
+        if loss_reason:
+            self._mark_lost(loss_reason)
+        else:
+            self.start(start_seconds)
 
     def _extend_deadline(self, start_seconds: float) -> None:
         clock, self._overdue_reason = self._retries.clock, _NOT_RENEWED
+        self.renewed_seconds = start_seconds
         self._valid_until_seconds = (
             start_seconds + self._ttl_settings.ttl - self._ttl_settings.margin_seconds
         )
@@ -182,10 +198,11 @@ class Renewal:
 
     def _stop_renewing(self) -> None:
         deadline, self._deadline = self._deadline, None
-        if deadline is not None and deadline.active():
-            deadline.cancel()
-        if self._renewal_loop is not None:
-            self._renewal_loop.cancel()
+        for timer in deadline, self._next_renewal:
+            if timer is not None and timer.active():
+                timer.cancel()
+        if self._renewing is not None:
+            self._renewing.cancel()
 
 
 async def remove_with_retries(
@@ -216,3 +233,7 @@ class KeyRenewal(Renewal):
     """
 
     key: str = attrs.field(default="", init=False)
+
+    @property
+    def subject(self) -> str:
+        return f"the key {self.key!r}"

@@ -42,12 +42,14 @@ class Retries:
     :param release_seconds: how long to wait for a lock or lease to be released while
         the cluster is unreachable.
     :ivar clock: the client's clock.
+    :ivar is_closed: True if the client was closed.
     """
 
     _log = Logger()
 
     def __init__(self, clock: IReactorTime, release_seconds: float) -> None:
         self.clock = clock
+        self.is_closed = False
         self._release_seconds = release_seconds
         # One Deferred for each pending release of a lock or lease. It fires when the
         # release completes or misses its deadline.
@@ -162,7 +164,7 @@ class Retries:
         DeferredList(self._releases).addCallback(lambda _: waiter.callback(None))
         return waiter
 
-    def cancel_overdue_releases(self) -> None:
+    def close(self) -> None:
         """
         Stop retrying the attempts to release locks and leases that have timed out.
 
@@ -170,6 +172,7 @@ class Retries:
 
         :meta private:
         """
+        self.is_closed = True
         for releasing in tuple(self._overdue):
             releasing.cancel()
 

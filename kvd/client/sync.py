@@ -14,8 +14,10 @@ try once with 0. With None they wait indefinitely, even through an outage.
 
 from __future__ import annotations
 
+import inspect
 import threading
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial, wraps
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -34,6 +36,7 @@ from kvd.client import acquisitions, proxies, recipes, v3
 from kvd.client.background import BackgroundCall
 from kvd.client.errors import Closed
 from kvd.client.proxies import MethodWithTimeout, WatchOptions
+from kvd.client.recipes.lock import check_decorated
 from kvd.client.v3.messages import Keys
 from kvd.client.validation import checked
 
@@ -111,12 +114,32 @@ def _wrap_acquisition(
 
     def acquire(self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
         acquisition = function(self._twisted_object, *args, **kwargs)
-        return _run_in_reactor_thread(self._prepare_acquisition(kind, acquisition))
+        resource = _run_in_reactor_thread(self._prepare_acquisition(kind, acquisition))
+        if function is acquisitions.lock:
+            resource._again = partial(acquire, self, *args, **kwargs)  # noqa: SLF001
+        return resource
 
     return acquisitions.as_method(acquire, function, kind.__name__)
 
 
+def _with_lock(acquire: Callable[[], Held], function: Callable[P, T]) -> Callable[P, T]:
+    """Wrap a function so that each call holds the lock that ``acquire`` returns."""
+    check_decorated(function)
+    if inspect.iscoroutinefunction(function):
+        raise TypeError("an async function needs the Client from kvd.client.aio")
+
+    @wraps(function)
+    def call_with_lock(*args: P.args, **kwargs: P.kwargs) -> T:
+        with acquire():
+            return function(*args, **kwargs)
+
+    return call_with_lock
+
+
 class _Resource(proxies.Resource[T]):
+    # Acquires the same lock again. None if the resource is not a lock.
+    _again: Callable[[], Any] | None = None
+
     def __enter__(self) -> Self:
         return self
 
@@ -210,6 +233,22 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
         _run_in_reactor_thread(
             self._prepare_request(self._mark_released_on_purpose(recipes.Held.release))
         )
+
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        """
+        Release the lock, and decorate a function so that each call acquires it again.
+
+        :meth:`Client.locked` does the same without first acquiring the lock.
+
+        :raises TypeError: the function is a generator or is async, or this is not a
+            lock.
+
+        .. versionadded:: 2.1
+        """
+        self.release()
+        if self._again is None:
+            raise TypeError("only client.lock(path) can decorate a function")
+        return _with_lock(self._again, function)
 
     def __enter__(self) -> Self:
         self._begin_with_block()
@@ -398,6 +437,28 @@ class Client(proxies.BaseClient):
     double_barrier = proxies.recipe_factory(DoubleBarrier, recipes.DoubleBarrier)
     topic = proxies.recipe_factory(Topic, recipes.Topic)
     registry = proxies.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
+
+    def locked(
+        self,
+        path: str,
+        *,
+        timeout: float | None = None,
+        ttl: int = 30,
+        margin_seconds: float | None = None,
+    ) -> Callable[[Callable[P, T]], Callable[P, T]]:
+        """
+        Return a decorator that makes each call of a function hold a :meth:`lock`.
+
+        This sends no request, so it is safe to use while a module is being imported.
+
+        .. versionadded:: 2.1
+        """
+        # Create the Twisted recipe now, so that invalid arguments raise here.
+        recipes.Lock(self._twisted_object, path, ttl=ttl, margin_seconds=margin_seconds)
+        acquire = partial(
+            self.lock, path, timeout=timeout, ttl=ttl, margin_seconds=margin_seconds
+        )
+        return lambda function: _with_lock(acquire, function)
 
     def scan(
         self, keys: Keys, *, page: int = 1000, timeout: float | None = None

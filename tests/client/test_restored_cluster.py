@@ -176,11 +176,9 @@ def test_config_watcher_sees_a_new_value_at_a_revision_reused_after_a_restore(ga
     assert dict(config) == {"limit": "new"}
 
 
-def test_topic_subscription_reports_missed_messages_after_a_cluster_restore(
-    cluster,
-):
-    item = Topic(cluster.client(), "/topic").subscribe(after=22).next()
-    cluster.last.send_headers(Etcd_Index=3)
-    for _ in range(2):
-        cluster.last.reply_with(404, error_body(100, index=3))
+def test_topic_subscription_reports_missed_messages_after_a_cluster_restore(gateway):
+    item = Topic(gateway.client(), "/topic").subscribe(after=22).next()
+    created(gateway, 3)
+    gateway.respond(3)
+    gateway.respond(3)
     assert result(item) == Missed(0, 4)

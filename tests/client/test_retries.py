@@ -6,7 +6,8 @@ import pytest
 from twisted.logger import formatEvent, globalLogPublisher
 
 from kvd.client.recipes import ConfigWatcher, Lock
-from tests.client.cluster import A, FakeCluster, error_body, is_pending, result
+from tests.client.cluster import A, is_pending, result
+from tests.client.v3.gateway import FakeGateway
 
 
 @pytest.fixture
@@ -26,7 +27,7 @@ def lines(log_events):
 def test_unreachable_cluster_is_logged_immediately_and_then_every_ten_minutes(
     log_events,
 ):
-    cluster = FakeCluster()
+    cluster = FakeGateway()
     client = cluster.client(A)
     waits = [Lock(client, f"/lock/{number}").acquire() for number in range(5)]
     while cluster.clock.seconds() < 1201:
@@ -43,12 +44,12 @@ def test_unreachable_cluster_is_logged_immediately_and_then_every_ten_minutes(
 
 
 def test_recovery_is_logged_when_the_cluster_responds_again(log_events):
-    cluster = FakeCluster()
+    cluster = FakeGateway()
     config = ConfigWatcher(cluster.client(A), "/config")
     started = config.start()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    cluster.last.reply_with(404, error_body(100))
+    cluster.respond()
     assert result(started) is None
     cluster.last.refuse()
     cluster.clock.advance(0.05)

@@ -19,7 +19,6 @@ from kvd.client import (
     OutcomeUnknown,
     RequestRejected,
 )
-from kvd.client.recipes import Lock
 from kvd.client.v2 import Client, Event, KeyNotFound, Unauthorized
 from kvd.embedding import InProcess
 from kvd.embedding.inprocess import ENDPOINT
@@ -246,16 +245,6 @@ def test_closing_the_client_closes_its_watch(embedded):
     embedded.settle(client.close(), watching)
     assert seen == []
     assert embedded.site.watches.watcher_count == 0
-
-
-def test_lock_recipe_works_in_process(embedded):
-    first, second = embedded.client(), embedded.client()
-    held = embedded.settle(Lock(first, "/locks/a").acquire())
-    later = Lock(second, "/locks/a").acquire()
-    embedded.settle()
-    assert is_pending(later)
-    embedded.settle(held.release())
-    assert embedded.settle(later).token > held.token
 
 
 def test_shutdown_closes_watches_and_finishes_in_flight_requests(embedded):

@@ -146,6 +146,70 @@ def test_async_with_on_a_blocking_lock_fails_and_releases_the_lock(client):
     client.lock("misused", timeout=WAIT).release()
 
 
+@pytest.mark.parametrize("method", ["lock", "locked"])
+def test_decorated_function_holds_the_lock_only_during_each_call(client, method):
+    @getattr(client, method)("decorated", timeout=0, ttl=FOREVER)
+    def count_holders(*, fails=False):
+        if fails:
+            raise LookupError
+        return client.range(prefix("decorated/")).count
+
+    with client.lock("decorated", timeout=0), pytest.raises(TimeoutError):
+        count_holders()
+    with pytest.raises(LookupError):
+        count_holders(fails=True)
+    assert [count_holders(), count_holders()] == [1, 1]
+    assert not client.range(prefix("decorated/"))
+
+
+@pytest.mark.parametrize("method", ["lock", "locked"])
+def test_calls_of_a_decorated_async_function_exclude_each_other(settings, method):
+    client, events = aio.Client(**settings), []
+
+    @getattr(client, method)("decorated-async")
+    async def work(name):
+        events.append(name)
+        await asyncio.sleep(0.05)
+        events.append(name)
+        return name
+
+    async def main():
+        async with client:
+            return await asyncio.gather(work("a"), work("b"))
+
+    assert asyncio.run(main()) == ["a", "b"]
+    assert "".join(events) in {"aabb", "bbaa"}
+
+
+def test_locked_does_not_wait_for_the_lock_until_the_function_is_called(client):
+    with client.lock("busy"):
+        function = client.locked("busy", timeout=0)(lambda: 1)
+    assert function() == 1
+
+
+def test_decorating_the_wrong_thing_is_rejected_and_holds_nothing(client, settings):
+    async def coroutine():
+        pass
+
+    asynchronous = aio.Client(**settings)
+    for make, function, hint in [
+        (lambda: client.lock("wrong"), coroutine, "kvd.client.aio"),
+        (lambda: client.lock("wrong"), lambda: (yield), "inside the generator"),
+        (lambda: client.election("wrong").campaign("me"), print, "only client.lock"),
+        (lambda: asynchronous.lock("wrong"), print, "kvd.client.sync"),
+        (lambda: asynchronous.lease(5), coroutine, "only client.lock"),
+    ]:
+        with pytest.raises(TypeError, match=hint):
+            make()(function)
+        assert not client.range(prefix("wrong/"))
+
+
+def test_lock_that_nothing_refers_to_is_reported_through_logging(client, caplog):
+    key = client.lock("dropped").key
+    until(lambda: gc.collect() >= 0 and f"{key!r} is still held" in caplog.text)
+    assert client.get(key) is not None
+
+
 def test_credentials_given_as_one_string_are_rejected_with_a_usage_hint(
     settings,
 ):

@@ -2,12 +2,11 @@
 Checks the recipes' guarantees with contending processes under fault injection.
 
 Set ``KVD_CONTENTION_SEED`` to repeat a run, and ``KVD_CONTENTION_SECONDS`` to lengthen
-it.
+it. ``KVD_CONTENTION_OLD_PYTHON`` runs half of the workers with an earlier release.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import random
 
@@ -23,10 +22,9 @@ from tests.integration.contention.checkers import (
     check_queue,
 )
 from tests.integration.contention.fault_injection import FAULTS, FaultInjectionRun
-from tests.integration.contention.history_recorder import HistoryRecorder
+from tests.integration.contention.history_recorder import read_history, read_values
 from tests.integration.contention.roles import ATTEMPTS_MAX, MEETING, POISON, TTL
-from tests.polling import until
-from tests.servers import Implementation, cluster, kill_all, start_all
+from tests.servers import cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
@@ -51,8 +49,7 @@ WORKERS = 4
 
 @pytest.fixture(scope="module")
 def members(tmp_path_factory):
-    # The checkers need the full event history. etcd always keeps 1000 events.
-    options = {"event-history": 1_000_000} if SUBJECT is Implementation.KVD else {}
+    options = {"enable-grpc-gateway": True}
     servers = cluster(SUBJECT, tmp_path_factory.mktemp("members"), 3, **options)
     try:
         start_all(servers)
@@ -82,26 +79,9 @@ def has_enough_activity(record):
     )
 
 
-def node_of(members, key):
-    """Read a node with a quorum read, retrying while members are unavailable."""
-
-    def read():
-        for member in members:
-            status, _, body = member.fetch(f"/v2/keys{key}?quorum=true")
-            if status in (200, 404):
-                return json.loads(body)
-        return None
-
-    return until(read, f"{key} is not known; {REPRODUCE}").get("node", {})
-
-
-def listed(members, directory):
-    return node_of(members, directory).get("nodes", [])
-
-
-def number_of(members, name):
+def number_of(members, key):
     """Return a counter's final value."""
-    return int(node_of(members, name)["value"].split()[0])
+    return int(read_values(members, key)[""].split()[0])
 
 
 class CheckedRun:
@@ -121,13 +101,8 @@ class CheckedRun:
             seconds=SECONDS,
         )
         self.members, self.root = members, root
-        chronicle = HistoryRecorder(members, root, SEED)
-        chronicle.start()
-        try:
-            self.record = record = self.storm.run(has_enough_activity, self.at_rest)
-            history = chronicle.finish()
-        finally:
-            chronicle.stop()
+        self.record = record = self.storm.run(has_enough_activity, self.at_rest)
+        history = read_history(members, root)
         counters = {
             name: check_counter(record, name, number_of(members, f"{root}/{name}"))
             for name in ("counter", "named")
@@ -146,15 +121,15 @@ class CheckedRun:
 
     def failed(self):
         """Return the dead-lettered queue items with their attempt counts."""
-        nodes = listed(self.members, f"{self.root}/queue/failed")
-        values = [node["value"].split() for node in nodes]
+        failed = read_values(self.members, f"{self.root}/queue/failed/")
+        values = [value.split() for value in failed.values()]
         return {value[-1]: int(value[0]) for value in values}
 
     def at_rest(self, record):
         """True if all processes have stopped and all work is done."""
         return all_logged(
             record, "gate left open", "went home", "stopped putting"
-        ) and not listed(self.members, f"{self.root}/queue/items")
+        ) and not read_values(self.members, f"{self.root}/queue/items/")
 
 
 CHECKERS = (

@@ -16,7 +16,7 @@ from twisted.web.server import Site
 from kvd.api import Config, Embedded, KvdService
 from kvd.client.recipes import Election
 from kvd.client.v2 import Client, Event
-from kvd.embedding import InProcess, local_client, resource
+from kvd.embedding import InProcess, local_client, resource, v3_client
 from tests.integration.reactor_thread import react
 from tests.servers import HOST, free_ports
 
@@ -115,8 +115,8 @@ async def restart(program, members, clients, reactor):
     client = local_client(again)
     assert (await client.get("/while/away", quorum=True)).node.value == "2"
     assert again.serving.called
-    held = await Election(client, "/elect").campaign("again")
-    leader = await Election(clients[2], "/elect").leader()
+    held = await Election(v3_client(again), "/elect").campaign("again")
+    leader = await Election(v3_client(members[2]), "/elect").leader()
     assert leader is not None
     assert leader.name == "again"
     await held.release()

@@ -200,6 +200,24 @@ def test_fastapi_example_registers_instances_elects_a_leader_and_reloads_setting
     assert all("Traceback" not in programs.output(name) for name in addresses)
 
 
+def test_fastapi_example_can_be_started_twice_in_one_process(alone):
+    """An application's tests do this, with one ``TestClient`` each."""
+    program = """
+import asyncio
+from fastapi_service import app, lifespan
+
+async def start_and_stop():
+    async with lifespan(app) as state:
+        print(state["config"]["sweep-seconds"])
+
+asyncio.run(start_and_stop())
+asyncio.run(start_and_stop())
+"""
+    settings = {"ADDRESS": "a:1", "ENDPOINTS": alone.url, "PYTHONPATH": str(EXAMPLES)}
+    done = run(sys.executable, "-B", "-c", program, **settings)
+    assert (done.stdout, done.stderr) == ("5\n5\n", "")
+
+
 def test_pytest_fixture_example_passes_with_each_client_library(tmp_path):
     example = shutil.copy(EXAMPLES / "test_with_fixtures.py", tmp_path)
     done = run(
@@ -212,17 +230,9 @@ def test_pytest_fixture_example_passes_with_each_client_library(tmp_path):
 
 
 def tree(server, path):
-    """Return a directory's contents as nested dicts."""
-    status, _, body = server.fetch(f"/v2/keys{path}?recursive=true&quorum=true")
-    return _tree(json.loads(body)["node"]) if status == 200 else {}
-
-
-def _tree(node):
-    if not node.get("dir"):
-        return node["value"]
-    return {
-        item["key"].rpartition("/")[2]: _tree(item) for item in node.get("nodes", ())
-    }
+    """Return the values under a path, by key."""
+    with Client([server.url]) as client:
+        return {kv.name: kv.text for kv in client.range(prefix(f"{path}/"))}
 
 
 def test_worker_pool_continues_when_its_leader_dies(programs, alone):
@@ -236,9 +246,9 @@ def test_worker_pool_continues_when_its_leader_dies(programs, alone):
         )
     until(lambda: len(tree(alone, "/pool/workers")) == 3, programs.all_said)
     texts = [f"task {number}" for number in range(45)]
-    for text in texts:
-        form = f"value={text.replace(' ', '+')}"
-        assert alone.fetch("/v2/keys/pool/tasks", "POST", form)[0] == 201
+    with Client([alone.url]) as client:
+        for number, text in enumerate(texts):
+            client.put(f"/pool/tasks/{number:02}", text)
     # Wait until every worker has completed a task, while tasks still remain.
     until(lambda: workers(alone) == {*names}, programs.all_said)
     programs.kill(until(lambda: leader_of(programs), programs.all_said))

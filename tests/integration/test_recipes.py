@@ -20,9 +20,7 @@ from kvd.client.recipes import (
     Lock,
     Queue,
 )
-from kvd.client.v2 import Client
-from kvd.client.v3 import Client as V3Client
-from kvd.client.v3 import prefix
+from kvd.client.v3 import Client, prefix
 from tests.integration.conftest import require
 from tests.integration.reactor_thread import react
 from tests.servers import (
@@ -95,9 +93,8 @@ def test_lock_passes_to_next_waiter_on_release_or_expiry(server):
         assert died.called, "the holder was notified before the lock passed on"
         assert last.token > next_held.token
         # A holder whose key is deleted is notified.
-        (node,) = await first.ls("/locks/a")
         gone = last.when_lost()
-        await first.delete(node.key)
+        await first.delete(last.key)
         assert await gone == "the key expired or was deleted"
         await gatherResults([item.close() for item in (first, third)])
 
@@ -150,6 +147,27 @@ def test_queue_delivers_in_order_and_redelivers_after_worker_loss(server):
         await last.done()
         assert not await queue.items()
         await first.close()
+
+    react(work)
+
+
+def test_racing_workers_take_each_item_once_and_in_order(server):
+    """Workers that lose a race claim with the most deeply nested transaction."""
+
+    async def work(reactor):
+        client = Client(reactor, [server.url])
+        queue = Queue(client, "/race")
+        texts = [str(number) for number in range(40)]
+        for text in texts[:20]:
+            await client.put(f"/race/items/{99 - int(text)}", text)
+        for text in texts[20:]:
+            await queue.put(text)
+        claims = await gatherResults([queue.take() for _ in texts])
+        claims.sort(key=lambda claim: claim.token)
+        assert [claim.item.text for claim in claims] == texts
+        await gatherResults([claim.done() for claim in claims])
+        assert not await client.range(prefix("/race/"))
+        await client.close()
 
     react(work)
 
@@ -218,11 +236,11 @@ async def wait_for_contenders(reactor, client, path, count):
         await deferLater(reactor, 0.02)
 
 
-def test_v3_lock_interoperates_with_etcdctl_lock(server, start_etcdctl):
+def test_lock_interoperates_with_etcdctl_lock(server, start_etcdctl):
     path = "/my-lock/"  # trailing slash, as in the Go package's example
 
     async def work(reactor):
-        client = V3Client(reactor, [server.url])
+        client = Client(reactor, [server.url])
         lock = Lock(client, path, ttl=TTL)
         first = await lock.acquire()
         etcdctl = start_etcdctl("lock", path)
@@ -247,9 +265,9 @@ def test_v3_lock_interoperates_with_etcdctl_lock(server, start_etcdctl):
     react(work)
 
 
-def test_v3_election_interoperates_with_etcdctl_elect(server, start_etcdctl):
+def test_election_interoperates_with_etcdctl_elect(server, start_etcdctl):
     async def work(reactor):
-        client = V3Client(reactor, [server.url])
+        client = Client(reactor, [server.url])
         election = Election(client, "/boss", ttl=TTL)
         observer = election.observe()
         assert await observer.next() is None

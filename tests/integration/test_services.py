@@ -27,7 +27,7 @@ from kvd.client.recipes import (
     ServiceRegistry,
     Topic,
 )
-from kvd.client.v2 import Client
+from kvd.client.v3 import Client, prefix
 from tests.integration.conftest import require
 from tests.integration.reactor_thread import react
 from tests.servers import HOST, Implementation, kill_all, missing_tools, single_member
@@ -42,7 +42,8 @@ TTL = 5
 def server(request, tmp_path_factory):
     if request.param is Implementation.ETCD:
         require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
-    made = single_member(request.param, tmp_path_factory.mktemp("services"))
+    options = {"enable-grpc-gateway": True}
+    made = single_member(request.param, tmp_path_factory.mktemp("services"), **options)
     try:
         made.start()
         made.wait_ready()
@@ -158,10 +159,8 @@ def test_topic_keeps_recent_messages_and_tells_a_slow_subscriber_what_it_missed(
         assert first == Message(offsets[0], "ü 0")
         await early.done(first)
         early.close()
-        # Exceed both the topic's retention and the server's event history.
-        for _ in range(11):
-            await gatherResults([client.set("/noise", "x") for _ in range(100)])
         offsets += [await topic.publish(f"ü {number}") for number in range(15, 45)]
+        await client.compact(offsets[-1])
         late = topic.durable("early")
         missed = await late.next()
         assert isinstance(missed, Missed)
@@ -191,15 +190,15 @@ def test_config_watcher_tracks_added_and_removed_settings(server):
             changed=lambda settings, changes: notified.append((settings, changes)),
         )
         await config.start()
-        await client.set("/config/d/a", "1")
-        await client.set("/config/d/b", '{"x": 2}')
-        await client.set("/config/e", "3", ttl=5)  # long enough to be observed
+        await client.put("/config/d/a", "1")
+        await client.put("/config/d/b", '{"x": 2}')
+        await client.put("/config/e", "3", ttl=5)  # long enough to be observed
         await until(
             reactor, lambda: dict(config) == {"d/a": 1, "d/b": {"x": 2}, "e": 3}
         )
         await until(reactor, lambda: "e" not in config)
-        last = await client.delete("/config/d", recursive=True)
-        await until(reactor, lambda: config.index == last.etcd_index)
+        await client.delete(prefix("/config/d/"))
+        await until(reactor, lambda: "d/b" not in config)
         assert dict(config) == {"d/a": 0}
         config.close()
         await client.close()

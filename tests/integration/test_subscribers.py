@@ -7,12 +7,11 @@ Every subscriber must converge on the correct state, and never see a wrong one. 
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from tests.integration.conftest import SUBJECT
 from tests.integration.contention.fault_injection import FAULTS, FaultInjectionRun
+from tests.integration.contention.history_recorder import read_values
 from tests.integration.contention.roles import TTL
 from tests.integration.contention.subscriber_checkers import (
     all_caught_up,
@@ -28,7 +27,7 @@ from tests.integration.contention.subscriber_checkers import (
 )
 from tests.integration.contention.subscriber_roles import KEPT, SHORT
 from tests.integration.test_contention import HERE, REPRODUCE, SECONDS, SEED, all_logged
-from tests.servers import Implementation, cluster, kill_all, start_all
+from tests.servers import cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
@@ -40,20 +39,15 @@ ROLES = (
         "watch_named_instances",
     ),
     *("publish_messages", "subscribe_new", "subscribe_lagging", "consume"),
-    *("configure", "watch_config"),
+    *("configure", "watch_config", "compact"),
 )
 WORKERS = 3
 NAMES = {f"w{number}" for number in range(WORKERS)}
-HISTORY = 50
-"""
-Size of the members' event history, small enough that a frozen worker loses events.
-"""
 
 
 @pytest.fixture(scope="module")
 def members(tmp_path_factory):
-    # etcd always keeps a thousand events.
-    options = {"event-history": HISTORY} if SUBJECT is Implementation.KVD else {}
+    options = {"enable-grpc-gateway": True}
     servers = cluster(SUBJECT, tmp_path_factory.mktemp("members"), 3, **options)
     try:
         start_all(servers)
@@ -70,8 +64,7 @@ def has_enough_activity(record):
         and record.count("heard") >= 300
         and record.count("finished") >= 50
         and record.count("set") >= 50
-        # With kvd's short history, paused subscribers must have missed messages.
-        and (SUBJECT is Implementation.ETCD or record.count("missed") > 0)
+        and record.count("missed", of=SHORT) > 0
     )
 
 
@@ -84,18 +77,6 @@ def at_rest(record):
         and all_caught_up(record, SHORT, set())
         and config_reached(record)
     )
-
-
-def configuration(members, root):
-    """The configuration at the end."""
-    _, _, body = members[0].fetch(f"/v2/keys{root}/config?recursive=true&quorum=true")
-    found, waiting = {}, [json.loads(body)["node"]]
-    while waiting:
-        node = waiting.pop()
-        waiting += node.get("nodes", ())
-        if not node.get("dir"):
-            found[node["key"].removeprefix(f"{root}/config/")] = node["value"]
-    return found
 
 
 class CheckedRun:
@@ -115,7 +96,7 @@ class CheckedRun:
             seconds=SECONDS / 2,  # or until every kind of fault has occurred
         )
         self.record = record = self.storm.run(has_enough_activity, at_rest)
-        self.tree = configuration(members, root)
+        self.tree = read_values(members, f"{root}/config/")
         self.problems = {
             "each": check_instance_lists(record, "each", TTL),
             "one": check_instance_lists(record, "one", TTL),

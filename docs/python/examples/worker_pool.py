@@ -3,7 +3,7 @@ A pool of workers on several machines, with an elected leader that assigns the t
 
     python worker_pool.py --endpoints http://127.0.0.1:2379 --name w1
 
-To submit a task, create an in-order key under ``/pool/tasks``. The leader assigns each
+To submit a task, put a key with a new number under ``/pool/tasks``. The leader gives a
 task to the least busy worker, and reassigns the tasks of workers that fail. All state
 is in the cluster, so a new leader continues where the previous one stopped. A task can
 run twice if its worker is wrongly presumed dead, but only one result is stored.
@@ -19,13 +19,14 @@ from __future__ import annotations
 import argparse
 import contextlib
 import sys
+from functools import partial
 
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.task import deferLater, react
 
 from kvd.client import Limits, NoResponse, OutcomeUnknown, use_monotonic_clock
 from kvd.client.recipes import Election, ServiceRegistry
-from kvd.client.v2 import Client, KeyExists, KeyNotFound
+from kvd.client.v3 import Client, Delete, Get, Put, absent, owned, prefix
 
 TTL = 3
 RETRY_SECONDS = 0.5
@@ -53,7 +54,7 @@ class Worker:
         while True:
             held = await election.campaign(self._name)
             self._say("leads")
-            leading = Deferred.fromCoroutine(self._repeat(self._assign))
+            leading = Deferred.fromCoroutine(self._repeat(partial(self._assign, held)))
             held.when_lost().addCallback(lambda _, leading=leading: leading.cancel())
             with contextlib.suppress(CancelledError):
                 await leading
@@ -72,17 +73,19 @@ class Worker:
 
     async def _work(self):
         """Run the tasks that are assigned to this worker, or wait for one."""
-        own = f"/pool/given/{self._name}"
-        tree, index = await self._tree(own)
-        for number, text in tree.items():
-            result = f"{await self._do(text)} (by {self._name})"
-            with contextlib.suppress(KeyExists):
-                await self._client.create(f"/pool/done/{number}", result)
-            for key in (f"/pool/tasks/{number}", f"{own}/{number}"):
-                with contextlib.suppress(KeyNotFound):
-                    await self._client.delete(key)
-        if not tree:
-            await self._change(own, index)
+        own = f"/pool/given/{self._name}/"
+        tasks = await self._client.range(prefix(own))
+        for task in tasks:
+            number = task.name.removeprefix(own)
+            result = f"{await self._do(task.text)} (by {self._name})"
+            finish = [Delete(f"/pool/tasks/{number}"), Delete(task.key)]
+            await self._client.txn(
+                when=[absent(f"/pool/done/{number}")],
+                then=[Put(f"/pool/done/{number}", result), *finish],
+                otherwise=finish,
+            )
+        if not tasks:
+            await self._change(own, tasks.revision)
 
     async def _do(self, text):
         await deferLater(self._reactor, WORK_SECONDS)
@@ -90,49 +93,40 @@ class Worker:
 
     # -- lead --------------------------------------------------------------------------
 
-    async def _assign(self):
+    async def _assign(self, held):
         """Assign all unassigned tasks, then wait for a change."""
-        pool, index = await self._tree("/pool")
-        given = pool.get("given", {})
-        loads = {name: dict(given.get(name, {})) for name in pool.get("workers", {})}
-        for name in given.keys() - loads.keys():
-            await self._forget(name)
-        taken = {number for tasks in loads.values() for number in tasks}
-        for number, text in pool.get("tasks", {}).items():
+        sections = [Get(prefix(f"/pool/{it}/")) for it in ("workers", "given", "tasks")]
+        found = await self._client.txn(then=sections)
+        workers, given, tasks = found.results
+        loads = {kv.name.rpartition("/")[2]: 0 for kv in workers}
+        taken, changes = set(), []
+        for kv in given:
+            *_, name, number = kv.name.split("/")
+            if name in loads:
+                loads[name] += 1
+                taken.add(number)
+            else:
+                changes.append(Delete(kv.key))  # its worker has failed
+        for kv in tasks:
+            number = kv.name.rpartition("/")[2]
             if number not in taken and loads:
-                name = min(loads, key=lambda worker: len(loads[worker]))
-                await self._client.set(f"/pool/given/{name}/{number}", text)
-                loads[name][number] = text
-        await self._change("/pool", index)
+                name = min(loads, key=loads.get)
+                loads[name] += 1
+                changes.append(Put(f"/pool/given/{name}/{number}", kv.value))
+        for change in changes:
+            # The condition keeps a previous leader from interfering.
+            await self._client.txn(when=[owned(held)], then=[change])
+        await self._change("/pool/", found.revision)
 
-    async def _forget(self, name):
-        """Remove the assignments of a failed worker."""
-        with contextlib.suppress(KeyNotFound):
-            await self._client.delete(f"/pool/given/{name}", recursive=True)
-
-    async def _tree(self, path):
-        """Return a directory as nested dictionaries, and the index of the read."""
-        try:
-            found = await self._client.get(
-                path, recursive=True, in_order=True, quorum=True
-            )
-        except KeyNotFound as absent:
-            return {}, absent.index
-        return _as_tree(found.node), found.etcd_index
-
-    async def _change(self, path, index):
-        """Wait for the first change under the path after the given index."""
-        await self._client.watch(path, recursive=True, after_index=index).next()
+    async def _change(self, path, revision):
+        """Wait for the first change under the path after the given revision."""
+        watch = self._client.watch(prefix(path), after=revision)
+        with contextlib.closing(watch):
+            await watch.next()
 
     def _say(self, text):
         sys.stdout.write(f"{self._name} {text}\n")
         sys.stdout.flush()
-
-
-def _as_tree(node):
-    if not node.dir:
-        return node.value
-    return {child.name: _as_tree(child) for child in node.nodes}
 
 
 async def main(reactor):

@@ -17,11 +17,10 @@ from kvd.client.recipes.balancing import (
 )
 from kvd.client.recipes.barrier import Barrier, DoubleBarrier, Entered
 from kvd.client.recipes.configuration import Absent, Changed, ConfigWatcher, Settings
-from kvd.client.recipes.counter import Counter, NotANumber
+from kvd.client.recipes.counter import AmbiguousWrite, Counter, NotANumber
 from kvd.client.recipes.election import Election, Leader, Observer
 from kvd.client.recipes.lock import Lock
 from kvd.client.recipes.queue import Claim, ClaimLost, Full, Item, Queue
-from kvd.client.recipes.register import AmbiguousWrite
 from kvd.client.recipes.registry import (
     Instance,
     Instances,

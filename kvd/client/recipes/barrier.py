@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.ownership import Held, with_cleanup
-from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, v2_style_key_api, wait_for_change
-from kvd.client.recipes.lock import WaiterKey, WaitQueueRecipe
-from kvd.client.recipes.register import (
-    ABSENT,
-    AmbiguousWrite,
-    CompareAndSwapRegister,
-    KeyState,
+from kvd.client import v3
+from kvd.client.ownership import Held
+from kvd.client.recipes.keys import (
+    first,
+    has_deletion,
+    put_if,
+    read,
+    relative_name,
+    require_v3_client,
+    still,
+    unique_id,
+    wait_for_change,
 )
-from kvd.client.recipes.renewed_key import KeyLost, random_unique_string
+from kvd.client.recipes.leased_key import KeyLost, LeasedKey, RecipeWithLeasedKeys
+from kvd.client.recipes.lock import while_key_is_held
 from kvd.client.timeouts import report_contention
-from kvd.client.v2.values import Node
 from kvd.client.validation import checked
 
 _BLOCKED = "blocked"
@@ -48,21 +50,19 @@ class Barrier:
     release it. Do not delete the key during the first ``block()``.
 
     :param key: a key that is used only by this barrier.
-    :param unique: generates unique strings.
 
     .. versionadded:: 1.0
     """
 
-    _client: Tree = attrs.field(converter=v2_style_key_api)
+    _client: v3.Client = attrs.field(converter=require_v3_client)
     _key: str
-    _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
-    _register: CompareAndSwapRegister = attrs.field(init=False)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._key!r}>"
 
     def __attrs_post_init__(self) -> None:
-        self._register = CompareAndSwapRegister(self._client, self._key)
+        if not self._key:
+            raise ValueError("key must not be empty")
 
     def block(self) -> Deferred[None]:
         """Block the barrier, retrying until that succeeds."""
@@ -84,45 +84,43 @@ class Barrier:
         """
         Set the barrier's key to blocked or open, even if it already has that state.
 
-        A redundant write is useful because it changes the key's modified index. Any
+        A redundant write is useful because it changes the key's mod revision. Any
         older compare-and-swap that is still in flight then fails.
         """
-        while True:
-            seen = await self._register.read()
-            try:
-                written = await self._register.compare_and_swap(
-                    seen, f"{wanted} {self._unique()}"
-                )
-            except AmbiguousWrite:
-                # The write's outcome is unknown, and another client has changed the
-                # barrier since. Write the wanted state again.
-                continue
-            if written is not None:
-                return
-
-    async def _is_blocked(self) -> bool:
-        return _value_means_blocked((await self._register.read()).value)
-
-    async def _wait_until_open(self) -> None:
-        seen = await self._register.read()
-        if _value_means_blocked(seen.value):
-            report_contention(f"the barrier {self._key!r} is blocked")
-            await wait_for_change(
-                self._client.watch(self._key, after_index=seen.etcd_index),
-                lambda change: (
-                    change.node is None or not _value_means_blocked(change.node.value)
-                ),
+        value = f"{wanted} {unique_id()}"
+        (seen,) = await read(self._client, v3.Get(self._key))
+        while [kv.text for kv in seen] != [value]:
+            seen = await put_if(
+                self._client, still(self._key, first(seen)), self._key, value
             )
 
+    async def _is_blocked(self) -> bool:
+        (seen,) = await read(self._client, v3.Get(self._key))
+        return any(map(_means_blocked, seen))
 
-def _value_means_blocked(value: str | None) -> bool:
+    async def _wait_until_open(self) -> None:
+        def is_release(changes: v3.Changes) -> bool:
+            return not all(_means_blocked(event.kv) for event in changes)
+
+        while True:
+            (seen,) = await read(self._client, v3.Get(self._key))
+            if not any(map(_means_blocked, seen)):
+                return
+            report_contention(f"the barrier {self._key!r} is blocked")
+            if await wait_for_change(
+                self._client, self._key, seen.revision, is_release
+            ):
+                return
+
+
+def _means_blocked(kv: v3.KeyValue) -> bool:
     """Return True if the key's value means blocked. Any other value means open."""
-    return (value or "").partition(" ")[0] == _BLOCKED
+    return kv.text.partition(" ")[0] == _BLOCKED
 
 
-def _round_participants(node: Node | None) -> frozenset[str]:
+def _participants(round_key: v3.KeyValue | None) -> frozenset[str]:
     """Return the names of the last group of clients to pass the double barrier."""
-    return frozenset((node.value or "").split()[1:] if node else ())
+    return frozenset(round_key.text.split()[1:] if round_key else ())
 
 
 @attrs.define(eq=False, repr=False)
@@ -154,7 +152,7 @@ class Entered(Held):
 
 @checked
 @attrs.define(eq=False, repr=False)
-class DoubleBarrier(WaitQueueRecipe):
+class DoubleBarrier(RecipeWithLeasedKeys):
     """
     A reusable barrier that makes ``size`` processes start and finish together.
 
@@ -174,7 +172,6 @@ class DoubleBarrier(WaitQueueRecipe):
     :param size: the number of participants. Must be the same in all processes.
     :param ttl: the TTL in seconds. Keys are renewed every third of it.
     :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
-    :param unique: generates unique strings without spaces.
     :raises ValueError: ``ttl`` is too short for the margin, or ``size`` is less than 1.
 
     .. versionadded:: 1.0
@@ -194,16 +191,28 @@ class DoubleBarrier(WaitQueueRecipe):
         :raises kvd.client.ClientError: an error that cannot be retried, such as a
             denied permission or a closed client.
         """
-        directory = f"{self._path}/present"
-        return self._wait_in_queue(
-            directory, self._unique, self._wait_for_round, self._make_round_handle
-        )
+        return Deferred.fromCoroutine(self._retry_with_new_keys(self._join_and_wait))
 
-    def _make_round_handle(self, waiter: WaiterKey, node: Node) -> Entered:
-        left = partial(self._wait_until_all_have_left, _round_participants(node))
-        return Entered(waiter, waiter.token, node.modified_index, left)
+    @property
+    def _present(self) -> str:
+        """The prefix of the keys of the clients that are waiting or inside."""
+        return f"{self._path}/present/"
 
-    async def _wait_for_round(self, waiter: WaiterKey) -> Node:
+    def _get_oldest(self, count: int) -> v3.Get:
+        present = v3.prefix(self._present)
+        return v3.Get(present, sort="oldest", limit=count, keys_only=True)
+
+    async def _join_and_wait(self, key: LeasedKey) -> Entered:
+        # The key is not named after its lease, which may have served an earlier round.
+        name = unique_id()
+        put = v3.Put(self._present + name, "", lease=key.lease_id)
+        done = await key.write(v3.Txn(then=[put]))
+        key.keep(self._present + name, done.revision)
+        round_key = await while_key_is_held(key, self._wait_for_round(name))
+        left = partial(self._wait_until_all_have_left, _participants(round_key))
+        return Entered(key, key.revision, round_key.mod_revision, left)
+
+    async def _wait_for_round(self, name: str) -> v3.KeyValue:
         """
         Wait until this client may pass, and return the barrier's ``round`` key.
 
@@ -213,47 +222,36 @@ class DoubleBarrier(WaitQueueRecipe):
 
         :raises KeyLost: this client's key at the barrier no longer exists.
         """
-        view = DirectoryView(self._client, self._path, deep=True)
-        return await with_cleanup(view.close, self._join_round(waiter, view))
-
-    async def _join_round(self, waiter: WaiterKey, view: DirectoryView) -> Node:
-        await view.load()
+        client, round_name = self._client, f"{self._path}/round"
+        gets = v3.Get(round_name), v3.Get(self._present + name), self._get_oldest(1)
         while True:
-            node = view.nodes.get(f"{self._path}/round")
-            participants = _round_participants(node)
-            if node is not None and waiter.name in participants:
-                return node
-            present = self._clients_at_barrier(view.nodes)
-            if waiter.name not in present:
+            rounds, own, present = await read(client, *gets)
+            participants = _participants(round_key := first(rounds))
+            if round_key is not None and name in participants:
+                return round_key
+            if not own:
                 raise KeyLost("this client's barrier key expired or was deleted")
-            oldest = present[: self._size]
-            is_complete = len(oldest) == self._size and waiter.name in oldest
-            if is_complete and participants.isdisjoint(present):
-                await self._start_round(node, oldest)
-            else:
-                report_contention(f"{self._path!r} is waiting for other participants")
-            await view.next_change()
-
-    async def _start_round(self, node: Node | None, names: list[str]) -> None:
-        seen = ABSENT if node is None else KeyState.from_node(node)
-        register = CompareAndSwapRegister(self._client, f"{self._path}/round")
-        # It does not matter whether this write to the barrier's ``round`` key was
-        # applied, because the caller reads that key next.
-        with suppress(AmbiguousWrite):
-            await register.compare_and_swap(seen, " ".join([self._unique(), *names]))
+            # The participants of a round are older than all clients that are waiting.
+            is_vacant = relative_name(present[0], self._present) not in participants
+            if is_vacant and present.count >= self._size:
+                (oldest,) = await read(client, self._get_oldest(self._size))
+                names = [relative_name(kv, self._present) for kv in oldest]
+                if len(names) == self._size and name in names:
+                    value = " ".join([unique_id(), *names])
+                    await put_if(
+                        client, still(round_name, round_key), round_name, value
+                    )
+                    continue
+            report_contention(f"{self._path!r} is waiting for other participants")
+            await wait_for_change(client, v3.prefix(f"{self._path}/"), own.revision)
 
     async def _wait_until_all_have_left(self, participants: frozenset[str]) -> None:
         """Wait until all clients that entered the barrier together have left it."""
-        await DirectoryView(self._client, self._path, deep=True).wait_for(
-            lambda nodes: (
-                participants.isdisjoint(self._clients_at_barrier(nodes)) or None
-            ),
-            f"other participants have not left {self._path!r}",
-        )
-
-    def _clients_at_barrier(self, nodes: Mapping[str, Node]) -> list[str]:
-        """Return the names of the clients that are at the barrier, oldest first."""
-        directory = f"{self._path}/present/"
-        found = [node for key, node in nodes.items() if key.startswith(directory)]
-        found.sort(key=lambda node: node.created_index)
-        return [node.name for node in found]
+        while True:
+            (found,) = await read(self._client, self._get_oldest(1))
+            if not found or relative_name(found[0], self._present) not in participants:
+                return
+            report_contention(f"other participants have not left {self._path!r}")
+            await wait_for_change(
+                self._client, found[0].key, found.revision, has_deletion
+            )

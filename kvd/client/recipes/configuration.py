@@ -10,10 +10,8 @@ from typing import Generic, TypeVar, cast
 import attrs
 from twisted.logger import Logger
 
-from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
-from kvd.client.recipes.keys import ClientOrTree
-from kvd.client.v2.values import Event, LastEventOfTransaction, Node
-from kvd.client.v2.watch import Change
+from kvd.client import v3
+from kvd.client.recipes.directory import LiveDirectory, call_listener
 from kvd.client.validation import checked
 
 T = TypeVar("T")
@@ -49,7 +47,7 @@ class Changed(Generic[T]):
 @attrs.frozen
 class Settings(Generic[T]):
     """
-    An immutable snapshot of all settings at one index or revision.
+    An immutable snapshot of all settings at one revision.
 
     .. versionadded:: 1.0
     """
@@ -101,7 +99,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
 
     def __init__(
         self,
-        client: ClientOrTree,
+        client: v3.Client,
         path: str,
         *,
         decode: Callable[[str], T] | None = None,
@@ -111,14 +109,13 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         rejected: Callable[[str, str], object] | None = None,
         keys_max: int = 10_000,
     ) -> None:
-        super().__init__(client, path, deep=True, nodes_max=keys_max)
+        super().__init__(client, path, deep=True, keys_max=keys_max)
         # Without ``decode``, values stay strings, so the type T is str.
         self._decode = decode or cast("Callable[[str], T]", str)
         self._defaults = dict(defaults or {})
         self._validate = validate
         self._changed = changed
         self._on_rejected = rejected
-        self._nodes: dict[str, Node] = {}
         self._valid: dict[str, T] = {}
         self._rejected: dict[str, str] = {}
         self.settings = Settings(MappingProxyType(dict(self._defaults)), 0)
@@ -136,7 +133,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
 
     @property
     def index(self) -> int:
-        """The index or revision of the latest applied change. Initially 0."""
+        """The revision of the latest applied change. Initially 0."""
         return self.settings.index
 
     @property
@@ -144,31 +141,25 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         """The settings whose stored value is invalid, with the reason for each."""
         return MappingProxyType(self._rejected.copy())
 
-    def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
-        """Update all settings from the directory view, and then call the listeners."""
-        before, self._nodes = self._nodes, dict(view.nodes)
-        keys: Iterable[str] = before.keys() | self._nodes.keys()
-        if isinstance(change, Event) and not isinstance(change, LastEventOfTransaction):
-            keys = [change.node.key] if change.node.key in self._nodes else keys
-        names = []
-        for key in sorted(keys):
-            node = self._nodes.get(key)
-            if _last_write_identity(node) == _last_write_identity(before.get(key)):
-                continue
-            names.append(self._setting_name(key))
-            self._update_setting(names[-1], node)
-        self._replace_settings_and_notify(names, view.index)
+    def _apply_changes(
+        self, changed: Mapping[str, v3.KeyValue | None], revision: int
+    ) -> None:
+        """Update all changed settings, and then call the listeners."""
+        names = sorted(changed)
+        for name in names:
+            self._update_setting(name, changed[name])
+        self._replace_settings_and_notify(names, revision)
         for name in names:
             if name in self._rejected:
                 self._report_rejected_setting(name)
 
-    def _update_setting(self, name: str, node: Node | None) -> None:
+    def _update_setting(self, name: str, kv: v3.KeyValue | None) -> None:
         self._rejected.pop(name, None)
-        if node is None:
+        if kv is None:
             self._valid.pop(name, None)
             return
         try:
-            value = self._decode(node.value or "")
+            value = self._decode(kv.text)
             if self._validate is not None:
                 self._validate(name, value)
         except Exception as problem:  # noqa: BLE001 -- any error rejects the value
@@ -201,16 +192,3 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
                 name=name,
                 path=self._path,
             )
-
-    def _setting_name(self, key: str) -> str:
-        return key[len(self._path.rstrip("/")) + 1 :]
-
-
-def _last_write_identity(node: Node | None) -> tuple[int, str | None] | None:
-    """
-    Return a key's modified index and value, which together identify its last write.
-
-    The index alone is not enough, because a cluster that was restored from a backup may
-    reuse it.
-    """
-    return None if node is None else (node.modified_index, node.value)

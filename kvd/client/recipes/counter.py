@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.errors import ClientError
-from kvd.client.recipes.keys import Tree, v2_style_key_api
-from kvd.client.recipes.register import AmbiguousWrite, CompareAndSwapRegister
-from kvd.client.recipes.renewed_key import random_unique_string
+from kvd.client import v3
+from kvd.client.errors import ClientError, OutcomeUnknown, Unacknowledged
+from kvd.client.recipes.keys import first, read, require_v3_client, still, unique_id
 from kvd.client.validation import checked
+
+
+class AmbiguousWrite(OutcomeUnknown):
+    """
+    An addition got no response, and later additions have hidden its outcome.
+
+    If it was not applied, it never will be.
+
+    .. versionadded:: 1.0
+    """
 
 
 class NotANumber(ClientError):
@@ -47,18 +55,15 @@ class Counter:
     :param history_max: the number of recent operation IDs to store in the key. Each
         takes about 33 bytes.
     :param retry_seconds: how long a read or an addition is retried.
-    :param unique: generates unique strings without spaces.
     :raises ValueError: ``history_max`` is less than 1.
 
     .. versionadded:: 1.0
     """
 
-    _client: Tree = attrs.field(converter=v2_style_key_api)
+    _client: v3.Client = attrs.field(converter=require_v3_client)
     _key: str
     _history_max: int = attrs.field(default=32, kw_only=True)
     _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
-    _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
-    _register: CompareAndSwapRegister = attrs.field(init=False)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._key!r}>"
@@ -66,7 +71,8 @@ class Counter:
     def __attrs_post_init__(self) -> None:
         if self._history_max < 1:
             raise ValueError("history_max must be at least 1")
-        self._register = CompareAndSwapRegister(self._client, self._key)
+        if not self._key:
+            raise ValueError("key must not be empty")
 
     def value(self, *, timeout: float | None = None) -> Deferred[int]:
         """
@@ -104,37 +110,67 @@ class Counter:
             raise ValueError(
                 "the operation name must not be empty or contain whitespace"
             )
-        start = partial(self._add_exactly_once, amount, operation or self._unique())
+        start = partial(self._add_exactly_once, amount, operation or unique_id())
         return self._client.timeouts.limit_request(start, timeout, writes=True)
 
     async def _read_counter_value(self) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
-        return _CounterState.parse((await self._register.read(until)).value).number
+        (seen,) = await read(self._client, v3.Get(self._key), until_seconds=until)
+        return _CounterState.parse(seen).number
 
     async def _add_exactly_once(self, amount: int, operation: str) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
+        (seen,) = await read(self._client, v3.Get(self._key), until_seconds=until)
         while True:
-            seen = await self._register.read(until)
-            before = _CounterState.parse(seen.value)
+            before = _CounterState.parse(seen)
             if operation in before.operations:
                 return before.number
             after = before.with_amount_added(amount, operation, self._history_max)
-            try:
-                written = await self._register.compare_and_swap(
-                    seen, after.encoded_value, until_seconds=until
-                )
-            except AmbiguousWrite as ambiguous:
+            done, lost = await self._swap(seen, after, until)
+            if done.succeeded:
+                return after.number
+            (seen,) = done.results
+            if lost is not None:
+                # The key has changed, perhaps by the request whose response was lost.
                 try:
-                    now = _CounterState.parse((await self._register.read(until)).value)
-                except ClientError as problem:
-                    raise ambiguous from problem
+                    now = _CounterState.parse(seen)
+                except NotANumber as problem:
+                    raise AmbiguousWrite(lost.attempts) from problem
                 if operation in now.operations:
                     return after.number
                 if not now.remembers_all_additions_since(before):
-                    raise
-            else:
-                if written is not None:
-                    return after.number
+                    raise AmbiguousWrite(lost.attempts)
+
+    async def _swap(
+        self, seen: v3.Listing, state: _CounterState, until_seconds: float
+    ) -> tuple[v3.TxnResult, Unacknowledged | None]:
+        """
+        Write the counter if it is still as it was read, and otherwise read it again.
+
+        :return: the result, and the error of an earlier attempt that got no response.
+        """
+        lost: Unacknowledged | None = None
+
+        async def attempt() -> v3.TxnResult:
+            nonlocal lost
+            try:
+                return await self._client.txn(
+                    when=[still(self._key, first(seen))],
+                    then=[v3.Put(self._key, state.encoded_value)],
+                    otherwise=[v3.Get(self._key)],
+                )
+            except Unacknowledged as problem:
+                lost = problem
+                raise
+
+        retries = self._client.retries
+        try:
+            done = await retries.until_response(attempt, deadline_seconds=until_seconds)
+        except ClientError as problem:
+            if lost is None or lost is problem:
+                raise
+            raise lost from problem
+        return done, lost
 
 
 @attrs.frozen
@@ -153,10 +189,10 @@ class _CounterState:
     operations: tuple[str, ...] = ()
 
     @classmethod
-    def parse(cls, value: str | None) -> _CounterState:
-        if value is None:
+    def parse(cls, listing: v3.Listing) -> _CounterState:
+        if not listing:
             return cls()
-        number, *rest = value.split() or [""]
+        number, *rest = listing[0].text.split() or [""]
         try:
             serial = int(rest[0]) if rest else 0
             return cls(int(number), serial, tuple(rest[1:]))

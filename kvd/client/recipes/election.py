@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable
-from functools import partial
-from typing import Any, TypeVar
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar, cast
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
+from kvd.client import v3
 from kvd.client.ownership import Held
-from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, list_keys, strip_owner_id
+from kvd.client.recipes.keys import first, read
 from kvd.client.recipes.lock import FairLock
 from kvd.client.stream import Stream
-from kvd.client.v2.values import Node
 from kvd.client.validation import checked
 
 T = TypeVar("T")
@@ -90,16 +88,14 @@ class Election(FairLock):
 
     def leader(self) -> Deferred[Leader | None]:
         """Get the current leader, if there is one, with a linearizable read."""
-        nodes = Deferred.fromCoroutine(list_keys(self._client, self._path))
-        return nodes.addCallback(partial(_oldest_candidate, self._client))
+        oldest = v3.Get(self._contenders, sort="oldest", limit=1)
+        return self._client.txn(then=[oldest]).addCallback(
+            lambda done: _to_leader(first(done.results[0]))
+        )
 
     def observe(self) -> Observer:
         """Return a stream of leaders, starting with the current one."""
-        tree = self._client
-        # With the v3 API, candidates' keys can be at any depth under the election's
-        # path, so watch all descendants.
-        view = DirectoryView(tree, self._path, deep=bool(tree.lease_name))
-        return Observer(tree, view)
+        return Observer(self._client, self._contenders)
 
     async def _run_work_while_leader(
         self,
@@ -133,8 +129,15 @@ class Observer(Stream[Leader | None]):
     .. versionadded:: 1.0
     """
 
-    _tree: Tree
-    _view: DirectoryView
+    _noun = "observer"
+
+    _client: v3.Client
+    _candidates: v3.Interval
+    _watch: v3.Watch | None = attrs.field(default=None, init=False)
+    _oldest: v3.KeyValue | None = attrs.field(default=None, init=False)
+    # The revision at which the leader must be read again: 0 for the latest, or None if
+    # ``_oldest`` is up to date with the watch.
+    _unread_revision: int | None = attrs.field(default=0, init=False)
     _last_leader: list[Leader | None] = attrs.field(factory=list, init=False)
 
     def __repr__(self) -> str:
@@ -143,7 +146,7 @@ class Observer(Stream[Leader | None]):
     @property
     def is_stale(self) -> bool:
         """True if items may be overdue; see :attr:`kvd.client.v3.Watch.is_stale`."""
-        return self._view.is_stale
+        return self._watch is None or self._watch.is_stale
 
     def next(self) -> Deferred[Leader | None]:
         """
@@ -151,30 +154,50 @@ class Observer(Stream[Leader | None]):
 
         :raises kvd.client.Closed: the observer or its client was closed.
         """
-        return Deferred.fromCoroutine(self._next_leader())
+        return self._until_closed(self._next_leader())
 
     def close(self) -> None:
         """Close the observer. An ``async for`` loop over it exits."""
-        self._view.close()
+        super().close()
+        self._close_watch()
+
+    def _close_watch(self) -> None:
+        watch, self._watch, self._unread_revision = self._watch, None, 0
+        if watch is not None:
+            watch.close()
 
     async def _next_leader(self) -> Leader | None:
-        if not self._view.is_started:
-            await self._view.load()
         while True:
-            leader = _oldest_candidate(self._tree, self._view.nodes.values())
-            if [leader] != self._last_leader:
+            self._check_open()
+            try:
+                await self._advance()
+            except v3.Compacted:
+                self._close_watch()
+                continue
+            if [leader := _to_leader(self._oldest)] != self._last_leader:
                 self._last_leader = [leader]
                 return leader
-            await self._view.next_change()
+
+    async def _advance(self) -> None:
+        """Read the leader as of the next revision that may have changed it."""
+        while self._watch is not None and self._unread_revision is None:
+            changes = cast(v3.Changes, await self._watch.next())
+            oldest = self._oldest
+            if oldest is None or any(it.kv.key == oldest.key for it in changes):
+                self._unread_revision = changes.revision
+        revision = self._unread_revision or 0
+        get = v3.Get(self._candidates, sort="oldest", limit=1, revision=revision)
+        (listing,) = await read(self._client, get)
+        self._oldest, self._unread_revision = first(listing), None
+        if self._watch is None:
+            self._watch = self._client.watch(
+                self._candidates, after=listing.revision, relist=False
+            )
 
 
 def _cancel_work_on_lost_leadership(_: str, working: Deferred[Any]) -> None:
     working.cancel()
 
 
-def _oldest_candidate(tree: Tree, nodes: Iterable[Node]) -> Leader | None:
-    candidates = [node for node in nodes if not node.dir]
-    if not candidates:
-        return None
-    first = min(candidates, key=lambda node: node.created_index)
-    return Leader(strip_owner_id(tree, first.value or ""), first.created_index)
+def _to_leader(kv: v3.KeyValue | None) -> Leader | None:
+    return None if kv is None else Leader(kv.text, kv.create_revision)

@@ -1,127 +1,137 @@
-"""Key operations that let the recipes work with both the v2 and the v3 client."""
+"""The reads and waits that several recipes share."""
 
 from __future__ import annotations
 
 import os
+import secrets
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, TypeAlias
+from typing import Final
 
+from kvd.client import v2, v3
 from kvd.client.ownership import with_cleanup
-from kvd.client.v2.errors import KeyNotFound
-from kvd.client.v2.values import Node, Response
 
-if TYPE_CHECKING:
-    from kvd.client.v2.client import Client
-    from kvd.client.v2.watch import Change, Watch
-    from kvd.client.v3 import tree as v3
-    from kvd.client.v3.client import Client as V3Client
+PAGE_KEYS: Final = 1000
+"""The number of keys that a listing reads in one request."""
 
 
-Tree: TypeAlias = "Client | v3.V2StyleAdapter"
-"""
-The v2-style key interface that recipes use.
-
-The v2 client implements it directly, and the v3 client provides an adapter. A key with
-a trailing slash stands for all keys under it. The v2 API ignores that slash.
-"""
-TreeWatch: TypeAlias = "Watch | v3.V2StyleWatch"
-ClientOrTree: TypeAlias = "Tree | V3Client"
-"""A v2 or v3 client, or the v2-style key interface (``Tree``) of one."""
-
-
-def v2_style_key_api(client: ClientOrTree) -> Tree:
-    """Return the key interface of a v2 or v3 client."""
-    if not hasattr(client, "tree"):
+def require_v3_client(client: object) -> v3.Client:
+    """Return a recipe's client, or raise :exc:`TypeError` for the wrong kind."""
+    if isinstance(client, v2.Client):
+        raise TypeError(
+            "recipes do not work with the v2 API; pass a kvd.client.v3.Client, and "
+            "switch all processes together, because the two APIs have separate keys"
+        )
+    if not isinstance(client, v3.Client):
         raise TypeError(
             "client must be a Twisted client; the blocking and asyncio clients have "
             "methods for the recipes, such as client.lock(path)"
         )
-    return client.tree
+    return client
 
 
 def describe_process() -> str:
-    """Identify this process to an operator who wonders who holds a lock."""
+    """Identify this process to an operator who wonders who holds a lock or claim."""
     return f"host={socket.gethostname()} pid={os.getpid()}"
 
 
-def normalize_directory(tree: Tree, path: str) -> str:
+def unique_id() -> str:
+    """Generate a random string that is unique across clients."""
+    return secrets.token_hex(16)
+
+
+def relative_name(kv: v3.KeyValue, prefix: str) -> str:
+    """Return the part of a key after a prefix, in a form that encodes to it again."""
+    return kv.key.decode(errors="surrogateescape").removeprefix(prefix)
+
+
+def first(listing: v3.Listing) -> v3.KeyValue | None:
+    """Return the first key of a listing, or None if it is empty."""
+    return listing.kvs[0] if listing.kvs else None
+
+
+def still(key: str, seen: v3.KeyValue | None) -> v3.Compare:
+    """Build the condition that a key is as it was read, which may be absent."""
+    return v3.absent(key) if seen is None else v3.unchanged(seen)
+
+
+async def read(
+    client: v3.Client, *gets: v3.Get, until_seconds: float = inf
+) -> Sequence[v3.Listing]:
     """
-    Return a directory's path in the form that prefixes its keys.
-
-    v2 servers add a leading slash and collapse repeated slashes. v3 keys are not
-    normalized, so the lock ``/a/`` has keys ``/a//...``, as with the Go client.
-    """
-    if tree.lease_name:
-        return path
-    return "/" + "/".join(component for component in path.split("/") if component)
-
-
-def encode_value_with_owner_id(tree: Tree, owner_id: str, text: str) -> str:
-    """
-    Build a key's value so that the client that wrote it can recognize the key later.
-
-    :param owner_id: a unique string without spaces, which is prepended to ``text``. It
-        is omitted with the v3 API, where the key's lease identifies the owner and the
-        value must match what other etcd clients write.
-    """
-    if tree.lease_name:
-        return text
-    return f"{owner_id} {text}" if text else owner_id
-
-
-def strip_owner_id(tree: Tree, value: str) -> str:
-    """
-    Return the text of a key's value without the unique ID of the client that wrote it.
-    """
-    return value if tree.lease_name else value.partition(" ")[2]
-
-
-async def read_linearizable(
-    tree: Tree, key: str, *, recursive: bool = False, until_seconds: float = inf
-) -> Response:
-    """
-    Read a key with a linearizable read, retrying until a member responds.
+    Run linearizable reads at one revision, retrying until a member responds.
 
     :param until_seconds: the deadline for retries, on the client's clock.
-    :raises KeyNotFound: the key does not exist.
     :raises NoResponse: no member responded before the deadline.
     """
-    return await tree.retries.until_response(
-        lambda: tree.get(key, recursive=recursive, quorum=True),
-        deadline_seconds=until_seconds,
+    done = await client.retries.until_response(
+        lambda: client.txn(then=gets), deadline_seconds=until_seconds
     )
+    return done.results
 
 
-async def list_keys(
-    tree: Tree, directory: str, *, recursive: bool = False
-) -> tuple[Node, ...]:
+async def put_if(
+    client: v3.Client, condition: v3.Compare, key: str, value: str
+) -> v3.Listing:
     """
-    List a directory's keys in creation order. A missing directory is empty.
+    Write a key if a condition holds, retrying until a member responds.
 
-    :param recursive: include the keys in subdirectories.
+    :param condition: must be false after the write, so that a retry changes nothing.
+    :return: the key's state afterward, whether it was written or not.
     """
-    try:
-        found = await tree.get(f"{directory}/", recursive=recursive, quorum=True)
-    except KeyNotFound:
-        return ()
-    keys = [node for node in found.node.walk() if not node.dir]
-    return tuple(sorted(keys, key=lambda node: node.created_index))
+    get = v3.Get(key)
+    done = await client.retries.until_response(
+        lambda: client.txn(
+            when=[condition],
+            then=[v3.Put(key, value), get],
+            otherwise=[get],
+            idempotent=True,
+        )
+    )
+    current: v3.Listing = done.results[-1]
+    return current
 
 
-async def wait_for_change(watch: TreeWatch, wanted: Callable[[Change], bool]) -> None:
-    """Wait for the first change that satisfies ``wanted``, then close the watch."""
+async def read_oldest_first(
+    client: v3.Client, prefix: str, *, keys_only: bool = False
+) -> tuple[list[v3.KeyValue], int]:
+    """Read all keys with a prefix in pages. Return them and the read's revision."""
+    while True:
+        # A compaction between two pages makes it necessary to start again.
+        with suppress(v3.Compacted):
+            pages = client.pages(v3.prefix(prefix), PAGE_KEYS, keys_only=keys_only)
+            listings = [listing async for listing in pages]
+            kvs = [kv for listing in listings for kv in listing]
+            return sorted(kvs, key=lambda kv: kv.create_revision), listings[0].revision
 
-    async def wait_until_wanted() -> None:
-        while not wanted(await watch.next()):
-            pass
 
-    await with_cleanup(watch.close, wait_until_wanted())
+async def wait_for_change(
+    client: v3.Client,
+    keys: v3.Interval | str | bytes,
+    after: int,
+    wanted: Callable[[v3.Changes], bool] = lambda _: True,
+) -> bool:
+    """
+    Wait for the first change after a revision that satisfies ``wanted``.
+
+    :return: False if the history was compacted, so that the change may be among those
+        that were missed. The caller must then read the keys again.
+    """
+    watch = client.watch(keys, after=after, relist=False)
+
+    async def wait_until_wanted() -> bool:
+        try:
+            while not (isinstance(it := await watch.next(), v3.Changes) and wanted(it)):
+                pass
+        except v3.Compacted:
+            return False
+        return True
+
+    return await with_cleanup(watch.close, wait_until_wanted())
 
 
-async def delete_if_exists(tree: Tree, key: str) -> None:
-    """Remove a key, if it exists."""
-    with suppress(KeyNotFound):
-        await tree.delete(key)
+def has_deletion(changes: v3.Changes) -> bool:
+    """Return True if a revision deleted a key."""
+    return any(event.removed for event in changes)

@@ -1,38 +1,36 @@
 """
-A fair distributed lock, and the wait queue that it shares with elections and barriers.
+A fair distributed lock, and the wait queue that it shares with elections.
 
-Each waiting client creates a key with a TTL in the lock's directory, and keeps renewing
-it. The client with the oldest key is at the head of the queue.
+Each contender creates the key ``path/<lease ID>``, as etcd's ``concurrency`` package
+does. The key with the lowest create revision holds the lock.
 """
-
-# Relax mypy, because Twisted has no type annotations for Failure.
-# mypy: allow-untyped-calls
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial, wraps
+from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction
+from typing import Any, ParamSpec, TypeVar, cast
 
 import attrs
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 
-from kvd.client.errors import ClientError, NoResponse, Unacknowledged
-from kvd.client.ownership import Held, run_shielded
+from kvd.client import v3
+from kvd.client.errors import ClientError
+from kvd.client.ownership import Held
 from kvd.client.recipes.keys import (
     describe_process,
-    encode_value_with_owner_id,
-    read_linearizable,
+    first,
+    has_deletion,
+    read,
     wait_for_change,
 )
-from kvd.client.recipes.renewed_key import KeyLost, RecipeWithRenewedKeys, RenewedKey
+from kvd.client.recipes.leased_key import KeyLost, LeasedKey, RecipeWithLeasedKeys
 from kvd.client.timeouts import report_contention
-from kvd.client.v2.errors import KeyNotFound
-from kvd.client.v2.values import Event, Node
 
+P = ParamSpec("P")
 T = TypeVar("T")
-H = TypeVar("H", bound=Held)
 _log = Logger()
 
 
@@ -40,207 +38,36 @@ class _LockBusy(ClientError):
     """Another client is ahead in the lock's queue, and the caller will not wait."""
 
 
-@attrs.define(eq=False, repr=False)
-class WaiterKey(RenewedKey):
+async def while_key_is_held(key: LeasedKey, wait: Coroutine[Any, Any, T]) -> T:
     """
-    The key, kept alive by renewals, that holds a client's place in a lock's wait queue.
+    Run a coroutine, and cancel it if a waiter's key is lost.
 
-    ::
-
-        new -- join --> waiting -- first in queue --> held -- removed --> finished
-                           `------------- lost or removed -------------------^
-
-    The key has a unique value, so that it can be found if the response to its creation
-    is lost.
-
-    :param directory: the directory that contains the queue.
-    :ivar key: the key's path, once it has been created.
+    :raises KeyLost: the key was lost before the coroutine completed.
     """
-
-    _directory: str
-    token: int = attrs.field(default=0, init=False)
-
-    @property
-    def name(self) -> str:
-        """The last path component of this waiter's key."""
-        return self.key.rpartition("/")[2]
-
-    async def join_wait_queue(self) -> None:
-        """
-        Join the end of the wait queue by creating this waiter's key.
-
-        :raises KeyLost: the outcome of the creation is unknown. If the key exists, it
-            is not used and will expire.
-        """
-        start_seconds = self.tree.clock.seconds()
-        if self.tree.lease_name:
-            self.key = f"{self._directory}/{self.tree.lease_name}"
-        try:
-            response = await self.tree.create_in_order(
-                self._directory, self._value, ttl=self._ttl_settings.ttl
-            )
-            node: Node | None = response.node
-        except Unacknowledged:
-            node = await self._find_own_waiter_key()
-        if node is None:
-            raise KeyLost("the request to create the lock key was not acknowledged")
-        self.token = node.created_index
-        self.start_renewing(node.key, node.modified_index, start_seconds)
-
-    async def wait_until_first_in_queue(self, *, waits: bool = True) -> None:
-        """
-        Wait until this waiter's key is the oldest in the wait queue.
-
-        :param waits: if False, raise ``_LockBusy`` instead of waiting.
-        :raises KeyLost: this waiter's key no longer exists.
-        """
-        while True:
-            try:
-                listed = await read_linearizable(self.tree, f"{self._directory}/")
-            except KeyNotFound:
-                raise KeyLost("the lock's directory was deleted") from None
-            nodes = [node for node in listed.node.nodes if not node.dir]
-            if not any(map(self._is_own_waiter_key, nodes)):
-                raise KeyLost("this client's lock key expired or was deleted")
-            before = [node for node in nodes if node.created_index < self.token]
-            if not before:
-                return
-            self._report_keys_ahead(before)
-            if not waits:
-                raise _LockBusy
-            last = max(before, key=lambda node: node.created_index)
-            # Wait until the key of the waiter just ahead of this one is deleted or
-            # overwritten.
-            await wait_for_change(
-                self.tree.watch(last.key, after_index=listed.etcd_index),
-                lambda it: (
-                    not isinstance(it, Event) or it.removed or it.action == "set"
-                ),
-            )
-
-    def _report_keys_ahead(self, nodes: list[Node]) -> None:
-        """Report what this waiter waits for, and warn if that will never expire."""
-        first = min(nodes, key=lambda node: (node.ttl is not None, node.created_index))
-        reason = f"another client holds the lock {self._directory!r} as {first.key!r}"
-        if first.ttl is None:
-            reason = (
-                f"the lock {self._directory!r} is blocked by the key {first.key!r}, "
-                "which never expires; use a path that has no other keys below it"
-            )
-            _log.warn("cannot acquire: {reason}", reason=reason)
-        report_contention(reason)
-
-    async def _remove_with_retries(self) -> None:
-        if not self.key:
-            until = self.tree.clock.seconds() + self._ttl_settings.ttl
-            try:
-                node = await self._find_own_waiter_key(until)
-            except ClientError:
-                # This waiter's key cannot be looked up, because the read was rejected
-                # or the client is closed. If the key exists, it will expire.
-                return
-            if node is not None:
-                self.key = node.key
-        await super()._remove_with_retries()
-
-    def _is_own_waiter_key(self, node: Node) -> bool:
-        return node.key == self.key if self.key else node.value == self._value
-
-    async def _find_own_waiter_key(
-        self, until_seconds: float = math.inf
-    ) -> Node | None:
-        """Find this waiter's key in the wait queue's directory, or return None."""
-        directory = f"{self._directory}/"
-        try:
-            found = await read_linearizable(
-                self.tree, directory, until_seconds=until_seconds
-            )
-        except KeyNotFound:
-            return None
-        return next(filter(self._is_own_waiter_key, found.node.nodes), None)
+    waiting = Deferred.fromCoroutine(wait)
+    key.on_lost = lambda _: waiting.cancel()
+    try:
+        result = await waiting
+    except CancelledError:
+        if key.loss_reason:
+            raise KeyLost(key.loss_reason) from None
+        raise
+    key.raise_if_lost()
+    return result
 
 
-class WaitQueueRecipe(RecipeWithRenewedKeys):
-    """
-    The base class of locks, elections and double barriers, whose clients queue up.
-    """
-
-    _withdrawal: Deferred[None] | None = None
-
-    def withdrawn(self) -> Deferred[None]:
-        """
-        Fire when the key of a canceled attempt to acquire has been deleted.
-
-        This takes at most ``release_seconds``. Await it before the program exits.
-        Otherwise the key stays in the wait queue, and blocks other clients until its
-        TTL expires.
-        """
-        return self._withdrawal or succeed(None)
-
-    def _wait_in_queue(
-        self,
-        directory: str,
-        value: Callable[[], str],
-        wait: Callable[[WaiterKey], Coroutine[Any, Any, T]],
-        hold: Callable[[WaiterKey, T], H],
-    ) -> Deferred[H]:
-        """
-        Wait in the lock's queue, and join it again whenever this waiter's key is lost.
-
-        Canceling the Deferred removes the key.
-
-        :param directory: the directory that contains the waiters' keys.
-        :param value: generates a unique value for the key.
-        :param wait: waits until this client may proceed. Raises :class:`KeyLost` if the
-            key is lost.
-        :param hold: builds the result from the key and the result of ``wait``.
-        """
-        queueing = self._client.retries.until_response(
-            lambda: self._join_queue_and_wait(directory, value(), wait, hold),
-            retry_if=lambda problem: isinstance(problem, NoResponse | KeyLost),
+def check_decorated(function: object) -> None:
+    """Raise :exc:`TypeError` unless a lock can be held for the duration of a call."""
+    if not callable(function) or isinstance(function, type):
+        raise TypeError(f"a lock decorates a function, not {type(function).__name__}")
+    if isgeneratorfunction(function) or isasyncgenfunction(function):
+        raise TypeError(
+            "a lock cannot decorate a generator, whose body runs after the call has "
+            "returned; acquire the lock inside the generator"
         )
-        return Deferred.fromCoroutine(queueing)
-
-    async def _join_queue_and_wait(
-        self,
-        directory: str,
-        value: str,
-        wait: Callable[[WaiterKey], Coroutine[Any, Any, T]],
-        hold: Callable[[WaiterKey, T], H],
-    ) -> H:
-        """
-        Join the wait queue once, and wait until this client may proceed.
-
-        :raises KeyLost: this waiter's key was lost while waiting.
-        """
-        waiter = WaiterKey(
-            self._client.retries, self._ttl_settings, self._client, value, directory
-        )
-        try:
-            await waiter.join_wait_queue()
-            waiting = Deferred.fromCoroutine(wait(waiter))
-            waiter.on_lost = lambda _: waiting.cancel()
-            result = await waiting
-            waiter.check_deadline()
-            if waiter.loss_reason:
-                raise KeyLost(waiter.loss_reason)
-        # The request to create this waiter's key had no effect, so there is no key to
-        # remove.
-        except NoResponse:
-            raise
-        except CancelledError:
-            self._withdrawal = withdrawal = run_shielded(waiter.stop_and_remove())
-            if not waiter.loss_reason:
-                raise
-            await withdrawal
-            raise KeyLost(waiter.loss_reason) from None
-        except ClientError:
-            await waiter.stop_and_remove()
-            raise
-        return hold(waiter, result)
 
 
-class FairLock(WaitQueueRecipe):
+class FairLock(RecipeWithLeasedKeys):
     """
     The base class of locks and elections, which are acquired in arrival order.
 
@@ -249,19 +76,71 @@ class FairLock(WaitQueueRecipe):
     .. versionadded:: 1.0
     """
 
-    def _acquire(self, text: str, *, waits: bool = True) -> Deferred[Held]:
+    @property
+    def _contenders(self) -> v3.Interval:
+        return v3.prefix(f"{self._path}/")
+
+    def _acquire(self, value: str, *, waits: bool = True) -> Deferred[Held]:
         """
         Wait for the lock, retrying through failures. Cancel to leave the queue.
 
-        :param text: text to store in the key's value for other clients to read.
-        :param waits: see :meth:`WaiterKey.wait_until_first_in_queue`.
+        :param value: the value of this contender's key, for other clients to read.
+        :param waits: if False, fail with ``_LockBusy`` instead of waiting.
         """
-        return self._wait_in_queue(
-            self._path,
-            lambda: encode_value_with_owner_id(self._client, self._unique(), text),
-            lambda waiter: waiter.wait_until_first_in_queue(waits=waits),
-            lambda waiter, _: Held(waiter, waiter.token),
+        attempt = partial(self._join_and_wait, value, waits)
+        return Deferred.fromCoroutine(self._retry_with_new_keys(attempt))
+
+    async def _join_and_wait(self, value: str, waits: bool, key: LeasedKey) -> Held:
+        name = f"{self._path}/{key.lease_id:x}"
+        put = v3.Put(name, value, lease=key.lease_id)
+        oldest = v3.Get(self._contenders, sort="oldest", limit=1)
+        done = await key.write(v3.Txn(when=[v3.absent(name)], then=[put, oldest]))
+        if not done.succeeded:
+            raise KeyLost(f"another client has created the key {name!r}")
+        key.keep(name, done.revision)
+        holder = done.results[-1][0]
+        if holder.create_revision != key.revision:
+            self._report_key_ahead(holder)
+            if not waits:
+                raise _LockBusy
+            await while_key_is_held(key, self._wait_for_turn(key, holder))
+        key.raise_if_lost()
+        return Held(key, key.revision)
+
+    async def _wait_for_turn(self, key: LeasedKey, holder: v3.KeyValue) -> None:
+        """
+        Wait until no key is older than this contender's.
+
+        Only the key just ahead is watched, so that a release wakes one contender.
+        """
+        previous = v3.Get(
+            self._contenders,
+            sort="newest",
+            max_create_revision=key.revision - 1,
+            limit=1,
         )
+        while True:
+            own, ahead = await read(self._client, v3.Get(key.key), previous)
+            if [kv.lease for kv in own] != [key.lease_id]:
+                raise KeyLost("this client's lock key expired or was deleted")
+            if (blocker := first(ahead)) is None:
+                return
+            if not blocker.lease and blocker != holder:
+                self._report_key_ahead(blocker)
+            await wait_for_change(
+                self._client, blocker.key, ahead.revision, has_deletion
+            )
+
+    def _report_key_ahead(self, kv: v3.KeyValue) -> None:
+        """Report what this contender waits for, and warn if that will never expire."""
+        reason = f"another client holds the lock {self._path!r} as {kv.name!r}"
+        if not kv.lease:
+            reason = (
+                f"the lock {self._path!r} is blocked by the key {kv.name!r}, "
+                "which never expires; use a path that has no other keys below it"
+            )
+            _log.warn("cannot acquire: {reason}", reason=reason)
+        report_contention(reason)
 
 
 class Lock(FairLock):
@@ -286,10 +165,12 @@ class Lock(FairLock):
         async with Lock(client, "/locks/report") as held:
             ...  # held.token, held.when_lost()
 
+        @Lock(client, "/locks/report")
+        async def report(): ...  # each call holds the lock
+
     :param path: a path that is used only by this lock.
     :param ttl: the TTL in seconds. The key is renewed every third of it.
     :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
-    :param unique: generates unique strings.
     :raises ValueError: ``ttl`` is too short for the margin.
 
     .. versionadded:: 1.0
@@ -319,6 +200,30 @@ class Lock(FairLock):
             return await self._acquire(describe_process(), waits=False)
         except _LockBusy:
             return None
+
+    def __call__(
+        self, function: Callable[P, Awaitable[T] | T]
+    ) -> Callable[P, Deferred[T]]:
+        """
+        Decorate a function, so that each call holds the lock and returns a Deferred.
+
+        :raises TypeError: the function is a generator.
+
+        .. versionadded:: 2.1
+        """
+        check_decorated(function)
+
+        async def call_with_lock(*args: P.args, **kwargs: P.kwargs) -> T:
+            # Calls may overlap, and a Lock serves one ``async with`` block at a time.
+            async with attrs.evolve(self):
+                result = function(*args, **kwargs)
+                return cast(T, await result if isawaitable(result) else result)
+
+        @wraps(function)
+        def start(*args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+            return Deferred.fromCoroutine(call_with_lock(*args, **kwargs))
+
+        return start
 
     async def __aenter__(self) -> Held:
         held = await self.acquire()

@@ -1,36 +1,49 @@
-"""A distributed work queue with at-least-once delivery."""
+"""
+A distributed work queue with at-least-once delivery.
 
-# Relax mypy, because Twisted has no type annotations for Failure.
-# mypy: allow-untyped-calls
+::
+
+    path/items/NAME     an unfinished item; see ItemRecord
+    path/claims/NAME    the claim on that item, with its worker's lease
+    path/failed/NAME    an item that has used all its attempts
+
+``docs/design/recipes.rst`` explains how a worker finds the oldest item.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Coroutine
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any
+from math import inf
+from typing import Final
 
 import attrs
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 
-from kvd.client.errors import ClientError, CompareFailed, NoResponse, Unacknowledged
+from kvd.client import v3
+from kvd.client.errors import ClientError, Unacknowledged
 from kvd.client.ownership import Held
-from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, delete_if_exists, list_keys, read_linearizable
-from kvd.client.recipes.register import (
-    ABSENT,
-    AmbiguousWrite,
-    CompareAndSwapRegister,
-    KeyState,
+from kvd.client.recipes.keys import (
+    describe_process,
+    first,
+    read,
+    read_oldest_first,
+    relative_name,
+    unique_id,
+    wait_for_change,
 )
-from kvd.client.recipes.renewed_key import KeyLost, RecipeWithRenewedKeys, RenewedKey
+from kvd.client.recipes.leased_key import LeasedKey, RecipeWithLeasedKeys
 from kvd.client.retries import is_no_response_error
 from kvd.client.timeouts import report_contention
-from kvd.client.v2.errors import KeyNotFound
-from kvd.client.v2.values import Node
 from kvd.client.validation import checked
 
 _ENTRY = re.compile(r"([0-9]{1,18}) ([0-9]{1,18}) (\S+) (.*)", re.DOTALL)
+# The number of unclaimed items that a worker considers at a time.
+_CANDIDATES_MAX: Final = 16
+# The number of items with arbitrary names that one sorted read finds.
+_UNORDERED_BATCH: Final = 500
 
 
 class Full(ClientError):
@@ -54,8 +67,7 @@ class Item:
     """
     An item in a queue.
 
-    :ivar name: the unique name of its key. With the v2 API, names sort in insertion
-        order.
+    :ivar name: the unique name of its key.
     :ivar text: the content of the item.
     :ivar attempts: the number of times that it has been claimed.
 
@@ -74,8 +86,7 @@ class ItemRecord:
 
     :ivar attempts: the number of times that a worker has claimed the item.
     :ivar token: the fencing token of the latest claim, or 0 if there was none.
-    :ivar unique_id: lets the producer find its item if the response to its put was
-        lost.
+    :ivar unique_id: lets a producer of kvd 2.0 find its item after a lost response.
     """
 
     attempts: int
@@ -113,8 +124,12 @@ class Claim(Held):
     .. versionadded:: 1.0
     """
 
+    _renewal: LeasedKey
+    token: int
     item: Item
-    _remove: Callable[[Callable[[], bool]], Coroutine[Any, Any, None]]
+    _client: v3.Client
+    # The condition that no other worker has recorded an attempt in the item since.
+    _is_latest_attempt: v3.Compare
 
     def done(self) -> Deferred[None]:
         """
@@ -132,155 +147,33 @@ class Claim(Held):
         return Deferred.fromCoroutine(self._complete_item())
 
     async def _complete_item(self) -> None:
+        key, item_key = self._renewal, self._is_latest_attempt.keys
+        remove = partial(
+            self._client.txn,
+            when=[self._is_latest_attempt],
+            then=[
+                v3.Delete(item_key),
+                v3.Txn(when=[key.is_unchanged], then=[v3.Delete(key.key)]),
+            ],
+            otherwise=[v3.Get(item_key, count_only=True)],
+            idempotent=True,
+        )
         try:
-            await self._remove(lambda: self.is_held)
-        except ClaimLost:
-            self.end("another client claimed the queue item")
-            raise
-        else:
+            done = await self._client.retries.until_response(
+                remove,
+                retry_if=lambda error: is_no_response_error(error) and self.is_held,
+            )
+            if not done and done.results[0].count:
+                self.end("another client claimed the queue item")
+                raise ClaimLost(
+                    "the claim was lost and another client has claimed the item"
+                )
+            if done and done.results[-1].succeeded:
+                key.recycle_lease()
             self.end("the queue item was completed")
         finally:
             if not self.is_held:
-                await self._renewal.stop_and_remove()
-
-
-@attrs.define(eq=False)
-class ClaimAttempt:
-    """
-    One worker's attempt to claim one queue item. ::
-
-        create claim key --> store token in item --> work --> remove item --> remove key
-          `- already claimed    `- item is gone, or out of attempts: remove key
-
-    Only one worker can create the claim key. The item stores the fencing token of the
-    latest claim, so a worker whose claim has expired cannot remove an item that another
-    worker is processing.
-
-    :param path: the path of the queue.
-    :param node: the item's node as it was last read.
-    :param renewed_key: the claim key, which has a unique value.
-    :param attempts_max: the number of claims after which the item is moved to the
-        ``failed`` directory, or None for no limit.
-    """
-
-    _client: Tree
-    _path: str
-    _node: Node
-    _renewed_key: RenewedKey
-    _attempts_max: int | None
-
-    async def run(self) -> Claim | None:
-        """
-        Claim the item, or return None if it is already claimed or unavailable.
-
-        :raises KeyLost: the claim was lost during the attempt.
-        """
-        try:
-            return await self._claim_item()
-        except CancelledError:
-            Deferred.fromCoroutine(self._renewed_key.stop_and_remove())
-            raise
-        except ClientError:
-            await self._renewed_key.stop_and_remove()
-            raise
-
-    async def _claim_item(self) -> Claim | None:
-        key = f"{self._path}/claims/{self._node.name}"
-        made = await self._renewed_key.create(key)
-        if made is None:
-            return None
-        token = made.created_index
-        counted = await self._store_claim_in_item(token)
-        if counted is None:
-            await self._renewed_key.stop_and_remove()
-            return None
-        entry, index, is_attempt = counted
-        if not is_attempt:
-            await self._move_item_to_failed_list(entry, index)
-            return None
-        remove = partial(self._remove_item, index)
-        item = entry.item(self._node.name)
-        return Claim(self._renewed_key, token, item, remove)
-
-    async def _store_claim_in_item(
-        self, token: int
-    ) -> tuple[ItemRecord, int, bool] | None:
-        """
-        Store this claim's token in the item, and count the attempt.
-
-        :return: the new record, its index, and False if the item had already used all
-            its attempts. None if the item no longer exists.
-        :raises KeyLost: a newer claim exists, or this claim was lost.
-        """
-        node = self._node
-        register = CompareAndSwapRegister(self._client, node.key)
-        seen = KeyState.from_node(node)
-        while seen.value is not None:
-            before = ItemRecord.parse(seen.value)
-            # A higher fencing token in the item means that another worker has claimed
-            # it since. A real token is always below the item's modified index. Any
-            # other token was imported from another cluster, and is ignored.
-            if token < before.token < seen.index:
-                raise KeyLost("another client claimed the queue item")
-            is_attempt = (
-                self._attempts_max is None or before.attempts < self._attempts_max
-            )
-            attempts = before.attempts + is_attempt
-            after = attrs.evolve(before, attempts=attempts, token=token)
-            try:
-                made = await register.compare_and_swap(seen, after.value)
-            except AmbiguousWrite:
-                made = None
-            self._renewed_key.check_deadline()
-            if self._renewed_key.loss_reason:
-                raise KeyLost(self._renewed_key.loss_reason)
-            if made is not None:
-                return after, made.index, is_attempt
-            # The compare-and-swap on the item failed, so read it again. Either a worker
-            # whose claim had expired incremented its attempt count, or the item was
-            # finished and removed.
-            seen = await register.read()
-        return None
-
-    async def _move_item_to_failed_list(self, entry: ItemRecord, index: int) -> None:
-        """
-        Move an item that has used all its attempts to the ``failed`` directory.
-
-        :raises KeyLost: the claim was lost. The next client that claims the item moves
-            it.
-        """
-        register = CompareAndSwapRegister(
-            self._client, f"{self._path}/failed/{self._node.name}"
-        )
-        try:
-            await register.compare_and_swap(ABSENT, entry.value)
-            await self._remove_item(index, lambda: not self._renewed_key.loss_reason)
-        except (ClaimLost, NoResponse, Unacknowledged, AmbiguousWrite):
-            raise KeyLost(
-                "lost the claim while moving the item to the list of failed items"
-            ) from None
-        await self._renewed_key.stop_and_remove()
-
-    async def _remove_item(self, index: int, should_retry: Callable[[], bool]) -> None:
-        """
-        Delete the queue item, unless another worker has claimed it since.
-
-        It is not an error if the item is already gone.
-        """
-        delete = partial(
-            self._client.compare_and_delete, self._node.key, prev_index=index
-        )
-        try:
-            await self._client.retries.until_response(
-                delete,
-                retry_if=lambda error: is_no_response_error(error) and should_retry(),
-            )
-        except KeyNotFound:
-            return
-        except CompareFailed:
-            raise ClaimLost(
-                "the claim was lost and another client has claimed the item"
-            ) from None
+                await key.stop_and_remove()
 
 
 def _validate_limit(_: object, __: object, limit: int | None) -> None:
@@ -290,7 +183,7 @@ def _validate_limit(_: object, __: object, limit: int | None) -> None:
 
 @checked
 @attrs.define(eq=False, repr=False)
-class Queue(RecipeWithRenewedKeys):
+class Queue(RecipeWithLeasedKeys):
     """
     A first-in, first-out work queue with at-least-once delivery.
 
@@ -302,8 +195,9 @@ class Queue(RecipeWithRenewedKeys):
     * No other worker can claim an item while its claim is held. A worker is notified
       before it loses a claim, under the same conditions as for a :class:`Lock`. Use
       ``claim.token`` as a fencing token.
-    * Items are first claimed in insertion order. If a claim is released or expires,
-      workers take that item before newer ones, as soon as they learn of it.
+    * Items are first claimed in insertion order. Puts that overlap in time may be in
+      any order. If a claim is released or expires, workers take that item before newer
+      ones, as soon as they learn of it.
 
     ::
 
@@ -320,7 +214,6 @@ class Queue(RecipeWithRenewedKeys):
     :param attempts_max: the number of claims after which an item is set aside as
         failed, or None for no limit.
     :param retry_seconds: how long ``put()`` looks for its item after a lost response.
-    :param unique: generates unique strings without spaces.
     :raises ValueError: ``ttl`` is too short for the margin, or a limit is less than 1.
 
     .. versionadded:: 1.0
@@ -333,6 +226,11 @@ class Queue(RecipeWithRenewedKeys):
         default=None, kw_only=True, validator=_validate_limit
     )
     _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
+    # The create revisions of the oldest items whose names do not sort by age, by name.
+    # Newer items cannot get ahead of these, so they need not be read again.
+    _unordered: dict[str, int] = attrs.field(factory=dict, init=False)
+    # The number of claims at the last read, which tells how many items to skip.
+    _claim_count: int = attrs.field(default=0, init=False)
 
     def put(self, text: str, *, timeout: float | None = None) -> Deferred[str]:
         """
@@ -372,103 +270,202 @@ class Queue(RecipeWithRenewedKeys):
 
         :raises kvd.client.OutcomeUnknown: the item may or may not have been deleted.
         """
-        key = f"{self._subdirectory('failed')}/{item.name}"
-        return self._client.timeouts.limit_request(
-            partial(delete_if_exists, self._client, key), timeout, writes=True
+        key = self._key("failed", item.name)
+        return self._client.delete(key, timeout=timeout).addCallback(lambda _: None)
+
+    def _key(self, section: str, name: str = "") -> str:
+        return f"{self._path}/{section}/{name}"
+
+    def _name(self, section: str, kv: v3.KeyValue) -> str:
+        return relative_name(kv, self._key(section))
+
+    async def _list_items(self, section: str) -> tuple[Item, ...]:
+        kvs, _ = await read_oldest_first(self._client, self._key(section))
+        return tuple(
+            ItemRecord.parse(kv.text).item(self._name(section, kv)) for kv in kvs
         )
+
+    # -- Producers ---------------------------------------------------------------------
 
     async def _append_item(self, text: str) -> str:
-        if self._size_max is not None and await self._count_items() >= self._size_max:
-            raise Full(f"the queue is full: it already holds {self._size_max} items")
-        entry = ItemRecord(0, 0, self._unique(), text)
+        # The revision is at least that of every completed put, so names sort by age.
+        name = f"{await self._check_size():020}-{unique_id()[:16]}"
+        key = self._key("items", name)
         try:
-            made = await self._client.create_in_order(
-                self._subdirectory("items"), entry.value
+            await self._client.txn(
+                then=[v3.Put(key, ItemRecord(0, 0, "-", text).value)],
+                # These reads never run. They make this request larger than those that
+                # rewrite the item, so the server accepts no item that cannot be taken.
+                otherwise=[v3.Get(key)] * 8,
             )
         except Unacknowledged:
-            name = await self._find_item_by_unique_id(entry.unique_id)
-            if name is None:
+            if not await self._has_item(name):
                 raise
-            return name
-        return made.node.name
+        return name
 
-    async def _count_items(self) -> int:
-        directories = (self._subdirectory("items"), self._subdirectory("failed"))
-        nodes = await list_keys(self._client, self._path, recursive=True)
-        return sum(node.key.rpartition("/")[0] in directories for node in nodes)
+    async def _check_size(self) -> int:
+        """Raise :class:`Full` if the queue is full. Return the current revision."""
+        if self._size_max is None:
+            return (await self._client.range(self._key("items"))).revision
+        sections = [v3.prefix(self._key(name)) for name in ("items", "failed")]
+        done = await self._client.txn(
+            then=[v3.Get(keys, count_only=True) for keys in sections]
+        )
+        if sum(listing.count for listing in done.results) >= self._size_max:
+            raise Full(f"the queue is full: it already holds {self._size_max} items")
+        return done.revision
 
-    async def _find_item_by_unique_id(self, unique_id: str) -> str | None:
-        """
-        Return the name of the queue item that has this producer-chosen ID, or None.
-        """
+    async def _has_item(self, name: str) -> bool:
+        """Return True if an item is known to exist. A failed read proves nothing."""
         until = self._client.clock.seconds() + self._retry_seconds
-        try:
-            listed = await read_linearizable(
-                self._client, f"{self._path}/", recursive=True, until_seconds=until
-            )
-        except ClientError:
-            # Treat the item as not found, so that the put is reported as having an
-            # unknown outcome. A failed read does not prove that the put had no effect.
-            return None
-        for node in listed.node.walk():
-            if (
-                node.value is not None
-                and ItemRecord.parse(node.value).unique_id == unique_id
-            ):
-                return node.name
-        return None
+        keys = self._key("items", name), self._key("failed", name)
+        gets = [v3.Get(key, count_only=True) for key in keys]
+        with suppress(ClientError):
+            found = await read(self._client, *gets, until_seconds=until)
+            return any(listing.count for listing in found)
+        return False
+
+    # -- Workers -----------------------------------------------------------------------
 
     async def _wait_for_item_and_claim(self) -> Claim:
-        missed = ""
         while True:
-            try:
-                found = await self._claim_oldest_item()
-            except KeyLost:
-                await self._client.retries.wait()
-                continue
-            if isinstance(found, Claim):
-                return found
-            report_contention("other workers claimed the items first", must_wait=False)
-            # Pause if the same item looks unclaimed but claiming it has failed twice,
-            # to avoid a busy loop.
-            if found == missed:
-                await self._client.retries.wait()
-            missed = found
+            names, revision = await self._find_unclaimed_items()
+            if not names:
+                report_contention(f"the queue {self._path!r} has no unclaimed item")
+                keys = v3.prefix(f"{self._path}/")
+                await wait_for_change(self._client, keys, revision, self._offers_item)
+            elif claim := await self._retry_with_new_keys(partial(self._claim, names)):
+                return claim
+            else:
+                reason = "other workers claimed the items first"
+                report_contention(reason, must_wait=False)
 
-    async def _claim_oldest_item(self) -> Claim | str:
+    def _offers_item(self, changes: v3.Changes) -> bool:
+        """Return True if a revision added an item, or made one unclaimed again."""
+        events = {relative_name(it.kv, f"{self._path}/"): it for it in changes}
+        for key, event in events.items():
+            section, _, name = key.partition("/")
+            if section == "items" and event.kv.version == 1:
+                return True
+            if section == "claims" and event.removed and f"items/{name}" not in events:
+                return True
+        return False
+
+    async def _find_unclaimed_items(self) -> tuple[list[str], int]:
+        """Return the names of the oldest unclaimed items, and the read's revision."""
+        items = v3.prefix(self._key("items"))
+        # Names that start with a revision have leading zeros. Random names have none.
+        boundary = self._key("items", "1")
+        ordered = v3.Interval(items.first, boundary)
+        unordered = v3.Interval(boundary, items.end)
+        get_claims = v3.Get(v3.prefix(self._key("claims")), keys_only=True)
+        while True:
+            limit = self._claim_count + 2 * _CANDIDATES_MAX
+            claims, head, others = await read(
+                self._client,
+                get_claims,
+                v3.Get(ordered, limit=limit, keys_only=True),
+                v3.Get(unordered, count_only=True),
+            )
+            claimed = {self._name("claims", kv) for kv in claims}
+            ages, self._claim_count = self._create_revisions(head), len(claimed)
+            if not head.more or len(ages.keys() - claimed) >= _CANDIDATES_MAX:
+                break
+        if not others.count:
+            self._unordered = {}
+        elif claimed.issuperset(self._unordered):
+            limit = len(claimed) + _UNORDERED_BATCH
+            get = v3.Get(unordered, sort="oldest", limit=limit, keys_only=True)
+            (oldest,) = await read(self._client, get)
+            self._unordered = self._create_revisions(oldest)
+        if not claimed.issuperset(self._unordered):
+            # Unordered items that have not been read may be older than any later item.
+            newest = max(self._unordered.values())
+            ages = {name: age for name, age in ages.items() if age <= newest}
+            ages.update(self._unordered)
+        names = sorted(ages.keys() - claimed, key=lambda name: (ages[name], name))
+        return names[:_CANDIDATES_MAX], claims.revision
+
+    def _create_revisions(self, items: v3.Listing) -> dict[str, int]:
+        return {self._name("items", kv): kv.create_revision for kv in items}
+
+    async def _claim(self, names: Sequence[str], key: LeasedKey) -> Claim | None:
+        """Claim the first of the items that is still available, if there is one."""
+        # The oldest item is usually available, and a request for it alone is cheaper.
+        item = await self._create_claim_key(names[:1], key)
+        if item is None and names[1:]:
+            item = await self._create_claim_key(names[1:], key)
+        claim = None if item is None else await self._record_attempt(item, key)
+        if claim is None:
+            await key.stop_and_remove()
+        return claim
+
+    async def _create_claim_key(
+        self, names: Sequence[str], key: LeasedKey
+    ) -> v3.KeyValue | None:
+        """Claim and return the first available item, in one nested transaction."""
+        rest: list[v3.Txn] = []
+        for name in reversed(names):
+            item, claim = self._key("items", name), self._key("claims", name)
+            txn = v3.Txn(
+                when=[v3.absent(claim), v3.Compare(item, "version", ">", 0)],
+                then=[
+                    v3.Put(claim, describe_process(), lease=key.lease_id),
+                    v3.Get(item),
+                ],
+                otherwise=[v3.Get(item, count_only=True), *rest],
+            )
+            rest = [txn]
+        done = await key.write(txn)
+        for name in names:
+            if done.succeeded:
+                key.keep(self._key("claims", name), done.revision)
+                return first(done.results[-1])
+            if not done.results[0].count:
+                self._unordered.pop(name, None)
+            done = done.results[-1]
+        return None
+
+    async def _record_attempt(self, item: v3.KeyValue, key: LeasedKey) -> Claim | None:
         """
-        Claim the oldest unclaimed item, or return its name if another worker won it.
+        Count the attempt in a claimed item, or move the item to the failed ones.
 
-        In that case the local copy of the queue is stale, so the caller reads the queue
-        again instead of trying the next item.
+        The write also keeps a previous worker, whose claim has expired, from removing
+        the item.
+
+        :raises KeyLost: the claim was lost.
         """
-        view = DirectoryView(self._client, self._path, deep=True)
-        node = await view.wait_for(
-            self._oldest_unclaimed_item,
-            f"the queue {self._path!r} has no unclaimed item",
-        )
-        client = self._client
-        key = RenewedKey(client.retries, self._ttl_settings, client, self._unique())
-        claiming = ClaimAttempt(client, self._path, node, key, self._attempts_max)
-        return await claiming.run() or node.name
-
-    def _oldest_unclaimed_item(self, nodes: dict[str, Node]) -> Node | None:
-        """
-        Return the oldest queue item that no worker is known to have claimed, or None.
-        """
-        items, claims = self._subdirectory("items/"), self._subdirectory("claims/")
-        free = (
-            node
-            for key, node in nodes.items()
-            if key.startswith(items) and claims + node.name not in nodes
-        )
-        return min(free, key=lambda node: node.created_index, default=None)
-
-    async def _list_items(self, where: str) -> tuple[Item, ...]:
-        nodes = await list_keys(self._client, self._subdirectory(where))
-        return tuple(
-            ItemRecord.parse(node.value or "").item(node.name) for node in nodes
-        )
-
-    def _subdirectory(self, name: str) -> str:
-        return f"{self._path}/{name}"
+        name = self._name("items", item)
+        while True:
+            before = ItemRecord.parse(item.text)
+            after = attrs.evolve(
+                before, attempts=before.attempts + 1, token=key.revision
+            )
+            has_failed = before.attempts >= (self._attempts_max or inf)
+            writes: list[v3.Put | v3.Delete] = [v3.Put(item.key, after.value)]
+            if has_failed:
+                failed = v3.Put(self._key("failed", name), item.value)
+                writes = [failed, v3.Delete(item.key)]
+            send = partial(
+                self._client.txn,
+                when=[key.is_unchanged, v3.unchanged(item)],
+                then=writes,
+                otherwise=[v3.Get(item.key), v3.Get(key.key)],
+                idempotent=True,
+            )
+            done = await self._client.retries.until_response(send)
+            key.raise_if_lost()
+            revision = done.revision
+            if not done.succeeded:
+                current, claims = done.results
+                if not current or [kv.mod_revision for kv in claims] != [key.revision]:
+                    return None
+                item = current[0]
+                if item.text != after.value:
+                    # A previous worker of kvd 2.0 has recorded its attempt late.
+                    continue
+                revision = item.mod_revision
+            if has_failed:
+                return None
+            is_latest = v3.Compare(item.key, "mod_revision", "=", revision)
+            return Claim(key, key.revision, after.item(name), self._client, is_latest)

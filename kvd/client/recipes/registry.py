@@ -8,27 +8,31 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import count
-from typing import Final
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.client import v3
 from kvd.client.errors import ClientError, Closed
 from kvd.client.ownership import Waiters, run_shielded
-from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
-from kvd.client.recipes.keys import Tree
-from kvd.client.recipes.register import CompareAndSwapRegister
-from kvd.client.recipes.renewed_key import RecipeWithRenewedKeys, RenewedKey
+from kvd.client.recipes.directory import LiveDirectory, call_listener
+from kvd.client.recipes.keys import first, read, still, unique_id
+from kvd.client.recipes.leased_key import (
+    KeyLost,
+    LeasedKey,
+    RecipeWithLeasedKeys,
+    attempt_with_key,
+    is_transient,
+)
 from kvd.client.renewal import TtlSettings
-from kvd.client.v2.values import Node
-from kvd.client.v2.watch import Change
 from kvd.client.validation import checked
 
-# A position in a (node, parsed registration) pair.
-_NODE: Final = 0
+_log = Logger()
 
 
 def _validate_metadata(found: Mapping[str, str]) -> dict[str, str]:
@@ -96,11 +100,11 @@ class Instance:
         return json.dumps(document, separators=(",", ":"))
 
 
-def _parse_instance(node: Node) -> Instance | None:
+def _parse_instance(name: str, kv: v3.KeyValue) -> Instance | None:
     """Parse a key's value as an instance, or return None if it is malformed."""
     try:
-        document = json.loads(node.value or "")
-        return Instance(node.name, document["address"], document.get("metadata", {}))
+        document = json.loads(kv.text)
+        return Instance(name, document["address"], document.get("metadata", {}))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         return None
 
@@ -118,16 +122,15 @@ class Instances(LiveDirectory):
     :param changed: called with the new list after each change. Exceptions are logged.
     :ivar now: the current instances, sorted by ID. Empty until the first list is
         loaded.
-    :ivar index: the index or revision of the latest applied change. Initially 0.
+    :ivar index: the revision of the latest applied change. Initially 0.
 
     .. versionadded:: 1.0
     """
 
     _deep: bool = attrs.field(default=False, init=False)
     _changed: Callable[[tuple[Instance, ...]], object] | None
-    _by_key: dict[str, tuple[Node, Instance | None]] = attrs.field(
-        factory=dict, init=False
-    )
+    # The instance under each name, or None if its value is malformed.
+    _by_name: dict[str, Instance | None] = attrs.field(factory=dict, init=False)
     now: tuple[Instance, ...] = attrs.field(default=(), init=False)
     index: int = attrs.field(default=0, init=False)
     # Start anywhere, or short-lived processes would all pick the same instance.
@@ -154,19 +157,19 @@ class Instances(LiveDirectory):
     @property
     def unreadable(self) -> tuple[str, ...]:
         """The keys under the service's path that are not valid registrations."""
-        return tuple(key for key, (_, read) in self._by_key.items() if read is None)
+        parsed = self._by_name.items()
+        return tuple(f"{self._path}/{name}" for name, it in parsed if it is None)
 
-    def _apply_change(self, view: DirectoryView, _: Change | None) -> None:
-        before = self._by_key
-        self._by_key = {
-            key: before[key]
-            if key in before and before[key][_NODE] == node
-            # Parse the registration only if the key is new or has changed.
-            else (node, _parse_instance(node))
-            for key, node in view.nodes.items()
-        }
-        self.index = view.index
-        known = [instance for _, instance in self._by_key.values() if instance]
+    def _apply_changes(
+        self, changed: Mapping[str, v3.KeyValue | None], revision: int
+    ) -> None:
+        for name, kv in changed.items():
+            if kv is None:
+                self._by_name.pop(name, None)
+            else:
+                self._by_name[name] = _parse_instance(name, kv)
+        self.index = revision
+        known = filter(None, self._by_name.values())
         before_now = self.now
         self.now = tuple(sorted(known, key=lambda instance: instance.id))
         if self._changed is not None and self.now != before_now:
@@ -207,12 +210,12 @@ class Registration:
     .. versionadded:: 1.0
     """
 
-    _client: Tree
+    _client: v3.Client
     _key: str
     instance: Instance
     _value: str
     _ttl_settings: TtlSettings
-    _renewed_key: RenewedKey = attrs.field(init=False)
+    _leased_key: LeasedKey = attrs.field(init=False)
     _loss_reason: str = attrs.field(
         default="the instance is not registered yet", init=False
     )
@@ -225,9 +228,6 @@ class Registration:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.instance!r}>"
-
-    def __attrs_post_init__(self) -> None:
-        self._renewed_key = self._new_instance_key()
 
     @property
     def is_finished(self) -> bool:
@@ -269,7 +269,8 @@ class Registration:
         self._end_registration(Closed("the registration was stopped"))
         if reregistration is not None:
             reregistration.cancel()
-        return run_shielded(self._renewed_key.stop_and_remove())
+        run_shielded(self._leased_key.stop_and_remove())
+        return self._client.retries.when_released()
 
     async def enter(self) -> None:
         """
@@ -278,34 +279,41 @@ class Registration:
         :raises ClientError: an error that cannot be retried.
         :meta private:
         """
-        try:
-            while not await self._try_register(replaces=True):
-                await self._client.retries.wait()
-        except CancelledError:
-            self._end_registration(Closed("the registration was canceled"))
-            Deferred.fromCoroutine(self._renewed_key.stop_and_remove())
-            raise
+        await self._client.retries.until_response(
+            partial(self._try_register, replaces=True), retry_if=is_transient
+        )
         self._on_registered()
 
-    async def _try_register(self, *, replaces: bool) -> bool:
+    async def _try_register(self, *, replaces: bool) -> None:
         """
-        Try once to write the instance's key. Return False if a retry is needed.
+        Try once to write the instance's key.
 
         The write is conditional on the preceding read, so a delayed write cannot
         overwrite a newer registration.
         """
-        seen = await CompareAndSwapRegister(self._client, self._key).read()
-        if seen.value not in {None, self._value} and not replaces:
+        (seen,) = await read(self._client, v3.Get(self._key))
+        if seen and seen[0].text != self._value and not replaces:
             raise Replaced(f"another instance is registered as {self._key}")
-        return await self._renewed_key.create(self._key, seen) is not None
+
+        async def write(key: LeasedKey) -> None:
+            put = v3.Put(self._key, self._value, lease=key.lease_id)
+            txn = v3.Txn(when=[still(self._key, first(seen))], then=[put])
+            if not (done := await key.write(txn)):
+                raise KeyLost(f"another client has changed {self._key}")
+            key.keep(self._key, done.revision)
+            key.on_lost, self._leased_key = self._on_instance_key_lost, key
+
+        await attempt_with_key(self._client, self._ttl_settings, write)
 
     async def _reregister(self) -> None:
         """Register the instance again after its key was lost, retrying as needed."""
         while True:
             try:
-                if await self._try_register(replaces=False):
-                    break
+                await self._try_register(replaces=False)
+                break
             except (Replaced, Closed) as problem:
+                if isinstance(problem, Replaced):
+                    _log.warn("giving up the registration: {problem}", problem=problem)
                 # This coroutine is about to return. Clear the reference to it first, so
                 # that a callback that calls stop() does not cancel it while it runs.
                 self._reregistration = None
@@ -318,22 +326,13 @@ class Registration:
         self._reregistration = None
         self._on_registered()
 
-    def _new_instance_key(self) -> RenewedKey:
-        client = self._client
-        made = RenewedKey(client.retries, self._ttl_settings, client, self._value)
-        made.on_lost = self._on_instance_key_lost
-        # Record the instance's key path before the key is written, so that
-        # unregistering also removes a key that an earlier attempt wrote.
-        made.key = self._key
-        return made
-
     def _on_registered(self) -> None:
         self.is_registered = True
         self._registration_waiters.fire(None)
 
     def _on_instance_key_lost(self, reason: str) -> None:
         self.is_registered, self._loss_reason = False, reason
-        self._renewed_key = self._new_instance_key()
+        _log.warn("lost the registration {key}: {reason}", key=self._key, reason=reason)
         self._reregistration = Deferred.fromCoroutine(self._reregister())
         self._reregistration.addErrback(lambda failure: failure.trap(CancelledError))
         self._loss_waiters.fire(self._loss_reason)
@@ -349,7 +348,7 @@ class Registration:
 
 @checked
 @attrs.define(eq=False, repr=False)
-class ServiceRegistry(RecipeWithRenewedKeys):
+class ServiceRegistry(RecipeWithLeasedKeys):
     """
     A service registry that stores one expiring key for each instance.
 
@@ -377,7 +376,6 @@ class ServiceRegistry(RecipeWithRenewedKeys):
     :param ttl: the TTL in seconds. Keys are renewed every third of it.
     :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
     :param instances_max: the maximum number of instances to track for one service.
-    :param unique: generates unique strings.
     :raises ValueError: ``ttl`` is too short for the margin.
 
     .. versionadded:: 1.0
@@ -410,7 +408,7 @@ class ServiceRegistry(RecipeWithRenewedKeys):
         """
         key = f"{self._service_path(service)}/{instance_id}"
         instance = Instance(instance_id, address, metadata or {})
-        value = instance.encode(self._unique())
+        value = instance.encode(unique_id())
         registration = Registration(
             self._client, key, instance, value, self._ttl_settings
         )
@@ -430,7 +428,7 @@ class ServiceRegistry(RecipeWithRenewedKeys):
         return Instances(
             self._client,
             self._service_path(service),
-            nodes_max=self._instances_max,
+            keys_max=self._instances_max,
             changed=changed,
         )
 

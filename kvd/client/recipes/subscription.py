@@ -7,23 +7,25 @@ from __future__ import annotations
 
 import json
 from collections import deque
-from collections.abc import Coroutine
-from typing import Any, Final, TypeAlias, TypeVar
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.errors import ClientError, CompareFailed, NoResponse, Unacknowledged
+from kvd.client import v3
+from kvd.client.errors import ClientError
 from kvd.client.ownership import Semaphore
-from kvd.client.recipes.keys import Tree, TreeWatch, read_linearizable
+from kvd.client.recipes.keys import put_if, read, read_oldest_first, relative_name
 from kvd.client.stream import Stream
-from kvd.client.v2.errors import KeyExists, KeyNotFound
-from kvd.client.v2.values import LastEventOfTransaction, Node
-from kvd.client.v2.watch import Change, Relisted
 from kvd.client.validation import checked
 
 SAFE_TTL_FRACTION: Final = 0.9
 """The fraction of a TTL during which a key cannot expire, even with clock skew."""
+# The number of retained messages whose values are read in one request.
+_FETCH_MAX: Final = 16
 T = TypeVar("T")
 
 
@@ -32,8 +34,8 @@ class Message:
     """
     A message in a topic.
 
-    :ivar offset: the v2 index or v3 revision at which it was published. Offsets
-        increase but are not consecutive.
+    :ivar offset: the revision at which it was published. Offsets increase but are not
+        consecutive.
     :ivar text: the content of the message.
 
     .. versionadded:: 1.0
@@ -89,18 +91,20 @@ class Retention:
             )
 
     def may_have_dropped_unread_messages(
-        self, directory: Node | None, *, position: int, unseen_seconds: float | None
+        self,
+        retained: Sequence[v3.KeyValue],
+        *,
+        position: int,
+        unseen_seconds: float | None,
     ) -> bool:
         """
         Return True if retention may have removed a message after ``position``.
 
-        :param directory: the topic's directory with its retained messages, or None if
-            it does not exist.
+        :param retained: the keys of the retained messages.
         :param unseen_seconds: the time since the subscription was last known to be up
             to date, or None if unknown.
         """
-        retained = _message_nodes(directory)
-        seen = [node for node in retained if node.created_index <= position]
+        seen = any(kv.create_revision <= position for kv in retained)
         if self.count is not None and not seen and len(retained) >= self.count:
             # The topic is at its message limit and has dropped every message that the
             # subscriber has seen, so it may have dropped unseen ones too.
@@ -108,9 +112,7 @@ class Retention:
         if self.seconds is None:
             return False
         safe_seconds = self.seconds * SAFE_TTL_FRACTION
-        if unseen_seconds is not None and unseen_seconds < safe_seconds:
-            return False
-        return not any(_is_message_far_from_expiry(node, self.seconds) for node in seen)
+        return unseen_seconds is None or unseen_seconds >= safe_seconds
 
 
 def encode_message(text: str, unique: str) -> str:
@@ -119,64 +121,24 @@ def encode_message(text: str, unique: str) -> str:
     return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
 
 
-def decode_message(node: Node) -> Message:
+def _decode_message(kv: v3.KeyValue) -> Message:
     """Decode a message. A value in any other format is taken as plain text."""
-    text = _parse_published_message_text(node)
-    return Message(node.created_index, (node.value or "") if text is None else text)
-
-
-def decode_messages(directory: Node | None) -> list[Message]:
-    """Decode all messages in a topic's directory, oldest first."""
-    return sorted(
-        map(decode_message, _message_nodes(directory)), key=lambda item: item.offset
-    )
-
-
-def _parse_published_message_text(node: Node) -> str | None:
-    """Extract a message's text from its JSON value, or return None if it is not one."""
-    try:
-        document = json.loads(node.value or "")
+    with suppress(ValueError, AttributeError, RecursionError):
+        document = json.loads(kv.text)
         if document.keys() == {"id", "text"} and isinstance(document["text"], str):
-            return document["text"]
-    except (ValueError, AttributeError, RecursionError):
-        pass
-    return None
+            return Message(kv.create_revision, document["text"])
+    return Message(kv.create_revision, kv.text)
 
 
-def _is_message_far_from_expiry(node: Node, seconds: int) -> bool:
-    """
-    Return True if a message has so much TTL left that no newer one can have expired.
-
-    The threshold includes a margin for clock skew between members.
-    """
-    if node.ttl is None or _parse_published_message_text(node) is None:
-        return False
-    return node.ttl - 1 > 2 * (1 - SAFE_TTL_FRACTION) * seconds
-
-
-def _message_nodes(directory: Node | None) -> list[Node]:
-    if directory is None:
-        return []
-    path = directory.key.removesuffix("/")
-    return [node for node in directory.nodes if is_message(node, path)]
-
-
-def is_message(node: Node, path: str) -> bool:
+def _is_message(kv: v3.KeyValue, path: str) -> bool:
     """Return whether a key is a message of a topic, and not a subscriber's position."""
-    return not node.dir and (node.key.rpartition("/")[0] or "/") == (path or "/")
+    return "/" not in relative_name(kv, f"{path}/")
 
 
-async def read_node_and_etcd_index(client: Tree, path: str) -> tuple[Node | None, int]:
-    """
-    Read a key or directory (None if it is missing) and the current etcd index.
-
-    The read is linearizable, and is retried until a member responds.
-    """
-    try:
-        found = await read_linearizable(client, path)
-    except KeyNotFound as absent:
-        return None, absent.index
-    return found.node, found.etcd_index
+async def list_messages(client: v3.Client, path: str) -> tuple[list[v3.KeyValue], int]:
+    """Return the keys of a topic's messages, oldest first, and the read's revision."""
+    kvs, revision = await read_oldest_first(client, f"{path}/", keys_only=True)
+    return [kv for kv in kvs if _is_message(kv, path)], revision
 
 
 Delivery: TypeAlias = Message | Missed
@@ -187,7 +149,7 @@ class PositionLost(ClientError):
     The saved position of a durable subscription is no longer valid.
 
     Another subscription with the same name has changed it, it was deleted, or it is
-    ahead of the cluster's current index.
+    ahead of the cluster's current revision.
 
     .. versionadded:: 1.0
     """
@@ -205,23 +167,25 @@ class Subscription(Stream[Delivery]):
                 case Message(): ...
                 case Missed(): ...
 
-    Messages are fetched on demand. If the subscription falls behind the event history,
-    it reads all retained messages at once.
+    Messages are fetched on demand. If the subscription falls behind a compaction, it
+    lists the keys of the retained messages, and reads a few messages at a time.
 
     .. versionadded:: 1.0
     """
 
     _noun = "subscription"
 
-    _client: Tree
+    _client: v3.Client
     _path: str
     _retention: Retention
     _after: int | None = None
     _start_seconds: float | None = attrs.field(default=None, init=False)
-    _watch: TreeWatch | None = attrs.field(default=None, init=False)
+    _watch: v3.Watch | None = attrs.field(default=None, init=False)
     _seen: int = attrs.field(default=0, init=False)
     _delivered: int = attrs.field(default=0, init=False)
     _ready: deque[Delivery] = attrs.field(factory=deque, init=False)
+    # The keys of the listed messages that follow ``_ready``, whose values are not read.
+    _unread: deque[v3.KeyValue] = attrs.field(factory=deque, init=False)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._path!r}>"
@@ -229,7 +193,7 @@ class Subscription(Stream[Delivery]):
     @property
     def position(self) -> int:
         """The offset up to which every message was delivered or reported as missed."""
-        return self._delivered if self._ready else self._seen
+        return self._delivered if self._ready or self._unread else self._seen
 
     @property
     def is_stale(self) -> bool:
@@ -270,84 +234,104 @@ class Subscription(Stream[Delivery]):
 
     async def _next_delivery(self) -> Delivery:
         self._check_open()
-        watch = self._watch or await self._open_watch()
         while not self._ready:
-            self._apply_change(await watch.next())
+            if self._watch is None:
+                await self._open()
+            elif self._unread:
+                await self._fetch_unread_messages()
+            else:
+                await self._receive_changes(self._watch)
         item = self._ready.popleft()
         self._delivered = item.position
         return item
 
     async def _resolve_start_offset(self) -> int:
         if self._watch is None:
-            await self._open_watch()
+            await self._open()
         return self.position
 
-    async def _open_watch(self) -> TreeWatch:
-        """
-        Determine the offset at which the subscription starts, and watch from there.
-        """
+    async def _open(self) -> None:
+        """Determine where the subscription starts, and watch from there."""
         self._check_open()
-        position = await self._initial_position()
-        start_seconds = self._client.clock.seconds()
+        position = self._delivered = await self._initial_position()
         if position == 0:
-            directory, position = await read_node_and_etcd_index(
-                self._client, f"{self._path}/"
-            )
-            self._ready.extend(decode_messages(directory))
-            self._start_seconds = start_seconds
-        else:
-            self._delivered = position
-        self._seen = position
+            retained, position = await self._list_retained_messages()
+            self._unread.extend(retained)
+        self._watch_after(position)
+
+    def _watch_after(self, revision: int) -> None:
+        self._seen = revision
+        keys = v3.prefix(f"{self._path}/")
         self._watch = self._client.watch(
-            f"{self._path}/", recursive=True, after_index=position
+            keys, after=revision, deletes=False, relist=False
         )
-        self._watch.assume_start_index_reached()
-        return self._watch
+        self._watch.assume_start_revision_reached()
 
     async def _initial_position(self) -> int:
-        """Return the index to start after, or 0 to start with all retained messages."""
+        """Return the offset to start after, or 0 for all retained messages."""
         if self._after is not None:
             return self._after
-        # Only the cluster's current etcd index is needed. Reading a nonexistent key
-        # returns it without fetching any messages.
         start_seconds = self._client.clock.seconds()
-        _, index = await read_node_and_etcd_index(self._client, f"{self._path}/_now")
+        get = v3.Get(f"{self._path}/", count_only=True)
+        (listing,) = await read(self._client, get)
         self._start_seconds = start_seconds
-        return index
+        return listing.revision
 
-    def _apply_change(self, change: Change) -> None:
-        if isinstance(change, Relisted):
-            self._catch_up_from_full_listing(change)
-        else:
-            earlier = (
-                change.earlier if isinstance(change, LastEventOfTransaction) else ()
-            )
-            for event in (*earlier, change):
-                node = event.node
-                # Report only newly created keys. Publishers never modify a message, so
-                # an update is not a publication.
-                is_new = not event.removed and node.created_index == node.modified_index
-                if is_new and is_message(node, self._path):
-                    self._ready.append(decode_message(node))
-        self._seen = change.index
+    async def _list_retained_messages(self) -> tuple[list[v3.KeyValue], int]:
+        start_seconds = self._client.clock.seconds()
+        listed = await self._client.retries.until_response(
+            lambda: list_messages(self._client, self._path)
+        )
+        self._start_seconds = start_seconds
+        return listed
 
-    def _catch_up_from_full_listing(self, relisted: Relisted) -> None:
-        if relisted.index < self._seen:
-            # The index went backward, so the cluster was restored from a backup and
-            # reuses offsets. Any retained message may be new.
-            self._ready.append(Missed(0, relisted.index + 1))
+    async def _fetch_unread_messages(self) -> None:
+        gets = [v3.Get(kv.key) for kv in islice(self._unread, _FETCH_MAX)]
+        for listing in await read(self._client, *gets):
+            offset = self._unread.popleft().create_revision
+            if listing:
+                self._ready.append(_decode_message(listing[0]))
+            elif self._ready and isinstance(last := self._ready[-1], Missed):
+                self._ready[-1] = Missed(last.after, offset + 1)
+            else:
+                self._ready.append(Missed(offset - 1, offset + 1))
+
+    async def _receive_changes(self, watch: v3.Watch) -> None:
+        try:
+            changes = cast(v3.Changes, await watch.next())
+        except v3.Compacted:
+            await self._catch_up(watch.current_seconds or self._start_seconds)
+            watch.close()
             return
-        retained = decode_messages(relisted.node)
-        new = [message for message in retained if message.offset > self._seen]
-        unseen_seconds = relisted.unwatched_seconds
-        if unseen_seconds is None and self._start_seconds is not None:
-            unseen_seconds = self._client.clock.seconds() - self._start_seconds
+        for event in changes:
+            # Publishers never modify a message, so an update is not a publication.
+            if event.kv.version == 1 and _is_message(event.kv, self._path):
+                self._ready.append(_decode_message(event.kv))
+        self._delivered, self._seen = self._seen, changes.revision
+
+    async def _catch_up(self, known_seconds: float | None) -> None:
+        """
+        Continue with the retained messages, after the watch has lost its history.
+
+        :param known_seconds: when the subscription was last known to be up to date.
+        """
+        retained, revision = await self._list_retained_messages()
+        self._delivered = seen = self._seen
+        self._watch_after(revision)
+        if revision < seen:
+            # The revision went backward, so the cluster was restored from a backup and
+            # reuses offsets. Any retained message may be new.
+            self._ready.append(Missed(0, revision + 1))
+            return
+        self._unread.extend(kv for kv in retained if kv.create_revision > seen)
+        now = self._client.clock.seconds()
         if self._retention.may_have_dropped_unread_messages(
-            relisted.node, position=self._seen, unseen_seconds=unseen_seconds
+            retained,
+            position=seen,
+            unseen_seconds=None if known_seconds is None else now - known_seconds,
         ):
-            before = new[0].offset if new else relisted.index + 1
-            self._ready.append(Missed(self._seen, before))
-        self._ready.extend(new)
+            before = self._unread[0].create_revision if self._unread else revision + 1
+            self._ready.append(Missed(seen, before))
 
 
 @checked
@@ -393,74 +377,38 @@ class DurableSubscription(Subscription):
         return self._client.timeouts.limit_request(save, timeout, writes=True)
 
     async def _initial_position(self) -> int:
-        while True:
-            start_seconds = self._client.clock.seconds()
-            try:
-                found = await read_linearizable(self._client, self._key)
-            except KeyNotFound as absent:
-                position = 0 if self._oldest else absent.index
-                if not await self._create_saved_position_key(position):
-                    continue
+        start_seconds = self._client.clock.seconds()
+        (found,) = await read(self._client, v3.Get(self._key))
+        if not found:
+            position = 0 if self._oldest else found.revision
+            found = await put_if(
+                self._client, v3.absent(self._key), self._key, str(position)
+            )
+            if found[0].text == str(position):
                 self._start_seconds = start_seconds
-            else:
-                position = _parse_position(found.node.value)
-                if position > found.etcd_index:
-                    raise PositionLost(
-                        f"the saved position {position} is ahead of the cluster's "
-                        "index; it may come from another cluster"
-                    )
-            self.saved = position
-            return position
-
-    async def _create_saved_position_key(self, position: int) -> bool:
-        """
-        Create the key that stores this subscription's offset. Return True on success.
-        """
-        try:
-            await self._client.create(self._key, str(position))
-        except KeyExists:
-            return False
-        except (NoResponse, Unacknowledged) as problem:
-            await self._client.retries.wait(problem)
-            return False
-        return True
+        text = found[0].text
+        if not text.isdecimal():
+            raise PositionLost(
+                f"the saved subscription position {text!r} is not a number"
+            )
+        if int(text) > found.revision:
+            raise PositionLost(
+                f"the saved position {text} is ahead of the cluster's revision; it may "
+                "come from another cluster"
+            )
+        self.saved = int(text)
+        return self.saved
 
     async def _save_position(self, position: int) -> None:
         while position > self.saved:
             self._unconfirmed.add(str(position))
-            try:
-                # The compare-and-swap is idempotent, so it is safe to retry.
-                await self._client.retries.until_response(
-                    lambda: self._client.compare_and_swap(
-                        self._key, str(position), prev_value=str(self.saved)
-                    )
+            is_unchanged = v3.Compare(self._key, "value", "=", str(self.saved))
+            found = await put_if(self._client, is_unchanged, self._key, str(position))
+            text = found[0].text if found else "missing"
+            if text not in self._unconfirmed:
+                raise PositionLost(
+                    f"the position saved in {self._key} is {text}, expected "
+                    f"{self.saved}; another subscriber may be using the same name"
                 )
-            except (CompareFailed, KeyNotFound):
-                await self._verify_saved_position()
-            else:
-                self.saved = position
-                self._unconfirmed.clear()
-
-    async def _verify_saved_position(self) -> None:
-        """
-        Find out why the compare-and-swap that saves the subscription's offset failed.
-
-        An earlier attempt whose response was lost may have saved the offset already.
-
-        :raises PositionLost: another subscription has changed the offset.
-        """
-        node, _ = await read_node_and_etcd_index(self._client, self._key)
-        found = None if node is None else node.value
-        if found in self._unconfirmed:
-            self.saved = _parse_position(found)
-        elif found != str(self.saved):
-            raise PositionLost(
-                f"the position saved in {self._key} is {found}, expected "
-                f"{self.saved}; another subscriber may be using the same name"
-            )
-
-
-def _parse_position(value: str | None) -> int:
-    if value is None or not value.isdecimal():
-        raise PositionLost(f"the saved subscription position {value!r} is not a number")
-    return int(value)
+            self.saved = int(text)
+            self._unconfirmed = {it for it in self._unconfirmed if int(it) > self.saved}

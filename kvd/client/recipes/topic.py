@@ -2,35 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from math import inf
+from typing import Final
 
 import attrs
 from twisted.internet.defer import Deferred
 
+from kvd.client import v3
 from kvd.client.errors import ClientError, Unacknowledged
 from kvd.client.ownership import Semaphore
-from kvd.client.recipes.keys import (
-    Tree,
-    delete_if_exists,
-    list_keys,
-    normalize_directory,
-    v2_style_key_api,
-)
+from kvd.client.recipes.keys import read, require_v3_client, unique_id
 from kvd.client.recipes.registry import validate_name
-from kvd.client.recipes.renewed_key import random_unique_string
 from kvd.client.recipes.subscription import (
     DurableSubscription,
     Retention,
     Subscription,
     encode_message,
-    is_message,
-    read_node_and_etcd_index,
+    list_messages,
 )
-from kvd.client.v2.client import Client
 from kvd.client.validation import checked
+
+# Half of the operations that a transaction may have by default.
+_DELETIONS_MAX: Final = 64
 
 
 @checked
@@ -53,8 +47,7 @@ class Topic:
 
     All processes must use the same retention settings, and no other client may delete
     messages. Clocks may differ by at most a tenth of ``retain_seconds``, and the
-    reactor's clock must not be set back. All retained messages must fit in one response
-    (``Limits.body_bytes_max``).
+    reactor's clock must not be set back.
 
     ::
 
@@ -65,32 +58,28 @@ class Topic:
                 case Message(): ...
                 case Missed(): ...
 
-    :param path: a directory that is used only by this topic.
+    :param path: a path that is used only by this topic.
     :param retain_seconds: the minimum time for which a message is kept. If None, only
         ``retain_max`` applies.
     :param retain_max: the minimum number of recent messages to keep. Publishers delete
         older ones in batches of a tenth of this number. If None, only
         ``retain_seconds`` applies.
-    :param unique: generates unique strings.
     :raises ValueError: neither retention setting is given.
 
     .. versionadded:: 1.0
     """
 
-    _client: Tree = attrs.field(converter=v2_style_key_api)
+    _client: v3.Client = attrs.field(converter=require_v3_client)
     _path: str
     _retain_seconds: int | None = attrs.field(default=3600, kw_only=True)
     _retain_max: int | None = attrs.field(default=None, kw_only=True)
-    _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _retention: Retention = attrs.field(init=False)
     _trimming: Semaphore = attrs.field(factory=lambda: Semaphore(1), init=False)
-    _untrimmed: float = attrs.field(default=inf, init=False)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._path!r}>"
 
     def __attrs_post_init__(self) -> None:
-        self._path = normalize_directory(self._client, self._path)
         self._retention = Retention(self._retain_seconds, self._retain_max)
 
     def publish(self, text: str, *, timeout: float | None = None) -> Deferred[int]:
@@ -147,70 +136,45 @@ class Topic:
         :raises kvd.client.ClientError: the deletion failed.
         """
         key = self._subscriber_position_key(name)
-        return self._client.timeouts.limit_request(
-            partial(delete_if_exists, self._client, key), timeout, writes=True
-        )
+        return self._client.delete(key, timeout=timeout).addCallback(lambda _: None)
 
     def _subscriber_position_key(self, name: str) -> str:
         return f"{self._path}/_subscribers/{validate_name(name)}"
 
     async def _publish(self, text: str) -> int:
-        value = encode_message(text, self._unique())
+        name = unique_id()
+        key, value = f"{self._path}/{name}", encode_message(text, name)
         try:
-            offset = await self._append(value)
+            offset = await self._client.put(key, value, ttl=self._retention.seconds)
         except Unacknowledged:
-            if (found := await self._find_message_offset(value)) is None:
+            if (found := await self._find_offset(key)) is None:
                 raise
             offset = found
-        await self._trim_old_messages_if_due()
+        if self._retention.count is not None:
+            # The new message is already published, so a failure to delete old messages
+            # must not fail the call. The next publish tries again.
+            with suppress(ClientError):
+                async with self._trimming:
+                    await self._trim_if_due(self._retention.count)
         return offset
 
-    async def _append(self, value: str) -> int:
-        client, ttl = self._client, self._retention.seconds
-        if not isinstance(client, Client):
-            return await client.append(self._path, value, ttl)
-        response = await client.create_in_order(self._path, value, ttl=ttl)
-        return response.node.created_index
+    async def _find_offset(self, key: str) -> int | None:
+        """Return a message's offset if it is known. A failed read proves nothing."""
+        with suppress(ClientError):
+            (found,) = await read(self._client, v3.Get(key, keys_only=True))
+            return found[0].create_revision if found else None
+        return None
 
-    async def _find_message_offset(self, value: str) -> int | None:
-        """Return the offset of the message with this value, or None if not found."""
-        try:
-            directory, _ = await read_node_and_etcd_index(
-                self._client, f"{self._path}/"
-            )
-        except ClientError:
-            # Treat the message as not found, so that the publish is reported as having
-            # an unknown outcome. A failed read does not prove that it was not
-            # published.
-            return None
-        nodes = () if directory is None else directory.nodes
-        return next((node.created_index for node in nodes if node.value == value), None)
-
-    async def _trim_old_messages_if_due(self) -> None:
-        """
-        Delete the oldest messages once enough have been published since the last trim.
-
-        The first publish always trims, because an earlier publisher may have crashed
-        before trimming.
-        """
-        count = self._retention.count
-        if count is None:
+    async def _trim_if_due(self, count: int) -> None:
+        """Delete all but ``count`` messages, once there are a tenth more than that."""
+        prefixes = f"{self._path}/", f"{self._path}/_subscribers/"
+        gets = [v3.Get(v3.prefix(text), count_only=True) for text in prefixes]
+        keys, positions = (await self._client.txn(then=gets)).results
+        if keys.count - positions.count < count + max(1, count // 10):
             return
-        due = max(1, count // 10)
-        self._untrimmed += 1
-        if self._untrimmed >= due:
-            async with self._trimming:
-                if self._untrimmed >= due:
-                    # The new message is already published, so a failure to delete old
-                    # messages must not fail the call. The next publish tries again.
-                    with suppress(ClientError):
-                        await self._trim_old_messages(count)
-                        self._untrimmed = 0
-
-    async def _trim_old_messages(self, count: int) -> None:
-        nodes = await list_keys(self._client, self._path)
-        messages = [node for node in nodes if is_message(node, self._path)]
-        for message in messages[:-count]:
-            # Delete the oldest first and one at a time, so that the remaining messages
-            # never have a gap.
-            await delete_if_exists(self._client, message.key)
+        messages, _ = await list_messages(self._client, self._path)
+        deletions = [v3.Delete(kv.key) for kv in messages[:-count]]
+        # Delete the oldest first, so that the remaining messages never have a gap.
+        for start in range(0, len(deletions), _DELETIONS_MAX):
+            batch = deletions[start : start + _DELETIONS_MAX]
+            await self._client.txn(then=batch, idempotent=True)

@@ -73,31 +73,10 @@ class Client(ClusterClient):
     .. versionadded:: 1.0
     """
 
-    lease_name: str = ""
-    """
-    Always empty, because the v2 API has no leases.
-
-    Locks and other recipes read this attribute to tell the APIs apart. With v3, a
-    recipe names its key after its lease. With v2, the server chooses the name, and the
-    recipe recognizes its own key by a unique value.
-    """
-
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         self.members = Members(self._failover)
         self.auth = Auth(self._failover)
-
-    @property
-    def tree(self) -> Client:
-        """
-        The v2-style key interface that locks and other recipes use.
-
-        The v2 client provides that interface itself, whereas the v3 client returns an
-        adapter.
-
-        :meta private:
-        """
-        return self
 
     # -- reading -----------------------------------------------------------------------
 

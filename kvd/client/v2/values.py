@@ -143,16 +143,3 @@ class Version:
 
     server: str
     cluster: str
-
-
-@attrs.frozen
-class LastEventOfTransaction(Event):
-    """
-    A v2-style event that stands for a whole v3 transaction with several changes.
-
-    Its own fields describe the last change.
-
-    :ivar earlier: the transaction's other changes, which have the same index.
-    """
-
-    earlier: tuple[Event, ...] = ()

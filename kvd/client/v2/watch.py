@@ -121,17 +121,6 @@ class Watch(BaseWatch[Change]):
         """
         return self._until_closed(self._resolve_start_index())
 
-    def assume_start_index_reached(self) -> None:
-        """
-        Declare that the watch's start index is a past index, not a future one.
-
-        If the cluster's index is then found to be lower, the watch concludes that the
-        cluster was restored from a backup, instead of waiting for that index.
-
-        :meta private:
-        """
-        self._failover.record_seen_revision(self.index or 0)
-
     def next(self) -> Deferred[Change]:
         """
         Wait for the next change. Only one call may be pending at a time.

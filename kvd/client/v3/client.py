@@ -13,10 +13,10 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.client.cluster_client import ClusterClient
-from kvd.client.errors import CompareFailed
+from kvd.client.errors import BadResponse, CompareFailed
 from kvd.client.retries import Backoff
 from kvd.client.v3.gateway import GatewayClient, Message
-from kvd.client.v3.lease import Lease, grant_lease, put_with_ttl
+from kvd.client.v3.lease import Lease, LeasePool, grant_lease, put_with_ttl
 from kvd.client.v3.messages import (
     Compare,
     Delete,
@@ -34,7 +34,6 @@ from kvd.client.v3.messages import (
     range_start_key,
 )
 from kvd.client.v3.streams import StreamHealthMonitor
-from kvd.client.v3.tree import V2StyleAdapter
 from kvd.client.v3.watch import Watch
 from kvd.client.validation import checked
 from kvd.client.values import Member, Text
@@ -92,15 +91,12 @@ class Client(ClusterClient):
         streams = StreamHealthMonitor(self._failover, self.clock, self._limits)
         self._gateway = GatewayClient(self._failover, streams, self._auth)
         self._keyspace = Keyspace(self._namespace)
-
-    @property
-    def tree(self) -> V2StyleAdapter:
+        self.leases = LeasePool(self._gateway, self.clock)
         """
-        An adapter that gives locks and other recipes a v2-style interface to keys.
+        The leases of the recipes' keys.
 
         :meta private:
         """
-        return V2StyleAdapter(self, self._gateway)
 
     # -- keys --------------------------------------------------------------------------
 
@@ -162,7 +158,8 @@ class Client(ClusterClient):
         """
         Iterate over a range of keys in pages, all at the same revision.
 
-        :param page: the number of keys to read in each request.
+        :param page: the number of keys to read in each request. It is reduced if a
+            response exceeds ``Limits.body_bytes_max``.
         :param timeout: the timeout for each page, in seconds.
         :raises Compacted: the revision was compacted during the scan.
         """
@@ -379,7 +376,12 @@ class Client(ClusterClient):
         )
 
     async def pages(
-        self, keys: Keys, page: int, timeout: float | None = None
+        self,
+        keys: Keys,
+        page: int,
+        timeout: float | None = None,
+        *,
+        keys_only: bool = False,
     ) -> AsyncIterator[Listing]:
         """
         Read a range in pages of at most ``page`` keys, all at the same revision.
@@ -388,9 +390,20 @@ class Client(ClusterClient):
         """
         revision = 0
         while True:
-            listing = await self.range(
-                keys, limit=page, revision=revision, timeout=timeout
-            )
+            try:
+                listing = await self.range(
+                    keys,
+                    limit=page,
+                    revision=revision,
+                    keys_only=keys_only,
+                    timeout=timeout,
+                )
+            except BadResponse:
+                # The page may have exceeded ``Limits.body_bytes_max``.
+                if page == 1:
+                    raise
+                page = max(1, page // 32)
+                continue
             yield listing
             if not listing.more or not isinstance(keys, Interval):
                 return

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import secrets
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import Final, NamedTuple
 
 import attrs
 from twisted.internet.defer import CancelledError
+from twisted.internet.interfaces import IReactorTime
 
 from kvd.client.errors import ClientError, CompareFailed, RequestRejected
 from kvd.client.ownership import Ownership, run_shielded
@@ -21,6 +24,8 @@ from kvd.client.retries import Retries
 from kvd.client.v3.gateway import GatewayClient
 from kvd.net.client_core import ErrorKind, error_kind
 
+_IDLE_LEASES_MAX: Final = 256
+
 
 @attrs.define(eq=False, repr=False)
 class _LeaseRenewal(Renewal):
@@ -28,6 +33,10 @@ class _LeaseRenewal(Renewal):
 
     _gateway: GatewayClient
     _lease_id: int
+
+    @property
+    def subject(self) -> str:
+        return f"the lease {self._lease_id:x}"
 
     async def _renew(self) -> bool:
         return await keep_alive(self._gateway, self._lease_id, self._ttl_settings.ttl)
@@ -55,6 +64,55 @@ class Lease(Ownership):
 
     def __repr__(self) -> str:
         return f"<Lease {self.id:x} ttl={self.ttl}: {self.peek_loss() or 'held'}>"
+
+
+class _IdleLease(NamedTuple):
+    id: int
+    ttl: int
+    renewed_seconds: float
+
+
+@attrs.define(eq=False, repr=False)
+class LeasePool:
+    """
+    Provides leases for locks and other keys, and reuses those whose key was deleted.
+
+    A lease serves one key at a time. An idle lease is not renewed. It is offered until
+    its next renewal would be due, and is then left to expire.
+    """
+
+    _gateway: GatewayClient
+    _clock: IReactorTime
+    _idle: deque[_IdleLease] = attrs.field(
+        factory=lambda: deque(maxlen=_IDLE_LEASES_MAX), init=False
+    )
+
+    async def take(self, ttl: int) -> tuple[int, float]:
+        """Return the ID of a lease without keys, and when its TTL started to run."""
+        now = self._clock.seconds()
+        for lease in reversed(self._idle):
+            if lease.ttl == ttl and 0 <= now - lease.renewed_seconds < ttl / 3:
+                self._idle.remove(lease)
+                return lease.id, lease.renewed_seconds
+        lease_id = new_lease_id()
+        await grant(self._gateway, lease_id, ttl)
+        return lease_id, now
+
+    def put_back(self, lease_id: int, ttl: int, renewed_seconds: float) -> None:
+        """Offer a lease that has no keys, and that no request in flight can affect."""
+        self._idle.append(_IdleLease(lease_id, ttl, renewed_seconds))
+
+    def clear(self) -> None:
+        """Forget the idle leases."""
+        self._idle.clear()
+
+    async def keep_alive(self, lease_id: int, ttl: int) -> bool:
+        """Renew a lease once. Return False if it has expired or was revoked."""
+        return await keep_alive(self._gateway, lease_id, ttl)
+
+    async def revoke(self, lease_id: int) -> None:
+        """Revoke a lease, which deletes its key."""
+        await revoke(self._gateway, lease_id)
 
 
 async def grant_lease(gateway: GatewayClient, retries: Retries, ttl: int) -> Lease:

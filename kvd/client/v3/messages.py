@@ -119,7 +119,7 @@ class Listing:
     """
     The result of a range read. Iteration, indexing and ``len()`` apply to ``kvs``.
 
-    :ivar kvs: the keys, in byte order.
+    :ivar kvs: the keys, in byte order unless the read chose another.
     :ivar revision: the store's revision at the time of the read. Watch after this
         revision to receive every later change.
     :ivar count: the total number of keys in the range, regardless of the limit.
@@ -156,12 +156,13 @@ _COMPARE_TARGETS: Final = {
     "lease": "LEASE",
 }
 _RESULTS: Final = {"=": "EQUAL", "!=": "NOT_EQUAL", ">": "GREATER", "<": "LESS"}
+_SORT_ORDERS: Final = {"key": "NONE", "oldest": "ASCEND", "newest": "DESCEND"}
 
 
 def _choice_validator(
     words: Mapping[str, str],
-) -> Callable[[Compare, attrs.Attribute[str], str], None]:
-    def validate_choice(_: Compare, field: attrs.Attribute[str], value: str) -> None:
+) -> Callable[[object, attrs.Attribute[str], str], None]:
+    def validate_choice(_: object, field: attrs.Attribute[str], value: str) -> None:
         if value not in words:
             raise ValueError(
                 f"{field.name} is {value!r}, not one of: {' '.join(words)}"
@@ -263,8 +264,16 @@ class Get:
     :ivar revision: the revision to read at, or 0 for the latest.
     :ivar keys_only: omit the values.
     :ivar serializable: read from one member's local state, which may be stale.
+    :ivar count_only: return only the number of keys.
+    :ivar sort: the order in which keys are returned and cut off by ``limit``: by
+        ``key``, or by create revision with the ``oldest`` or ``newest`` first. The
+        server must examine the whole range to sort it by create revision.
+    :ivar max_create_revision: omit keys that were created after this revision, or 0 to
+        omit none.
 
     .. versionadded:: 1.0
+    .. versionchanged:: 2.1
+       Added ``count_only``, ``sort`` and ``max_create_revision``.
     """
 
     keys: Keys
@@ -272,6 +281,11 @@ class Get:
     revision: int = attrs.field(default=0, kw_only=True)
     keys_only: bool = attrs.field(default=False, kw_only=True)
     serializable: bool = attrs.field(default=False, kw_only=True)
+    count_only: bool = attrs.field(default=False, kw_only=True)
+    sort: Literal["key", "oldest", "newest"] = attrs.field(
+        default="key", kw_only=True, validator=_choice_validator(_SORT_ORDERS)
+    )
+    max_create_revision: int = attrs.field(default=0, kw_only=True)
 
 
 @checked
@@ -355,13 +369,20 @@ class Keyspace:
 
     def encode_get(self, get: Get) -> Message:
         """Build a ``RangeRequest`` message."""
-        return {
+        message = {
             **self.encode_range(get.keys),
             "limit": get.limit,
             "revision": get.revision,
             "keys_only": get.keys_only,
             "serializable": get.serializable,
         }
+        if get.count_only:
+            message["count_only"] = True
+        if get.sort != "key":
+            message.update(sort_target="CREATE", sort_order=_SORT_ORDERS[get.sort])
+        if get.max_create_revision:
+            message["max_create_revision"] = get.max_create_revision
+        return message
 
     def encode_txn(self, txn: Txn) -> Message:
         """Build a ``TxnRequest`` message."""

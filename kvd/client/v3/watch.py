@@ -182,6 +182,17 @@ class Watch(BaseWatch[Change]):
 
         return self.start().addCallback(follow)
 
+    def assume_start_revision_reached(self) -> None:
+        """
+        Declare that the watch starts at a past revision, not a future one.
+
+        If the cluster's revision is then found to be lower, the watch concludes that
+        the cluster was restored from a backup, instead of waiting for that revision.
+
+        :meta private:
+        """
+        self._gateway.record_seen_revision(self.revision or 0)
+
     def _follow(self) -> None:
         if self._following is None and not self._changes.pending:
             self._following = self._until_closed(self._watch_with_retries())

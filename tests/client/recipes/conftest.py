@@ -1,24 +1,43 @@
-"""Captures the warnings that recipes log, and makes their requests predictable."""
+"""Provides an in-memory member, and a client whose requests can be made to fail."""
 
 import pytest
-from twisted.logger import LogLevel, globalLogPublisher
+
+from kvd.testing import InMemoryMember
+from tests.client.recipes.wire import Store, Wire
 
 
 @pytest.fixture
-def logged_warnings():
-    """Collect the warnings that are logged during the test."""
-    warnings = []
-
-    def observe(event):
-        if event["log_level"] is LogLevel.warn:
-            warnings.append(event)
-
-    globalLogPublisher.addObserver(observe)
-    yield warnings
-    globalLogPublisher.removeObserver(observe)
+def member():
+    member = InMemoryMember()
+    yield member
+    # Tests leave locks held and watches open.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("warnings.warn", lambda *_, **__: None)
+        member.close()
 
 
-@pytest.fixture(autouse=True)
-def anonymous_process(monkeypatch):
-    """Keep the host name and PID out of the values that the tests compare."""
-    monkeypatch.setattr("kvd.client.recipes.lock.describe_process", lambda: "")
+@pytest.fixture
+def run(member):
+    return member.result_of
+
+
+@pytest.fixture
+def wire(member):
+    return Wire(member)
+
+
+@pytest.fixture
+def client(member, wire):
+    """The client under test."""
+    return member.v3_client(http=wire)
+
+
+@pytest.fixture
+def other(member):
+    """A client without faults."""
+    return member.v3_client()
+
+
+@pytest.fixture
+def store(member, other):
+    return Store(member, other)

@@ -2,6 +2,7 @@
 
 import gc
 import io
+import json
 
 import attrs
 import pytest
@@ -23,9 +24,23 @@ from kvd.client.recipes import (
     ServiceAgent,
     ServiceRegistry,
 )
-from kvd.client.v2 import Unauthorized
-from tests.client.cluster import A, FakeResponse, error_body, result
-from tests.client.recipes.test_registry import node, respond_with_listing, send_event
+from kvd.client.v3 import PermissionDenied
+from tests.client.cluster import A, FakeResponse, result
+from tests.client.v3.gateway import FakeGateway, kv, line
+
+
+@pytest.fixture
+def cluster():
+    return FakeGateway()
+
+
+def node(name, revision, address=None):
+    value = json.dumps({"address": address or f"{name}:80"})
+    return kv(f"/services/web/{name}", value, revision)
+
+
+def respond_with_listing(cluster, *nodes):
+    cluster.respond(50, kvs=nodes)
 
 
 class Redirected(FakeResponse):
@@ -152,10 +167,11 @@ def test_plain_http_url_is_passed_to_the_underlying_agent(agent, network):
 
 def test_requests_follow_instances_as_they_register_and_expire(cluster, agent, network):
     request_with_instances(cluster, agent, node("w1", 7))
-    send_event(cluster, "expire", node("w1", 51), 51)
+    watch = cluster.last.send_headers()
+    watch.send_chunk(line(51, {"type": "DELETE", "kv": node("w1", 51)}))
     with pytest.raises(NoInstance, match="no instance of web is registered"):
         result(request_service(agent))
-    send_event(cluster, "create", node("w2", 52), 52)
+    watch.send_chunk(line(52, {"kv": node("w2", 52)}))
     request_service(agent)
     assert network.hosts == ["w1", "w2"]
 
@@ -371,9 +387,9 @@ def test_request_times_out_waiting_for_the_instance_list(cluster, registry, netw
 
 def test_denied_instance_lookup_is_retried_by_the_next_request(cluster, agent, network):
     first, second = request_service(agent), request_service(agent)
-    cluster.last.reply_with(401, error_body(110))
+    cluster.refuse(403, 7, "etcdserver: permission denied")
     for pending in (first, second):
-        with pytest.raises(Unauthorized):
+        with pytest.raises(PermissionDenied):
             result(pending)
     request_service(agent)
     respond_with_listing(cluster, node("w1", 7))

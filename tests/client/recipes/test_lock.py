@@ -1,492 +1,491 @@
 """Tests acquiring, renewing, losing and releasing a ``Lock``."""
 
 import gc
+import os
+import socket
 import weakref
-from urllib.parse import parse_qs
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
 
-from kvd.client import Limits
+from kvd.client import Limits, recipes
 from kvd.client.recipes import Lock
-from kvd.client.v2 import Unauthorized
-from tests.client.cluster import (
-    A,
-    B,
-    FakeCluster,
-    error_body,
-    event,
-    is_pending,
-    result,
-)
+from kvd.client.v3 import PermissionDenied, Put, owned
+from tests.client.recipes.wire import FAULTS, LOSSES, Wire, cancel, is_waiting, suspend
 
 TTL = 30
+EXPIRED = "the key expired or was deleted"
+DROPPED = "is still held, but nothing refers to it"
+OVERDUE = "the TTL could not be renewed in time"
 
 
 @pytest.fixture
-def cluster():
-    return FakeCluster()
+def lock(client):
+    return Lock(client, "/lock", ttl=TTL)
 
 
 @pytest.fixture
-def lock(cluster):
-    names = iter(["u1", "u2", "u3"])
-    client = cluster.client(A, limits=Limits(watch_idle_seconds=1e6))
-    return Lock(client, "/lock", ttl=TTL, unique=lambda: next(names))
+def rival(other):
+    return Lock(other, "/lock", ttl=TTL)
 
 
-def key(index, value="other", **more):
-    return {
-        "key": f"/lock/{index}",
-        "value": value,
-        "createdIndex": index,
-        "modifiedIndex": index,
-        **more,
-    }
+@pytest.mark.parametrize(
+    ("recipe", "arguments"),
+    [
+        *((it, ()) for it in (Lock, recipes.Election, recipes.Queue, recipes.Topic)),
+        *((it, ()) for it in (recipes.Counter, recipes.Barrier)),
+        *((it, ()) for it in (recipes.ServiceRegistry, recipes.ConfigWatcher)),
+        (recipes.DoubleBarrier, (2,)),
+    ],
+)
+def test_every_recipe_rejects_a_v2_client(member, recipe, arguments):
+    with pytest.raises(TypeError, match=r"v2 API; pass a kvd\.client\.v3\.Client"):
+        recipe(member.client(), "/path", *arguments)
 
 
-def accept_creation(cluster, index, value="u1"):
-    assert (cluster.last.method, cluster.last.target) == ("POST", "/v2/keys/lock")
-    assert parse_qs(cluster.last.body.decode()) == {"value": [value], "ttl": ["30"]}
-    cluster.last.reply_with(201, {"action": "create", "node": key(index, value)})
+def test_invalid_lock_ttl_or_safety_margin_is_rejected(client):
+    for times in ({"ttl": 0}, {"ttl": 10, "margin_seconds": 6}, {"margin_seconds": -1}):
+        with pytest.raises(ValueError, match=list(times)[-1]):
+            Lock(client, "/lock", **times)
 
 
-def respond_with_listing(cluster, *nodes, index=50):
-    assert cluster.last.target == "/v2/keys/lock?quorum=true"
-    node = {"key": "/lock", "dir": True, "nodes": list(nodes)}
-    cluster.last.reply_with(200, {"action": "get", "node": node}, Etcd_Index=index)
+# -- Acquiring -------------------------------------------------------------------------
 
 
-def acquired(cluster, lock, index=7):
+def test_lock_key_has_the_layout_of_etcds_concurrency_package(run, lock, store):
+    held = run(lock.acquire())
+    kv = store.get(held.key)
+    assert (kv.name, kv.create_revision) == (f"/lock/{kv.lease:x}", held.token)
+    assert kv.text == f"host={socket.gethostname()} pid={os.getpid()}"
+
+
+def test_contenders_acquire_the_lock_in_arrival_order(member, run, lock):
+    held, waiting = run(lock.acquire()), []
+    for _ in range(5):
+        waiting.append(lock.acquire())
+        member.settle()
+    while waiting:
+        assert all(is_waiting(member, pending, 0.1) for pending in waiting)
+        run(held.release())
+        previous, held = held, run(waiting.pop(0), 1)
+        assert held.token > previous.token
+
+
+def test_waiter_keeps_waiting_when_the_waiter_ahead_gives_up(member, run, lock, rival):
+    held = run(rival.acquire())
+    ahead = rival.acquire()
+    member.settle()
     acquiring = lock.acquire()
-    accept_creation(cluster, index)
-    respond_with_listing(cluster, key(index, "u1"))
-    return result(acquiring)
+    member.settle()
+    cancel(ahead)
+    assert is_waiting(member, acquiring)
+    run(held.release())
+    assert run(acquiring, 1).is_held
 
 
-def accept_refresh(cluster, index=20):
-    assert b"refresh=true" in cluster.last.body
-    assert b"prevValue=u1" in cluster.last.body
-    cluster.last.reply_with(200, event("compareAndSwap", index=index))
+def test_handover_costs_the_same_with_any_number_of_waiters(member, run, store, wire):
+    client, costs = member.v3_client(http=wire), []
+    for path, count in ("/few", 2), ("/all", 300):
+        first = run(Lock(client, path).acquire())
+        second = Lock(client, path).acquire()
+        member.settle()
+        store.put_all((f"{path}/{number}", "") for number in range(count))
+        wire.reset()
+        run(first.release())
+        run(second)
+        assert run(Lock(client, path).try_acquire()) is None
+        costs.append((wire.methods, wire.received_bytes))
+    assert len(costs[1][0]) <= len(costs[0][0])
+    assert costs[1][1] < costs[0][1] + 50
 
 
-def prev_index(request):
-    return int(parse_qs(request.body.decode())["prevIndex"][0])
+def test_try_acquire_leaves_no_key_behind_if_the_lock_is_busy(run, lock, rival, store):
+    held = run(rival.acquire())
+    assert run(lock.try_acquire()) is None
+    assert list(store.values("/lock/")) == [held.key]
 
 
-def respond_to_owner_check(cluster, node):
-    """Respond to the read that checks the lock key's owner."""
-    assert cluster.last.target == "/v2/keys/lock/7?quorum=true"
-    cluster.last.reply_with(200, {"action": "get", "node": node})
-
-
-def test_oldest_key_holds_the_lock_and_its_index_is_the_fencing_token(cluster, lock):
-    held = acquired(cluster, lock, 7)
-    assert held.is_held
-    assert held.token == 7
-
-
-def test_waiter_watches_only_the_key_just_before_its_own(cluster, lock):
-    acquiring = lock.acquire()
-    accept_creation(cluster, 7)
-    directory = key(2, dir=True)
-    respond_with_listing(
-        cluster, key(9), key(3), key(7, "u1"), key(5), directory, index=50
-    )
-    assert cluster.last.target == "/v2/keys/lock/5?wait=true&waitIndex=51"
-    cluster.last.reply_with(200, event("delete", "/lock/5", index=60))
-    respond_with_listing(cluster, key(3), key(7, "u1"), index=60)
-    assert cluster.last.target == "/v2/keys/lock/3?wait=true&waitIndex=61"
-    cluster.last.reply_with(200, event("expire", "/lock/3", index=61))
-    assert is_pending(acquiring)
-    respond_with_listing(cluster, key(7, "u1"), key(9))
-    assert result(acquiring).token == 7
-
-
-def test_lock_key_is_found_after_a_lost_creation_response(cluster, lock):
-    acquiring = lock.acquire()
-    cluster.last.drop_connection()
-    respond_with_listing(cluster, key(6), key(7, "u1"))
-    respond_with_listing(cluster, key(7, "u1"))
-    assert result(acquiring).token == 7
-
-
-def test_missing_lock_key_is_recreated_with_a_new_unique_value(cluster, lock):
-    acquiring = lock.acquire()
-    cluster.last.drop_connection()
-    respond_with_listing(cluster, key(6))
-    respond_with_listing(cluster, key(6))
-    cluster.clock.advance(0.2)
-    accept_creation(cluster, 9, "u2")
-    respond_with_listing(cluster, key(8, "u1"), key(9, "u2"))
-    assert cluster.last.target.startswith("/v2/keys/lock/8?wait")
-    assert is_pending(acquiring)
-
-
-def test_acquire_retries_when_no_member_responds(cluster, lock):
-    acquiring = lock.acquire()
-    cluster.last.refuse()
-    cluster.clock.advance(0.2)
-    accept_creation(cluster, 9, "u2")
-    cluster.last.refuse()
-    cluster.clock.advance(0.2)
-    respond_with_listing(cluster, key(9, "u2"))
-    assert result(acquiring).token == 9
-
-
-def test_held_lock_key_is_refreshed(cluster, lock):
-    held = acquired(cluster, lock)
-    lost = held.when_lost()
-    for _ in range(10):
-        cluster.clock.advance(10)
-        accept_refresh(cluster)
-    assert held.is_held
-    assert is_pending(lost)
-
-
-def test_lock_key_is_refreshed_while_waiting(cluster, lock):
-    lock.acquire()
-    accept_creation(cluster, 7)
-    respond_with_listing(cluster, key(5), key(7, "u1"))
-    cluster.clock.advance(10)
-    accept_refresh(cluster)
-
-
-def test_failed_refresh_of_the_lock_key_is_retried_promptly(cluster, lock):
-    held = acquired(cluster, lock)
-    cluster.clock.advance(10)
-    cluster.last.reply_with(500, b"no")
-    cluster.clock.advance(0.2)
-    accept_refresh(cluster)
-    cluster.clock.advance(10)
-    accept_refresh(cluster)
-    assert held.is_held
-
-
-def test_lock_refresh_fails_over_from_a_hung_member_before_the_ttl_runs_out(cluster):
-    limits = Limits(watch_idle_seconds=1e6, request_seconds=TTL / 2)
-    client = cluster.client(A, B, limits=limits)
-    held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
-    cluster.clock.advance(TTL / 3)
-    assert cluster.last.endpoint == A
-    cluster.clock.advance(TTL / 2)
-    cluster.clock.advance(0.2)
-    assert cluster.last.endpoint == B
-    accept_refresh(cluster)
-    cluster.clock.advance(TTL / 3)
-    assert held.is_held
-
-
-def test_holder_is_told_that_the_lock_is_lost_before_its_key_can_expire(cluster, lock):
-    """
-    The time counts from when the last successful refresh was sent, less the margin.
-    """
-    held = acquired(cluster, lock)
-    cluster.clock.advance(10)
-    cluster.clock.advance(2)
-    accept_refresh(cluster)  # sent at 10 s, acknowledged at 12 s
-    lost = held.when_lost()
-    cluster.clock.advance(24.9)
-    assert held.is_held
-    cluster.clock.advance(0.1)
-    assert not held.is_held
-    assert result(lost) == "the TTL could not be renewed in time"
-    assert result(held.when_lost()) == "the TTL could not be renewed in time"
-    assert not [timer for timer in cluster.clock.getDelayedCalls() if timer.active()]
-
-
-@pytest.mark.parametrize("check", [lambda held: held.is_held, lambda held: None])
-def test_lock_reads_as_lost_right_after_a_long_process_pause_before_timers_run(
-    cluster, lock, check
+@pytest.mark.parametrize("is_oldest", [True, False])
+def test_key_that_never_expires_blocks_the_lock_with_a_warning(
+    member, run, lock, rival, store, log_lines, is_oldest
 ):
-    held = acquired(cluster, lock)
-    lost = held.when_lost()
-    cluster.clock.rightNow += 27
-    assert not check(held)
-    held.release()
-    assert result(lost) == "the TTL could not be renewed in time"
-    assert result(held.when_lost()) == "the TTL could not be renewed in time"
+    held = None if is_oldest else run(rival.acquire())
+    store.put(b"/lock/\xff", "")
+    acquiring = lock.acquire()
+    assert is_waiting(member, acquiring)
+    assert len([line for line in log_lines if "never expires" in line]) == 1
+    store.delete(b"/lock/\xff")
+    if held is not None:
+        run(held.release())
+    assert run(acquiring, 1).is_held
 
 
-def test_lock_is_lost_at_its_deadline_even_if_the_process_stalls_setting_the_timer(
-    cluster, lock, monkeypatch
+def test_waiter_notices_a_release_whose_history_was_compacted(
+    member, run, lock, rival, store, wire
 ):
-    call_later = cluster.clock.callLater
+    held = run(rival.acquire())
+    wire.plan("pause", skip=3)
+    acquiring = lock.acquire()
+    member.settle()
+    assert wire.methods[-1] == "watch"
+    run(held.release())
+    store.compact()
+    wire.resume()
+    assert run(acquiring, 1).is_held
 
-    def slow(seconds, *call):
-        if seconds > TTL / 2:  # the timer for the loss deadline
-            cluster.clock.rightNow += 5
-        return call_later(seconds, *call)
 
-    monkeypatch.setattr(cluster.clock, "callLater", slow)
-    started = cluster.clock.seconds()
-    held = acquired(cluster, lock)
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("step", range(6))
+def test_fault_at_any_step_of_a_contended_lock_leaves_no_key_behind(
+    member, run, lock, rival, store, wire, fault, step
+):
+    first = run(rival.acquire())
+    wire.plan(fault, skip=step)
+    acquiring = lock.acquire()
+    assert is_waiting(member, acquiring)
+    run(first.release())
+    held = run(acquiring, 1)
+    assert list(store.values("/lock/")) == [held.key]
+    run(held.release(), 1)
+    # The next acquisition reuses the lease if it can. Late requests must not affect it.
+    again = run(lock.acquire(), 1)
+    wire.deliver_late_requests()
+    assert list(store.values("/lock/")) == [again.key]
+    run(again.release())
+    assert store.values("/lock/") == {}
+    wire.reset()
+
+
+@pytest.mark.parametrize("fault", LOSSES)
+def test_lock_request_without_a_response_cannot_block_the_lock_later(
+    run, lock, store, wire, fault
+):
+    run(run(lock.acquire()).release())
+    wire.plan(fault)
+    run(run(lock.acquire(), 1).release())
+    wire.deliver_late_requests()
+    assert store.values("/lock/") == {}
+
+
+def test_acquire_waits_through_an_outage(member, run, lock, wire):
+    wire.outage = "refuse"
+    acquiring = lock.acquire()
+    assert is_waiting(member, acquiring, 2 * TTL)
+    wire.outage = None
+    assert run(acquiring, 1).is_held
+
+
+def test_permission_denied_error_is_raised_to_the_caller(run, lock, wire):
+    wire.plan("deny", skip=1)
+    with pytest.raises(PermissionDenied):
+        run(lock.acquire())
+
+
+@pytest.mark.parametrize("step", range(4))
+def test_acquire_canceled_at_any_step_leaves_no_key_behind(
+    member, run, lock, rival, store, wire, step
+):
+    held = run(rival.acquire())
+    wire.plan("pause", skip=step)
+    acquiring = lock.acquire()
+    member.settle()
+    cancel(acquiring)
+    run(lock.withdrawn())
+    assert list(store.values("/lock/")) == [held.key]
+
+
+@pytest.mark.parametrize("notices", ["at the handover", "at its renewal"])
+def test_waiter_whose_key_is_deleted_joins_again(
+    member, run, lock, rival, store, notices
+):
+    held = run(rival.acquire())
+    acquiring = lock.acquire()
+    member.settle()
+    (key,) = store.values("/lock/").keys() - {held.key}
+    token = store.get(key).create_revision
+    store.delete(key)
+    if notices == "at its renewal":
+        assert is_waiting(member, acquiring, TTL / 2)
+        assert len(store.values("/lock/")) == 2
+    run(held.release())
+    again = run(acquiring, 1)
+    assert store.get(again.key).create_revision == again.token > token
+
+
+def test_waiter_suspended_past_its_ttl_joins_again(
+    member, run, client, lock, rival, store, monkeypatch
+):
+    held = run(rival.acquire())
+    acquiring = lock.acquire()
+    member.settle()
+    revision = store.put("/unrelated", "")
+    suspend(monkeypatch, client, 27)
+    run(held.release())
+    member.settle()
     monkeypatch.undo()
-    cluster.clock.rightNow = started + 26.9
-    assert held.is_held
-    cluster.clock.rightNow = started + 27
-    assert not held.is_held
+    assert run(acquiring, 1).token > revision
 
 
-def test_waiter_suspended_past_its_ttl_rejoins_the_lock_queue(cluster, lock):
-    acquiring = lock.acquire()
-    accept_creation(cluster, 7)
-    cluster.clock.rightNow += 27
-    respond_with_listing(cluster, key(7, "u1"))
-    assert cluster.last.method == "DELETE"
-    cluster.last.reply_with(404, error_body(100))
-    cluster.clock.advance(0.2)
-    accept_creation(cluster, 9, "u2")
-    respond_with_listing(cluster, key(9, "u2"))
-    assert result(acquiring).token == 9
+# -- Reusing leases --------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("code", [100, 102])
-def test_holder_is_notified_when_its_key_is_gone(cluster, lock, code):
-    held = acquired(cluster, lock)
-    lost = held.when_lost()
-    cluster.clock.advance(10)
-    cluster.last.reply_with(404, error_body(code))
-    assert result(lost) == "the key expired or was deleted"
-    assert not cluster.clock.getDelayedCalls()
+def test_lock_and_release_take_two_requests_once_the_client_has_a_lease(
+    run, client, wire
+):
+    run(run(Lock(client, "/first").acquire()).release())
+    wire.reset()
+    run(run(Lock(client, "/second").acquire()).release())
+    assert wire.methods == ["kv/txn", "kv/txn"]
 
 
-def test_holder_is_notified_when_its_key_has_another_owner(cluster, lock):
-    held = acquired(cluster, lock)
-    lost = held.when_lost()
-    cluster.clock.advance(10)
-    cluster.last.reply_with(412, error_body(101))
-    assert is_pending(lost)
-    respond_to_owner_check(cluster, key(7, "other", modifiedIndex=20))
-    assert result(lost) == "the key expired or was deleted"
-    assert not cluster.clock.getDelayedCalls()
+def test_locks_that_are_held_together_have_separate_leases(run, client, store):
+    run(run(Lock(client, "/a").acquire()).release())
+    held = run(gatherResults([Lock(client, path).acquire() for path in ("/a", "/b")]))
+    assert len({store.get(it.key).lease for it in held}) == 2
 
 
-def test_delayed_lock_refresh_cannot_take_effect_after_a_later_refresh(cluster, lock):
-    """Otherwise the key would expire earlier than the holder expects."""
-    held = acquired(cluster, lock)
-    cluster.clock.advance(10)
-    lost = cluster.last
-    lost.drop_connection()
-    cluster.clock.advance(0.2)
-    assert prev_index(lost) == prev_index(cluster.last) == 7
-    accept_refresh(cluster, index=21)  # the first refresh can no longer be applied
-    cluster.clock.advance(10)
-    assert prev_index(cluster.last) == 21
+def test_idle_lease_is_not_reused_for_another_ttl(run, client, lock, store):
+    run(run(lock.acquire()).release())
+    held = run(Lock(client, "/lock", ttl=5).acquire())
+    assert len(store.leases()) == 2
     assert held.is_held
 
 
-def test_lock_renewal_continues_after_the_response_to_a_refresh_is_lost(cluster, lock):
-    held = acquired(cluster, lock)
-    lost = held.when_lost()
-    cluster.clock.advance(10)
-    cluster.last.drop_connection()
-    cluster.clock.advance(0.2)
-    cluster.last.reply_with(412, error_body(101))
-    respond_to_owner_check(cluster, key(7, "u1", modifiedIndex=20))
-    cluster.clock.advance(0)
-    assert prev_index(cluster.last) == 20
-    accept_refresh(cluster, index=21)
-    cluster.clock.advance(10)
-    assert prev_index(cluster.last) == 21
-    assert is_pending(lost)
+def test_idle_lease_expires_without_requests(member, run, lock, store, wire):
+    run(run(lock.acquire()).release())
+    wire.reset()
+    member.advance(TTL + 1)
+    assert (store.leases(), wire.methods) == ([], [])
 
 
-def test_lock_is_lost_at_its_deadline_if_its_ownership_cannot_be_verified(
-    cluster, lock
+@pytest.mark.parametrize("idle_seconds", [9, 11, 29])
+def test_holder_of_a_reused_lease_is_warned_before_the_lease_expires(
+    member, run, lock, rival, wire, idle_seconds
 ):
-    held = acquired(cluster, lock)
-    lost = held.when_lost()
-    cluster.clock.advance(10)
-    while not lost.called:
-        cluster.last.reply_with(412, error_body(101))
-        cluster.last.refuse()
-        cluster.clock.advance(0.2)
-    assert 26 < cluster.clock.seconds() <= 27.2
+    run(run(lock.acquire()).release())
+    member.advance(idle_seconds)
+    held = run(lock.acquire())
+    wire.outage = "refuse"
+    acquiring = rival.acquire()
+    member.advance(TTL / 2)
+    assert held.is_held
+    run(acquiring)
     assert not held.is_held
 
 
-def test_key_lost_while_waiting_is_recreated(cluster, lock):
-    acquiring = lock.acquire()
-    accept_creation(cluster, 7)
-    respond_with_listing(cluster, key(5), key(7, "u1"))
-    cluster.clock.advance(10)
-    cluster.last.reply_with(404, error_body(100))
-    assert (cluster.last.method, cluster.last.target) == (
-        "DELETE",
-        "/v2/keys/lock/7?prevValue=u1",
-    )
-    cluster.last.reply_with(404, error_body(100))
-    cluster.clock.advance(0.2)
-    accept_creation(cluster, 9, "u2")
-    respond_with_listing(cluster, key(9, "u2"))
-    assert result(acquiring).token == 9
+def test_revoked_idle_leases_are_replaced(run, client, lock, store):
+    paths = [f"/{number}" for number in range(10)]
+    for held in run(gatherResults([Lock(client, path).acquire() for path in paths])):
+        run(held.release())
+    for lease_id in store.leases():
+        store.revoke(lease_id)
+    assert run(lock.acquire(), 0.5).is_held
 
 
-def test_lock_release_is_retried_until_its_outcome_is_known(cluster, lock):
-    held = acquired(cluster, lock)
+@pytest.mark.parametrize("overlap", [True, False])
+def test_second_release_does_not_affect_the_next_holder_of_the_lease(
+    member, run, lock, store, overlap
+):
+    held = run(lock.acquire())
+    first = held.release()
+    second = held.release() if overlap else None
+    run(first)
+    again = run(lock.acquire())
+    run(second or held.release())
+    member.advance(TTL)
+    assert again.is_held
+    assert list(store.values("/lock/")) == [again.key]
+
+
+def test_previous_holder_is_fenced_although_the_key_has_the_same_name(
+    run, client, lock
+):
+    held = run(lock.acquire())
+    run(held.release())
+    again = run(lock.acquire())
+    assert again.key == held.key
+    assert not run(client.txn(when=[owned(held)], then=[Put("/data", "")]))
+    assert run(client.txn(when=[owned(again)], then=[Put("/data", "")]))
+
+
+def test_modified_key_is_removed_by_revoking_its_lease(run, lock, store):
+    held = run(lock.acquire())
+    store.put(held.key, "changed", lease=store.get(held.key).lease)
+    run(held.release())
+    assert (store.values("/lock/"), store.leases()) == ({}, [])
+
+
+# -- Holding ---------------------------------------------------------------------------
+
+
+def test_keys_of_the_holder_and_the_waiters_are_renewed(member, run, lock, store):
+    held, acquiring = run(lock.acquire()), lock.acquire()
+    member.settle()
+    keys = store.values("/lock/")
+    assert is_waiting(member, acquiring, 3 * TTL)
+    assert (held.is_held, store.values("/lock/")) == (True, keys)
+
+
+@pytest.mark.parametrize("fault", [*FAULTS, "deny", "pause"])
+@pytest.mark.parametrize("step", range(2))
+def test_failed_renewal_is_retried_in_time(member, run, lock, wire, fault, step):
+    held = run(lock.acquire())
+    wire.plan(fault, skip=step)
+    member.advance(TTL + 5)
+    assert held.is_held
+    wire.reset()
+
+
+def test_holder_is_told_that_the_lock_is_lost_before_its_key_can_expire(
+    member, run, lock, store, wire
+):
+    held = run(lock.acquire())
     lost = held.when_lost()
-    released = held.release()
+    wire.outage = "refuse"
+    assert is_waiting(member, lost, 26.5)
+    assert run(lost, 0.6).startswith(OVERDUE)
     assert not held.is_held
-    assert result(lost) == "released by this client"
-    cluster.last.drop_connection()
-    cluster.clock.advance(0.2)
-    assert cluster.last.target == "/v2/keys/lock/7?prevValue=u1"
-    cluster.last.reply_with(404, error_body(100))
-    assert result(released) is None
-    assert not cluster.clock.getDelayedCalls()
+    assert store.get(held.key) is not None
 
 
-def test_release_continues_after_its_deferred_is_canceled(cluster, lock):
-    released = acquired(cluster, lock).release()
-    released.cancel()
-    with pytest.raises(CancelledError):
-        result(released)
-    assert not cluster.last.cancelled
-    cluster.last.drop_connection()
-    cluster.clock.advance(0.2)
-    assert cluster.last.target == "/v2/keys/lock/7?prevValue=u1"
-    cluster.last.reply_with(200, event("compareAndDelete"))
-    assert not cluster.clock.getDelayedCalls()
-
-
-def test_lock_release_is_retried_until_the_lock_key_has_expired(cluster, lock):
-    released = acquired(cluster, lock).release()
-    start = cluster.clock.seconds()
-    while cluster.clock.getDelayedCalls():
-        assert cluster.clock.seconds() < start + TTL + 1
-        cluster.last.refuse()
-        cluster.clock.advance(0.2)
-    assert cluster.clock.seconds() > start + TTL - 1
-    assert result(released) is None
-
-
-def test_release_is_retried_for_one_ttl_after_a_refresh_whose_response_was_lost(
-    cluster, lock
+def test_lock_reads_as_lost_right_after_a_long_process_pause_before_timers_run(
+    run, client, lock, monkeypatch
 ):
-    """That refresh may have extended the key beyond the last acknowledged one."""
-    held = acquired(cluster, lock)
-    cluster.clock.advance(10)
-    cluster.last.drop_connection()
-    held.release()
-    while cluster.clock.getDelayedCalls():
-        assert cluster.clock.seconds() < 10 + TTL + 1
-        cluster.last.refuse()
-        cluster.clock.advance(0.2)
-    assert cluster.clock.seconds() > 10 + TTL - 1
+    held = run(lock.acquire())
+    suspend(monkeypatch, client, 27)
+    assert not held.is_held
+    assert run(held.when_lost(), 0) == OVERDUE
 
 
-def test_release_is_retried_for_one_ttl_if_a_refresh_is_still_in_flight(cluster, lock):
-    held = acquired(cluster, lock)
-    cluster.clock.advance(10)
-    cluster.clock.advance(5)
-    held.release()
-    while cluster.clock.getDelayedCalls():
-        assert cluster.clock.seconds() < 15 + TTL + 1
-        cluster.last.refuse()
-        cluster.clock.advance(0.2)
-    assert cluster.clock.seconds() > 15 + TTL - 1
-
-
-def test_lock_release_is_retried_when_the_client_has_too_many_requests_in_flight(
-    cluster,
+@pytest.mark.parametrize("how", ["deleted", "overwritten", "revoked"])
+def test_holder_is_notified_at_the_next_renewal_when_its_key_is_gone(
+    run, lock, store, how
 ):
-    client = cluster.client(
-        A, limits=Limits(watch_idle_seconds=1e6, pending_max=1, queued_max=0)
-    )
-    held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
-    client.set("/other", "v").addErrback(lambda _: None)
-    writing = cluster.last
-    released = held.release()
-    assert cluster.last is writing
-    assert is_pending(released)
-    writing.reply_with(200, event())
-    cluster.clock.advance(0.2)
-    assert (cluster.last.method, cluster.last.target[:14]) == (
-        "DELETE",
-        "/v2/keys/lock/",
-    )
-    cluster.last.reply_with(200, event("compareAndDelete"))
-    assert result(released) is None
+    held = run(lock.acquire())
+    if how == "deleted":
+        store.delete(held.key)
+    elif how == "overwritten":
+        store.put(held.key, "")
+    else:
+        store.revoke(store.get(held.key).lease)
+    assert run(held.when_lost(), TTL / 3 + 1) == EXPIRED
 
 
-def test_cleanup_after_a_canceled_acquire_gives_up_after_one_ttl(cluster, lock):
-    acquiring = lock.acquire()
-    acquiring.addErrback(lambda _: None).cancel()
-    while cluster.clock.getDelayedCalls():
-        assert cluster.clock.seconds() < TTL + 1
-        cluster.last.refuse()
-        cluster.clock.advance(0.2)
-    assert cluster.clock.seconds() > TTL - 1
-
-
-def test_canceled_waits_for_lock_loss_are_garbage_collected(cluster, lock):
-    held = acquired(cluster, lock)
-    first, second = held.when_lost(), held.when_lost()
-    first.addCallback(lambda _: second.cancel())
-    second.addErrback(lambda _: None)
-    references = []
-    for _ in range(3):
-        received = held.when_lost()
-        received.addErrback(lambda _: None).cancel()
-        references.append(weakref.ref(received))
-    del received
+def test_canceled_waits_for_lock_loss_are_garbage_collected(run, lock):
+    held = run(lock.acquire())
+    waiting = held.when_lost()
+    cancel(waiting)
+    reference = weakref.ref(waiting)
+    del waiting
     gc.collect()
-    assert [item() for item in references] == [None] * 3
+    assert reference() is None
+
+
+@pytest.mark.parametrize("what", ["lock", "lease", "claim", "leadership"])
+def test_dropping_something_that_is_held_warns_and_keeps_it(
+    member, run, client, lock, store, log_lines, what
+):
+    queue = recipes.Queue(client, "/queue")
+    run(queue.put("job"))
+    acquire = {
+        "lock": lock.acquire,
+        "lease": lambda: client.lease(TTL),
+        "claim": queue.take,
+        "leadership": lambda: recipes.Election(client, "/election").campaign("me"),
+    }
+    gc.collect()
+    log_lines.clear()
+    run(acquire[what]().addCallback(lambda _: None))
+    gc.collect()
+    assert str(log_lines).count(DROPPED) == 1
+    member.advance(2 * TTL)
+    assert len(store.leases()) == 1
+
+
+@pytest.mark.parametrize("how", ["released", "lost", "closed", "watched"])
+def test_dropping_a_lock_that_is_taken_care_of_does_not_warn(
+    member, run, client, lock, store, log_lines, how
+):
+    gc.collect()
+    log_lines.clear()
+    held = run(lock.acquire())
+    if how == "released":
+        run(held.release())
+    elif how == "lost":
+        store.delete(held.key)
+        member.advance(TTL / 2)
+    elif how == "closed":
+        run(client.close())
+    else:
+        held.when_lost()
+    reference = weakref.ref(held)
+    del held
+    gc.collect()
+    assert reference() is None
+    assert DROPPED not in str(log_lines)
+
+
+# -- Releasing -------------------------------------------------------------------------
+
+
+def test_release_ends_the_hold_before_it_sends_a_request(run, lock):
+    held = run(lock.acquire())
+    lost = held.when_lost()
     held.release()
-    assert second.called
+    assert (held.is_held, run(lost, 0)) == (False, "released by this client")
 
 
-def test_canceling_a_wait_deletes_the_waiters_key(cluster, lock):
-    acquiring = lock.acquire()
-    accept_creation(cluster, 7)
-    respond_with_listing(cluster, key(5), key(7, "u1"))
-    acquiring.cancel()
-    with pytest.raises(CancelledError):
-        result(acquiring)
-    assert cluster.last.method == "DELETE"
-    cluster.last.reply_with(200, event("compareAndDelete"))
-    assert not cluster.clock.getDelayedCalls()
+def test_release_continues_after_its_deferred_is_canceled(
+    member, run, lock, store, wire
+):
+    held = run(lock.acquire())
+    wire.plan("lose request", "refuse")
+    cancel(held.release())
+    member.advance(1)
+    assert store.values("/lock/") == {}
 
 
-def test_acquire_canceled_during_key_creation_finds_and_deletes_the_key(cluster, lock):
-    acquiring = lock.acquire()
-    acquiring.cancel()
-    with pytest.raises(CancelledError):
-        result(acquiring)
-    respond_with_listing(cluster, key(7, "u1"))
-    assert cluster.last.target == "/v2/keys/lock/7?prevValue=u1"
-    cluster.last.reply_with(200, event("compareAndDelete"))
+def test_release_is_retried_until_the_key_has_expired(member, run, lock, wire):
+    held = run(lock.acquire())
+    wire.outage = "refuse"
+    run(held.release(), Limits().release_seconds + 0.1)
+    member.advance(TTL - 5)
+    wire.reset()
+    member.advance(5)
+    assert wire.methods
+    wire.reset()
+    member.advance(5)
+    assert not wire.methods
 
 
-def test_permission_denied_error_is_raised_to_the_caller(cluster, lock):
-    acquiring = lock.acquire()
-    cluster.last.reply_with(401, error_body(110))
-    cluster.last.reply_with(401, error_body(110))
-    with pytest.raises(Unauthorized):
-        result(acquiring)
+def test_release_is_retried_when_the_client_has_too_many_requests_in_flight(
+    member, run, store
+):
+    wire = Wire(member)
+    client = member.v3_client(http=wire, limits=Limits(pending_max=1, queued_max=0))
+    held = run(Lock(client, "/lock").acquire())
+    wire.plan("pause")
+    leasing = client.lease(TTL)
+    releasing = held.release()
+    assert is_waiting(member, releasing)
+    wire.resume()
+    run(gatherResults([releasing, leasing.addCallback(lambda it: it.release())]), 1)
+    assert store.values("/lock/") == {}
 
 
-def test_async_with_releases_the_lock_on_error(cluster, lock):
-    inside = Deferred()
-
+def test_async_with_releases_the_lock_on_error(run, lock, store):
     async def work():
         async with lock as held:
-            assert held.token == 7
-            await inside
+            raise LookupError(held.key)
 
-    working = Deferred.fromCoroutine(work())
-    accept_creation(cluster, 7)
-    respond_with_listing(cluster, key(7, "u1"))
-    inside.errback(LookupError())
-    assert cluster.last.method == "DELETE"
-    cluster.last.reply_with(200, event("compareAndDelete"))
-    with pytest.raises(LookupError):
-        result(working)
+    with pytest.raises(LookupError, match="/lock/"):
+        run(work())
+    assert store.values("/lock/") == {}
 
 
 def test_abandoned_async_with_block_releases_the_lock_in_the_next_reactor_iteration(
-    cluster, lock
+    member, lock, store, wire
 ):
     """This happens on Ctrl-C under ``react``, where no further iteration runs."""
 
@@ -496,38 +495,30 @@ def test_abandoned_async_with_block_releases_the_lock_in_the_next_reactor_iterat
 
     working = work()
     Deferred.fromCoroutine(working)
-    accept_creation(cluster, 7)
-    respond_with_listing(cluster, key(7, "u1"))
-
+    member.settle()
+    wire.reset()
     working.close()
-
-    assert cluster.last.method == "GET"
-    cluster.clock.advance(0)
-    assert cluster.last.method == "DELETE"
-
-
-def test_invalid_lock_ttl_or_safety_margin_is_rejected(cluster):
-    for times in ({"ttl": 0}, {"ttl": 10, "margin_seconds": 6}, {"margin_seconds": -1}):
-        with pytest.raises(ValueError, match=list(times)[-1]):
-            Lock(cluster.client(), "/lock", **times)
+    assert wire.methods == []
+    member.advance(0.1)
+    assert store.values("/lock/") == {}
 
 
-def test_waiter_queues_again_when_lock_directory_is_deleted(cluster, lock):
-    acquiring = lock.acquire()
-    accept_creation(cluster, 7)
-    cluster.last.reply_with(404, error_body(100))
-    cluster.last.reply_with(404, error_body(100))
-    cluster.clock.advance(0.2)
-    accept_creation(cluster, 9, "u2")
-    respond_with_listing(cluster, key(9, "u2"))
-    assert result(acquiring).token == 9
+def test_calls_of_a_decorated_function_exclude_each_other(member, run, lock, store):
+    events = []
+
+    @lock
+    async def work(name):
+        events.append(name)
+        await deferLater(member.reactor, 1)
+        events.append(name)
+        return name
+
+    assert store.values("/lock/") == {}
+    assert run(gatherResults([work("a"), work(name="b")])) == ["a", "b"]
+    assert "".join(events) in {"aabb", "bbaa"}
+    assert (work.__name__, store.values("/lock/")) == ("work", {})
 
 
-def test_search_for_the_lock_key_is_retried_after_a_lost_create_response(cluster, lock):
-    acquiring = lock.acquire()
-    cluster.last.drop_connection()
-    cluster.last.refuse()
-    cluster.clock.advance(0.2)
-    respond_with_listing(cluster, key(7, "u1"))
-    respond_with_listing(cluster, key(7, "u1"))
-    assert result(acquiring).token == 7
+def test_lock_does_not_decorate_a_generator(lock):
+    with pytest.raises(TypeError, match="inside the generator"):
+        lock(lambda: (yield))

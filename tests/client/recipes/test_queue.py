@@ -1,684 +1,468 @@
 """Tests the ordering, exclusive claims and at-least-once delivery of ``Queue``."""
 
-from urllib.parse import parse_qs
+from contextlib import suppress
 
 import pytest
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import gatherResults
 
-from kvd.client import BadResponse, Closed, Limits, NoResponse, OutcomeUnknown
+from kvd.client import (
+    BadResponse,
+    Closed,
+    Limits,
+    NoResponse,
+    OutcomeUnknown,
+    RequestRejected,
+)
 from kvd.client.recipes import ClaimLost, Full, Item, Queue
-from kvd.client.v2 import Unauthorized
-from tests.client.cluster import A, FakeCluster, error_body, event, is_pending, result
+from kvd.client.v3 import PermissionDenied, prefix
+from tests.client.recipes.wire import FAULTS, LOSSES, cancel, is_waiting, suspend
 
 TTL = 30
 
 
 @pytest.fixture
-def cluster():
-    return FakeCluster()
+def queue(client):
+    return Queue(client, "/q", size_max=None)
 
 
 @pytest.fixture
-def make(cluster):
-    names = (f"u{number}" for number in range(1, 100))
-    client = cluster.client(
-        A, limits=Limits(request_seconds=60, watch_idle_seconds=1e6)
-    )
-
-    def make(**options):
-        options = {"ttl": TTL, "size_max": None, **options}
-        return Queue(client, "/q/", unique=lambda: next(names), **options)
-
-    return make
+def rival(other):
+    return Queue(other, "/q", size_max=None)
 
 
-@pytest.fixture
-def queue(make):
-    return make()
-
-
-def file(key, value, created, modified=None):
-    return {
-        "key": f"/q/{key}",
-        "value": value,
-        "createdIndex": created,
-        "modifiedIndex": modified or created,
-    }
-
-
-def respond_with_listing(cluster, *, items=(), claims=(), failed=(), index=50):
-    """Respond to the linearizable read of the whole queue."""
-    assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
-    nodes = [
-        {"key": f"/q/{name}", "dir": True, "nodes": list(found)}
-        for name, found in (("items", items), ("claims", claims), ("failed", failed))
-    ]
-    node = {"key": "/q", "dir": True, "nodes": nodes}
-    cluster.last.reply_with(200, {"action": "get", "node": node}, Etcd_Index=index)
-
-
-def form(cluster):
-    return {
-        name: value for name, [value] in parse_qs(cluster.last.body.decode()).items()
-    }
-
-
-def claims(cluster, name, mark="u1"):
-    """Assert that the last request creates a claim key."""
-    assert (cluster.last.method, cluster.last.target) == (
-        "PUT",
-        f"/v2/keys/q/claims/{name}",
-    )
-    assert form(cluster) == {"value": mark, "ttl": "30", "prevExist": "false"}
-
-
-def accept_claim(cluster, name, index, mark="u1"):
-    claims(cluster, name, mark)
-    cluster.last.reply_with(201, event("create", f"/q/claims/{name}", mark, index))
-
-
-def accept_attempt(cluster, name, value, prev_index, index):
-    """Check and acknowledge the write that records an attempt in the item."""
-    assert (cluster.last.method, cluster.last.target) == (
-        "PUT",
-        f"/v2/keys/q/items/{name}",
-    )
-    assert form(cluster) == {"value": value, "prevIndex": str(prev_index)}
-    node = file(f"items/{name}", value, prev_index, index)
-    cluster.last.reply_with(200, {"action": "compareAndSwap", "node": node})
-
-
-def take_item(cluster, queue):
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    accept_claim(cluster, "07", 51)
-    accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
-    return result(taking)
-
-
-def accept_withdrawal(cluster, name="07", mark="u1"):
-    assert (cluster.last.method, cluster.last.target) == (
-        "DELETE",
-        f"/v2/keys/q/claims/{name}?prevValue={mark}",
-    )
-    cluster.last.reply_with(200, event("compareAndDelete"))
-
-
-def send_event(cluster, action, key, value="v", index=51):
-    assert (
-        cluster.last.target == f"/v2/keys/q?wait=true&waitIndex={index}&recursive=true"
-    )
-    cluster.last.reply_with(200, event(action, f"/q/{key}", value, index))
+def drain(run, queue, count):
+    texts = []
+    for _ in range(count):
+        claim = run(queue.take(), 1)
+        texts.append(claim.item.text)
+        run(claim.done())
+    return texts
 
 
 # -- Putting items ---------------------------------------------------------------------
 
 
-def test_put_appends_an_item(cluster, queue):
-    putting = queue.put("sweep the floor")
-    assert (cluster.last.method, cluster.last.target) == ("POST", "/v2/keys/q/items")
-    assert form(cluster) == {"value": "0 0 u1 sweep the floor"}
-    cluster.last.reply_with(201, event("create", "/q/items/007", "0 0 u1 sweep", 7))
-    assert result(putting) == "007"
+def test_item_and_claim_have_the_layout_of_kvd_2_0(run, queue, store):
+    name = run(queue.put("sweep it"))
+    assert store.values("/q/") == {f"/q/items/{name}": "0 0 - sweep it"}
+    claim = run(queue.take())
+    assert (claim.item, claim.key) == (Item(name, "sweep it", 1), f"/q/claims/{name}")
+    assert store.get(f"/q/items/{name}").text == f"1 {claim.token} - sweep it"
+    assert store.get(claim.key).create_revision == claim.token
 
 
-def test_put_is_recognized_as_successful_after_a_lost_response(cluster, queue):
-    putting = queue.put("sweep")
-    cluster.last.drop_connection()
-    cluster.last.refuse()
-    cluster.clock.advance(0.2)
-    items = [
-        file("items/07", "0 0 other sweep", 7),
-        file("items/08", "1 9 u1 sweep", 8),
-    ]
-    respond_with_listing(cluster, items=items)
-    assert result(putting) == "08", "although the item is already claimed"
-
-
-def test_put_with_a_lost_response_succeeds_if_its_item_is_already_dead_lettered(
-    cluster, queue
+@pytest.mark.parametrize("section", ["items", "failed"])
+def test_put_is_recognized_as_successful_after_a_lost_response(
+    member, run, queue, store, wire, section
 ):
+    wire.plan("lose response", "refuse", "pause", skip=1)
     putting = queue.put("sweep")
-    cluster.last.drop_connection()
-    respond_with_listing(cluster, failed=[file("failed/08", "1 9 u1 sweep", 8)])
-    assert result(putting) == "08"
+    member.advance(1)
+    (key,) = store.values("/q/")
+    store.delete(key)
+    store.put(key.replace("items", section), "1 9 - sweep")
+    wire.resume()
+    assert f"/q/items/{run(putting)}" == key
 
 
-def test_put_whose_item_is_not_found_after_a_lost_response_raises_outcome_unknown(
-    cluster, queue
+@pytest.mark.parametrize("then", [None, "deny"])
+def test_put_whose_item_is_not_found_raises_outcome_unknown_and_is_not_resent(
+    run, queue, store, wire, then
 ):
-    putting = queue.put("sweep")
-    cluster.last.drop_connection()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 other sweep", 7)])
+    wire.plan("lose request", then, skip=1)
     with pytest.raises(OutcomeUnknown):
-        result(putting)
-    assert len(cluster.requests) == 2, "the item is not put again"
+        run(queue.put("sweep"))
+    assert store.values("/q/") == {}
 
 
-def test_search_for_an_item_after_a_lost_put_response_stops_after_retry_seconds(
-    cluster, make
+def test_search_for_an_item_after_a_lost_response_stops_after_retry_seconds(
+    run, client, wire
 ):
-    putting = make(retry_seconds=1).put("sweep")
-    cluster.last.drop_connection()
-    for _ in range(6):
-        assert is_pending(putting)
-        cluster.last.refuse()
-        cluster.clock.advance(0.2)
+    wire.plan(None, "lose response")
+    wire.outage = "refuse"
     with pytest.raises(OutcomeUnknown):
-        result(putting)
+        run(Queue(client, "/q", retry_seconds=1).put("sweep"), 1.5)
 
 
-def test_put_that_reaches_no_member_raises_no_response_error(cluster, queue):
-    putting = queue.put("sweep")
-    cluster.last.refuse()
-    with pytest.raises(NoResponse):
-        result(putting)
+@pytest.mark.parametrize(
+    ("fault", "error"), [("refuse", NoResponse), ("garble", BadResponse)]
+)
+@pytest.mark.parametrize("step", range(2))
+def test_failed_put_is_not_retried(run, queue, wire, fault, error, step):
+    wire.plan(fault, skip=step)
+    with pytest.raises(error):
+        run(queue.put("sweep"))
 
 
-def test_put_raises_bad_response_for_a_malformed_response(cluster, queue):
-    putting = queue.put("sweep")
-    cluster.last.reply_with(200, b"hello")
-    with pytest.raises(BadResponse):
-        result(putting)
-
-
-def test_put_to_a_full_queue_raises_the_queue_full_error(cluster, make):
-    queue = make(size_max=2)
-    putting = queue.put("sweep")
-    items, failed = [file("items/07", "x", 7)], [file("failed/03", "y", 5)]
-    respond_with_listing(
-        cluster, items=items, failed=failed, claims=[file("claims/07", "c", 8)]
-    )
+def test_size_limit_counts_items_and_failed_items_but_not_claims(run, client, store):
+    queue = Queue(client, "/q", size_max=2)
+    store.put_all([("/q/failed/a", ""), ("/q/claims/b", "")])
+    run(queue.put("sweep"))
     with pytest.raises(Full):
-        result(putting)
-    putting = queue.put("sweep")
-    respond_with_listing(cluster, items=items, claims=[file("claims/07", "c", 8)])
-    cluster.last.reply_with(201, event("create", "/q/items/09", "0 0 u sweep", 9))
-    assert result(putting) == "09"
-
-
-def test_queue_whose_directory_is_missing_does_not_count_as_full(cluster, make):
-    make(size_max=1).put("sweep")
-    cluster.last.reply_with(404, error_body(100))
-    assert cluster.last.method == "POST"
+        run(queue.put("mop"))
 
 
 @pytest.mark.parametrize("options", [{"size_max": 0}, {"attempts_max": 0}, {"ttl": 0}])
-def test_invalid_queue_limits_are_rejected(make, options):
+def test_invalid_queue_limits_are_rejected(client, options):
     with pytest.raises(ValueError, match=r"size_max|ttl"):
-        make(**options)
+        Queue(client, "/q", **options)
+
+
+def test_largest_item_that_is_accepted_can_be_taken_and_set_aside(run, client):
+    queue = Queue(client, "/" + "q" * 300, attempts_max=1)
+    for size in range(1536 * 1024, 0, -400):
+        with suppress(RequestRejected):
+            run(queue.put("x" * size))
+            break
+    assert size < 1536 * 1024
+    run(run(queue.take()).release())
+    run(queue.put("next"))
+    assert run(queue.take()).item.text == "next"
+
+
+# -- Order and cost --------------------------------------------------------------------
+
+
+def test_items_of_both_releases_are_taken_in_insertion_order(run, queue, store):
+    texts = [str(number) for number in range(60)]
+    for number, text in enumerate(texts):
+        if number % 3:
+            run(queue.put(text))
+        else:
+            store.put(f"/q/items/{0xFFF - number:x}", f"0 0 id {text}")
+    assert [item.text for item in run(queue.items())] == texts
+    assert drain(run, queue, 60) == texts
+
+
+def test_overlapping_puts_are_taken_in_the_order_in_which_they_were_applied(run, queue):
+    run(gatherResults([queue.put(str(number)) for number in range(20)]))
+    stored = [item.text for item in run(queue.items())]
+    assert drain(run, queue, 20) == stored
+
+
+@pytest.mark.parametrize("name", ["{:020}-x", "f{:04}"], ids=["ordered", "random"])
+def test_put_and_take_cost_the_same_however_long_the_queue_is(
+    run, client, store, wire, name
+):
+    costs = []
+    for path, count in ("/few", 600), ("/all", 3000):
+        queue = Queue(client, path, size_max=10_000)
+        store.put_all((f"{path}/items/{name.format(n)}", "x") for n in range(count))
+        wire.reset()
+        run(queue.put("last"))
+        drain(run, queue, 5)
+        costs.append(wire.received_bytes)
+    assert costs[1] < 1.05 * costs[0]
+
+
+def test_item_takes_four_requests_to_process(run, queue, wire):
+    run(gatherResults([queue.put("a"), queue.put("b")]))
+    drain(run, queue, 1)
+    wire.reset()
+    drain(run, queue, 1)
+    assert len(wire.methods) == 4
+
+
+def test_queue_that_exceeds_the_response_limit_can_be_listed_and_drained(member, run):
+    queue = Queue(member.v3_client(limits=Limits(body_bytes_max=30_000)), "/q")
+    texts = [f"{number:010000}" for number in range(12)]
+    for text in texts:
+        run(queue.put(text))
+    assert [item.text for item in run(queue.items())] == texts
+    assert drain(run, queue, 12) == texts
+
+
+@pytest.mark.parametrize("name", ["{:020}", "f{:03}"], ids=["ordered", "random"])
+def test_many_claimed_items_are_skipped(run, queue, store, name):
+    names = [name.format(number) for number in range(601)]
+    store.put_all((f"/q/items/{name}", name) for name in names)
+    store.put_all((f"/q/claims/{name}", "") for name in names[:-1])
+    assert run(queue.take(), 1).item.name == names[-1]
+    store.delete(f"/q/claims/{names[3]}")
+    assert run(queue.take(), 1).item.name == names[3]
+
+
+def test_worker_gets_past_items_that_others_finished_since_its_last_read(
+    run, queue, store
+):
+    store.put_all((f"/q/items/a{number:03}", "old") for number in range(100))
+    drain(run, queue, 1)
+    store.delete(prefix("/q/items/"))
+    store.put("/q/items/b", "new")
+    assert drain(run, queue, 1) == ["new"]
+
+
+def test_worker_that_loses_a_race_does_not_skip_an_item_it_has_not_read(
+    run, queue, store
+):
+    store.put_all([("/q/items/a", "first"), ("/q/items/b", "gone")])
+    drain(run, queue, 1)
+    store.delete("/q/items/b")
+    store.put("/q/items/c", "older")
+    run(queue.put("newer"))
+    assert drain(run, queue, 2) == ["older", "newer"]
+
+
+def test_racing_workers_each_get_an_item_without_starting_over(run, queue, wire):
+    for number in range(16):
+        run(queue.put(str(number)))
+    wire.reset()
+    claims = run(gatherResults([queue.take() for _ in range(16)]))
+    claims.sort(key=lambda claim: claim.token)
+    assert [claim.item.text for claim in claims] == [str(n) for n in range(16)]
+    assert len(wire.methods) <= 16 * 5
 
 
 # -- Taking items ----------------------------------------------------------------------
 
 
-def test_take_claims_the_oldest_item_and_increments_its_attempt_count(cluster, queue):
+@pytest.mark.parametrize(
+    ("key", "value", "item"),
+    [
+        ("a", "2 4 id sweep it", Item("a", "sweep it", 3)),
+        ("a", "2 9000 id imported", Item("a", "imported", 3)),
+        ("a", "plain text", Item("a", "plain text", 1)),
+        ("a", f"{'1' * 5000} 2 id x", Item("a", f"{'1' * 5000} 2 id x", 1)),
+        ("a/b", "nested", Item("a/b", "nested", 1)),
+        ("\udcff", "not UTF-8", Item("\udcff", "not UTF-8", 1)),
+    ],
+    ids=range(6),
+)
+def test_key_that_another_program_wrote_is_an_item(run, queue, store, key, value, item):
+    store.put(f"/q/items/{key}".encode(errors="surrogateescape"), value)
+    claim = run(queue.take(), 1)
+    assert claim.item == item
+    run(claim.done())
+    assert store.values("/q/") == {}
+
+
+def test_take_waits_for_an_item_without_polling(member, run, queue, rival, wire):
+    run(rival.put("taken"))
+    claim = run(rival.take())
     taking = queue.take()
-    items = [
-        file("items/09", "0 0 p mop", 9),
-        file("items/07", "2 40 p sweep it", 7, 41),
+    member.settle()
+    run(claim.done())
+    assert is_waiting(member, taking, 5)
+    assert wire.methods == ["kv/txn", "watch"]
+    run(rival.put("sweep"))
+    assert run(taking, 1).item.text == "sweep"
+
+
+@pytest.mark.parametrize("how", ["released", "expired"])
+def test_item_is_delivered_again_when_its_claim_is_gone(
+    member, run, queue, rival, store, how
+):
+    run(rival.put("sweep"))
+    first = run(rival.take())
+    taking = queue.take()
+    assert is_waiting(member, taking)
+    if how == "released":
+        run(first.release())
+    else:
+        store.revoke(*store.leases())
+    second = run(taking, 1)
+    assert (second.item.attempts, second.token > first.token) == (2, True)
+
+
+def test_waiting_worker_finds_an_item_whose_history_was_compacted(
+    member, run, queue, rival, store, wire
+):
+    wire.plan("pause", skip=1)
+    taking = queue.take()
+    member.settle()
+    run(rival.put("sweep"))
+    store.compact()
+    wire.resume()
+    assert run(taking, 1).item.text == "sweep"
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("step", range(5))
+def test_fault_at_any_step_keeps_the_order_and_counts_one_attempt(
+    run, queue, rival, store, wire, fault, step
+):
+    for text in "ab":
+        run(rival.put(text))
+    wire.plan(fault, skip=step)
+    first = run(queue.take(), 1)
+    run(first.done(), 1)
+    second = run(queue.take(), 1)
+    wire.deliver_late_requests()
+    assert [(it.item.text, it.item.attempts) for it in (first, second)] == [
+        ("a", 1),
+        ("b", 1),
     ]
-    respond_with_listing(cluster, items=items)
-    accept_claim(cluster, "07", 51)
-    accept_attempt(cluster, "07", "3 51 p sweep it", 41, 52)
-    claim = result(taking)
-    assert claim.item == Item("07", "sweep it", 3)
-    assert claim.token == 51
-    assert claim.is_held
+    assert list(store.values("/q/claims/")) == [second.key]
+    run(second.done())
+    assert store.values("/q/") == {}
+    wire.reset()
 
 
-def test_items_claimed_by_others_are_skipped(cluster, queue):
+def paused_take(member, queue, rival, wire):
+    """Start a take, and stop it between the claim and the update of the item."""
+    name = member.result_of(rival.put("sweep"))
+    wire.plan("pause", skip=3)
     taking = queue.take()
-    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
-    respond_with_listing(cluster, items=items, claims=[file("claims/07", "other", 20)])
-    accept_claim(cluster, "08", 51)
-    accept_attempt(cluster, "08", "1 51 p sweep", 8, 52)
-    assert result(taking).item.name == "08"
+    member.settle()
+    return name, taking
 
 
-def test_worker_rereads_the_queue_after_losing_a_claim_race(cluster, queue):
-    taking = queue.take()
-    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
-    respond_with_listing(cluster, items=items)
-    claims(cluster, "07")
-    cluster.last.reply_with(412, error_body(105))
-    respond_with_listing(cluster, items=items, claims=[file("claims/07", "other", 51)])
-    claims(cluster, "08", "u2")
-    assert is_pending(taking)
-
-
-def test_item_that_another_worker_completes_while_it_is_being_claimed_is_skipped(
-    cluster, queue
+def test_late_attempt_of_a_previous_worker_is_counted(
+    member, run, queue, rival, store, wire
 ):
-    taking = queue.take()
-    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
-    respond_with_listing(cluster, items=items)
-    accept_claim(cluster, "07", 51)
-    cluster.last.reply_with(404, error_body(100))
-    assert cluster.last.target == "/v2/keys/q/items/07?quorum=true"
-    cluster.last.reply_with(404, error_body(100))
-    accept_withdrawal(cluster)
-    respond_with_listing(cluster, items=items[1:])
-    claims(cluster, "08", "u2")
-    assert is_pending(taking)
+    name, taking = paused_take(member, queue, rival, wire)
+    store.put(f"/q/items/{name}", "1 2 - sweep")
+    wire.resume()
+    assert run(taking).item.attempts == 2
 
 
-def test_take_waits_for_an_item(cluster, queue):
-    taking = queue.take()
-    cluster.last.reply_with(404, error_body(100, index=50))
-    send_event(cluster, "create", "items/51", "0 0 p sweep", 51)
-    accept_claim(cluster, "51", 52)
-    accept_attempt(cluster, "51", "1 52 p sweep", 51, 53)
-    assert result(taking).item.text == "sweep"
-
-
-@pytest.mark.parametrize("action", ["expire", "compareAndDelete"])
-def test_item_is_redelivered_when_its_claim_is_gone(cluster, queue, action):
-    taking = queue.take()
-    respond_with_listing(
-        cluster,
-        items=[file("items/07", "1 8 p sweep", 7, 9)],
-        claims=[file("claims/07", "other", 8)],
-    )
-    send_event(cluster, action, "claims/07", None, 51)
-    accept_claim(cluster, "07", 52)
-    accept_attempt(cluster, "07", "2 52 p sweep", 9, 53)
-    assert result(taking).item.attempts == 2
-
-
-def test_taking_an_item_relists_the_queue_after_the_event_history_is_lost(
-    cluster, queue
+def test_item_that_is_completed_while_it_is_being_claimed_is_skipped(
+    member, queue, rival, store, wire
 ):
-    taking = queue.take()
-    respond_with_listing(cluster)
-    cluster.last.reply_with(400, error_body(401, index=2000))
-    node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", "1 9 p a", 7)]}
-    root = {"key": "/q", "dir": True, "nodes": [node]}
-    cluster.last.reply_with(200, {"action": "get", "node": root}, Etcd_Index=2000)
-    claims(cluster, "07")
-    assert is_pending(taking)
+    name, taking = paused_take(member, queue, rival, wire)
+    store.delete(f"/q/items/{name}")
+    wire.resume()
+    assert is_waiting(member, taking)
+    assert store.values("/q/") == {}
 
 
-def test_plain_text_key_in_the_queue_directory_is_treated_as_an_item(cluster, queue):
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "sweep the floor", 7)])
-    accept_claim(cluster, "07", 51)
-    accept_attempt(cluster, "07", "1 51 - sweep the floor", 7, 52)
-    assert result(taking).item == Item("07", "sweep the floor", 1)
-
-
-def test_claiming_an_item_is_recognized_as_successful_after_a_lost_response(
-    cluster, queue
+def test_worker_gives_up_an_item_that_another_worker_claimed_later(
+    member, run, queue, rival, store, wire
 ):
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    claims(cluster, "07")
-    cluster.last.drop_connection()
-    assert cluster.last.target == "/v2/keys/q/claims/07?quorum=true"
-    node = file("claims/07", "u1", 51)
-    cluster.last.reply_with(200, {"action": "get", "node": node})
-    accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
-    assert result(taking).token == 51
+    _, taking = paused_take(member, queue, rival, wire)
+    store.revoke(*store.leases())
+    claim = run(rival.take())
+    wire.resume()
+    assert is_waiting(member, taking)
+    run(claim.done())
 
 
-def test_worker_skips_an_item_if_a_reread_shows_that_another_worker_claimed_it(
-    cluster, queue
+def test_worker_suspended_during_its_claim_does_not_use_that_claim(
+    member, run, client, queue, rival, store, wire, monkeypatch
 ):
-    taking = queue.take()
-    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
-    respond_with_listing(cluster, items=items)
-    claims(cluster, "07")
-    cluster.last.drop_connection()
-    node = file("claims/07", "other", 51)
-    cluster.last.reply_with(200, {"action": "get", "node": node})
-    respond_with_listing(cluster, items=items, claims=[node])
-    claims(cluster, "08", "u2")
-    assert is_pending(taking)
+    name, taking = paused_take(member, queue, rival, wire)
+    token = store.get(f"/q/claims/{name}").create_revision
+    suspend(monkeypatch, client, 27)
+    wire.resume()
+    monkeypatch.undo()
+    assert run(taking).token > token
 
 
-def test_take_retries_the_same_item_after_a_lost_claim_request_to_keep_the_order(
-    cluster, queue
+@pytest.mark.parametrize("step", range(4))
+def test_take_canceled_at_any_step_leaves_no_claim(
+    member, run, queue, rival, store, wire, step
 ):
+    run(rival.put("sweep"))
+    wire.plan("pause", skip=step)
     taking = queue.take()
-    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
-    respond_with_listing(cluster, items=items)
-    cluster.last.drop_connection()
-    cluster.last.reply_with(404, error_body(100))
-    cluster.clock.advance(0.2)
-    claims(cluster, "07")
-    assert is_pending(taking)
+    member.settle()
+    cancel(taking)
+    run(queue.withdrawn())
+    assert store.values("/q/claims/") == {}
 
 
-def test_take_succeeds_despite_a_late_update_of_the_item_by_its_previous_worker(
-    cluster, queue
+@pytest.mark.parametrize(
+    ("fault", "error"), [("deny", PermissionDenied), ("garble", BadResponse)]
+)
+@pytest.mark.parametrize("step", range(4))
+def test_error_that_cannot_be_retried_fails_the_take_and_leaves_no_claim(
+    run, queue, rival, store, wire, fault, error, step
 ):
-    """A suspended worker records its attempt late, and this one is counted after it."""
+    run(rival.put("sweep"))
+    wire.plan(fault, skip=step)
+    with pytest.raises(error):
+        run(queue.take())
+    assert store.values("/q/claims/") == {}
+
+
+def test_closing_the_client_fails_a_pending_take(member, run, client, queue):
     taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    accept_claim(cluster, "07", 51)
-    cluster.last.reply_with(412, error_body(101))
-    node = file("items/07", "1 40 p sweep", 7, 52)
-    cluster.last.reply_with(200, {"action": "get", "node": node})
-    accept_attempt(cluster, "07", "2 51 p sweep", 52, 53)
-    assert result(taking).item.attempts == 2
-
-
-def test_worker_gives_up_an_item_that_another_worker_claimed_later(cluster, queue):
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    accept_claim(cluster, "07", 51)
-    cluster.last.drop_connection()
-    node = file("items/07", "1 60 p sweep", 7, 61)
-    cluster.last.reply_with(200, {"action": "get", "node": node})
-    cluster.last.reply_with(200, {"action": "get", "node": node})
-    accept_withdrawal(cluster)
-    cluster.clock.advance(0.2)
-    respond_with_listing(cluster, claims=[file("claims/07", "other", 60)])
-    assert is_pending(taking)
-
-
-def test_take_skips_an_item_if_the_claim_key_expires_before_the_take_completes(
-    cluster, queue
-):
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    accept_claim(cluster, "07", 51)
-    counting = cluster.last
-    cluster.clock.advance(10)
-    assert b"refresh=true" in cluster.last.body
-    cluster.last.reply_with(404, error_body(100))
-    node = file("items/07", "1 51 p sweep", 7, 52)
-    counting.reply_with(200, {"action": "compareAndSwap", "node": node})
-    accept_withdrawal(cluster)
-    cluster.clock.advance(0.2)
-    assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
-    assert is_pending(taking)
-
-
-def test_worker_suspended_during_its_claim_does_not_get_the_item(cluster, queue):
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    accept_claim(cluster, "07", 51)
-    cluster.clock.rightNow += 27
-    accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
-    accept_withdrawal(cluster)
-    assert is_pending(taking)
-
-
-def test_canceling_a_wait_for_an_item_cancels_its_watch(cluster, queue):
-    taking = queue.take()
-    respond_with_listing(cluster)
-    taking.cancel()
-    with pytest.raises(CancelledError):
-        result(taking)
-    assert cluster.last.cancelled
-    assert not cluster.clock.getDelayedCalls()
-
-
-def test_canceling_while_an_item_is_being_claimed_releases_the_claim(cluster, queue):
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    claims(cluster, "07")
-    taking.cancel()
-    with pytest.raises(CancelledError):
-        result(taking)
-    accept_withdrawal(cluster)
-    assert not cluster.clock.getDelayedCalls()
-
-
-def test_permission_denied_error_is_raised_to_the_caller(cluster, queue):
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    cluster.last.reply_with(401, error_body(110))
-    cluster.last.reply_with(401, error_body(110))
-    with pytest.raises(Unauthorized):
-        result(taking)
-
-
-def test_closing_the_client_fails_a_pending_wait_for_an_item(cluster, make):
-    client = cluster.client(A)
-    taking = Queue(client, "/q").take()
-    respond_with_listing(cluster)
+    member.settle()
     client.close()
     with pytest.raises(Closed):
-        result(taking)
+        run(taking)
 
 
 # -- Claimed items ---------------------------------------------------------------------
 
 
-def test_marking_an_item_done_deletes_the_item_and_then_its_claim(cluster, queue):
-    claim = take_item(cluster, queue)
+@pytest.fixture
+def claim(run, queue):
+    run(queue.put("sweep"))
+    return run(queue.take())
+
+
+def test_done_removes_the_item_and_ends_the_claim(run, claim, store):
     lost = claim.when_lost()
-    finishing = claim.done()
-    assert (cluster.last.method, cluster.last.target) == (
-        "DELETE",
-        "/v2/keys/q/items/07?prevIndex=52",
-    )
-    assert claim.is_held
-    cluster.last.reply_with(200, event("compareAndDelete"))
-    assert result(lost) == "the queue item was completed"
-    accept_withdrawal(cluster)
-    assert result(finishing) is None
-    assert not cluster.clock.getDelayedCalls()
+    run(claim.done())
+    assert (run(lost, 0), store.values("/q/")) == ("the queue item was completed", {})
 
 
-def test_marking_an_item_done_is_retried_until_the_outcome_is_known(cluster, queue):
-    finishing = take_item(cluster, queue).done()
-    cluster.last.drop_connection()
-    cluster.clock.advance(0.2)
-    cluster.last.refuse()
-    cluster.clock.advance(0.2)
-    assert cluster.last.target == "/v2/keys/q/items/07?prevIndex=52"
-    cluster.last.reply_with(404, error_body(100))
-    accept_withdrawal(cluster)
-    assert result(finishing) is None
-
-
-def test_done_raises_claim_lost_if_another_worker_has_claimed_the_item(cluster, queue):
-    claim = take_item(cluster, queue)
-    lost = claim.when_lost()
-    finishing = claim.done()
-    cluster.last.reply_with(412, error_body(101))
-    assert result(lost) == "another client claimed the queue item"
-    accept_withdrawal(cluster)
+def test_done_raises_claim_lost_if_another_worker_has_claimed_the_item(
+    run, claim, rival, store
+):
+    store.delete(claim.key)
+    second = run(rival.take())
     with pytest.raises(ClaimLost):
-        result(finishing)
-
-
-def test_marking_an_item_done_is_tried_only_once_after_the_claim_has_expired(
-    cluster, queue
-):
-    claim = take_item(cluster, queue)
-    cluster.clock.advance(27)
+        run(claim.done())
     assert not claim.is_held
-    finishing = claim.done()
-    cluster.last.drop_connection()
-    accept_withdrawal(cluster)
-    with pytest.raises(OutcomeUnknown):
-        result(finishing)
+    assert len(store.values("/q/")) == 2
+    run(second.done())
 
 
-def test_done_raises_outcome_unknown_if_its_response_is_lost_and_resending_fails(
-    cluster, queue
+def test_done_succeeds_after_the_claim_expired_if_nobody_took_the_item(
+    run, claim, store
 ):
-    claim = take_item(cluster, queue)
-    done = claim.done()
-    cluster.last.drop_connection()
-    cluster.clock.advance(0.2)
-    again = cluster.last
-    cluster.clock.advance(10)
-    cluster.last.reply_with(404, error_body(100))  # the claim is gone
-    again.refuse()
-    accept_withdrawal(cluster)
-    with pytest.raises(OutcomeUnknown):
-        result(done)
+    store.revoke(*store.leases())
+    run(claim.when_lost())
+    run(claim.done())
+    assert store.values("/q/") == {}
 
 
-def test_marking_an_item_done_is_not_retried_after_a_malformed_response(cluster, queue):
-    claim = take_item(cluster, queue)
+@pytest.mark.parametrize(
+    ("fault", "error"), [("refuse", NoResponse), ("lose request", OutcomeUnknown)]
+)
+def test_done_is_retried_only_while_the_claim_is_held(
+    member, run, claim, wire, fault, error
+):
+    wire.plan(fault)
+    wire.outage = "refuse"
     finishing = claim.done()
-    cluster.last.reply_with(200, b"hello")
+    assert is_waiting(member, finishing, TTL - 5)
+    with pytest.raises(error):
+        run(finishing, 10)
+
+
+def test_done_may_be_called_again_after_a_malformed_response(run, claim, store, wire):
+    wire.plan("garble")
     with pytest.raises(BadResponse):
-        result(finishing)
-    assert claim.is_held, "the call may be retried"
-
-
-def test_claim_on_an_item_is_renewed_and_its_loss_is_reported(cluster, queue):
-    claim = take_item(cluster, queue)
-    lost = claim.when_lost()
-    cluster.clock.advance(10)
-    assert cluster.last.target == "/v2/keys/q/claims/07"
-    assert form(cluster)["refresh"] == "true"
-    assert form(cluster)["prevValue"] == "u1"
-    cluster.last.reply_with(200, event("compareAndSwap"))
-    cluster.clock.advance(10)
+        run(claim.done())
     assert claim.is_held
-    cluster.last.reply_with(404, error_body(100))
-    assert result(lost) == "the key expired or was deleted"
+    run(claim.done())
+    assert store.values("/q/") == {}
 
 
-def test_releasing_an_item_deletes_its_claim_key(cluster, queue):
-    claim = take_item(cluster, queue)
-    releasing = claim.release()
-    assert not claim.is_held
-    accept_withdrawal(cluster)
-    assert result(releasing) is None
-    assert not cluster.clock.getDelayedCalls()
+def test_claim_is_renewed_and_its_loss_is_reported(member, run, claim, store):
+    lost = claim.when_lost()
+    assert is_waiting(member, lost, 2 * TTL)
+    store.delete(claim.key)
+    assert run(lost, TTL / 2) == "the key expired or was deleted"
 
 
-# -- too many attempts -----------------------------------------------------------------
+# -- Too many attempts -----------------------------------------------------------------
 
 
-def test_item_that_reached_max_attempts_is_moved_to_the_failed_directory(cluster, make):
-    taking = make(attempts_max=2).take()
-    respond_with_listing(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
-    accept_claim(cluster, "07", 51)
-    accept_attempt(cluster, "07", "2 51 p poison", 41, 52)
-    assert cluster.last.target == "/v2/keys/q/failed/07"
-    assert form(cluster) == {"value": "2 51 p poison", "prevExist": "false"}
-    cluster.last.reply_with(201, event("create"))
-    assert cluster.last.target == "/v2/keys/q/items/07?prevIndex=52"
-    cluster.last.drop_connection()
-    cluster.clock.advance(0.2)
-    cluster.last.reply_with(200, event("compareAndDelete"))
-    accept_withdrawal(cluster)
-    assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
-    assert is_pending(taking)
-
-
-def test_take_finishes_dead_lettering_an_item_that_a_crashed_worker_left_behind(
-    cluster, make
-):
-    make(attempts_max=1).take()
-    respond_with_listing(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
-    accept_claim(cluster, "07", 51)
-    accept_attempt(cluster, "07", "2 51 p poison", 41, 52)
-    cluster.last.reply_with(412, error_body(105))
-    assert cluster.last.target == "/v2/keys/q/items/07?prevIndex=52"
-
-
-@pytest.mark.parametrize("how", ["overtaken", "lost", "seen by another"])
-def test_worker_that_cannot_dead_letter_an_item_leaves_it_to_the_next_worker(
-    cluster, make, how
-):
-    taking = make(attempts_max=1).take()
-    respond_with_listing(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
-    accept_claim(cluster, "07", 51)
-    accept_attempt(cluster, "07", "1 51 p poison", 41, 52)
-    if how == "seen by another":
-        cluster.last.drop_connection()
-        other = {"action": "get", "node": file("failed/07", "1 40 p poison", 60)}
-        cluster.last.reply_with(200, other)
-    else:
-        cluster.last.reply_with(201, event("create"))
-        if how == "overtaken":
-            cluster.last.reply_with(412, error_body(101))
-        else:
-            cluster.clock.rightNow += 27
-            cluster.clock.advance(0)
-            removing = next(
-                request for request in cluster.requests if request.method == "DELETE"
-            )
-            removing.drop_connection()
-    accept_withdrawal(cluster)
-    cluster.clock.advance(0.2)
-    respond_with_listing(cluster)
-    assert is_pending(taking)
-
-
-def test_taking_an_item_fails_on_a_malformed_response(cluster, make):
-    taking = make(attempts_max=1).take()
-    respond_with_listing(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
-    accept_claim(cluster, "07", 51)
-    accept_attempt(cluster, "07", "1 51 p poison", 41, 52)
-    cluster.last.reply_with(200, b"hello")
-    accept_withdrawal(cluster)
-    with pytest.raises(BadResponse):
-        result(taking)
-
-
-def test_imported_item_with_a_claim_index_from_another_cluster_can_be_claimed(
-    cluster, queue
-):
-    """Imported items may name claims that do not exist here yet."""
-    taking = queue.take()
-    respond_with_listing(cluster, items=[file("items/07", "2 9000 p sweep", 7)])
-    accept_claim(cluster, "07", 51)
-    accept_attempt(cluster, "07", "3 51 p sweep", 7, 52)
-    assert result(taking).item == Item("07", "sweep", 3)
-
-
-def test_item_with_a_huge_attempt_count_is_treated_as_plain_text(cluster, queue):
-    listing = queue.items()
-    text = f"{'1' * 5000} 2 p sweep"
-    node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", text, 7)]}
-    cluster.last.reply_with(200, {"action": "get", "node": node})
-    assert result(listing) == (Item("07", text, 0),)
-
-
-def test_put_raises_outcome_unknown_if_its_response_is_lost_and_rereading_is_denied(
-    cluster, queue
-):
-    putting = queue.put("sweep")
-    cluster.last.drop_connection()
-    cluster.last.reply_with(401, error_body(110))
-    with pytest.raises(OutcomeUnknown):
-        result(putting)
-
-
-def test_take_backs_off_if_an_unclaimed_item_repeatedly_cannot_be_claimed(
-    cluster, queue
-):
-    taking = queue.take()
-    for name in ("u1", "u2"):
-        respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-        claims(cluster, "07", name)
-        cluster.last.reply_with(412, error_body(105))
-    request_count = len(cluster.requests)
-    assert cluster.last.method == "PUT"
-    cluster.clock.advance(0.2)
-    assert len(cluster.requests) == request_count + 1
-    assert is_pending(taking)
-
-
-def test_items_can_be_listed_and_failed_items_discarded(cluster, queue):
-    listing = queue.items()
-    assert cluster.last.target == "/v2/keys/q/items?quorum=true"
-    nodes = [file("items/09", "mop", 9), file("items/07", "2 40 p sweep", 7, 41)]
-    nodes.append({"key": "/q/items/sub", "dir": True, "createdIndex": 3})
-    node = {"key": "/q/items", "dir": True, "nodes": nodes}
-    cluster.last.reply_with(200, {"action": "get", "node": node})
-    assert result(listing) == (Item("07", "sweep", 2), Item("09", "mop", 0))
-    listing = queue.failed()
-    assert cluster.last.target == "/v2/keys/q/failed?quorum=true"
-    cluster.last.reply_with(404, error_body(100))
-    assert result(listing) == ()
-    for status, body in ((200, event("delete")), (404, error_body(100))):
-        discarding = queue.discard(Item("07", "sweep", 2))
-        assert (cluster.last.method, cluster.last.target) == (
-            "DELETE",
-            "/v2/keys/q/failed/07",
-        )
-        cluster.last.reply_with(status, body)
-        assert result(discarding) is None
+@pytest.mark.parametrize("fault", [None, *LOSSES])
+def test_item_that_has_used_its_attempts_is_set_aside(run, client, store, wire, fault):
+    queue = Queue(client, "/q", attempts_max=2)
+    name = run(queue.put("poison"))
+    run(queue.put("good"))
+    for _ in range(2):
+        run(run(queue.take()).release())
+    wire.plan(fault, skip=2)
+    assert drain(run, queue, 1) == ["good"]
+    assert run(queue.failed()) == (Item(name, "poison", 2),)
+    for _ in range(2):
+        run(queue.discard(Item(name, "poison", 2)))
+    wire.deliver_late_requests()
+    assert store.values("/q/") == {}

@@ -19,9 +19,9 @@ def cluster():
         yield cluster
 
 
-@pytest.fixture(params=["client", "v3_client"])
-def client(request, cluster):
-    return getattr(cluster, request.param)()
+@pytest.fixture
+def client(cluster):
+    return cluster.v3_client()
 
 
 @pytest.fixture(params=["refused", "silent", "no quorum"])
@@ -62,17 +62,15 @@ async def use_every_recipe(client):
         deferred.cancel()
         return deferred.addErrback(lambda failure: failure.trap(CancelledError))
 
-    stops = [
+    return [
         lock.release,
         lambda: cancel(waiting).addCallback(lambda _: contender.withdrawn()),
         lambda: cancel(leading),
         (await queue.take()).release,
         (await DoubleBarrier(client, "/barrier", 1).enter()).release,
         (await ServiceRegistry(client).register("web", "web-1", "host:80")).stop,
+        (await client.lease(30)).release,
     ]
-    if hasattr(client, "lease"):
-        stops.append((await client.lease(30)).release)
-    return stops
 
 
 def test_all_recipes_stop_within_one_shared_timeout_if_the_cluster_is_unreachable(

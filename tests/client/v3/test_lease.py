@@ -7,6 +7,7 @@ from kvd.client import Limits, RequestRejected
 from kvd.client.recipes import Lock
 from kvd.client.v3 import LeaseNotFound, Put
 from tests.client.cluster import A, B, C, is_pending, result
+from tests.client.v3.gateway import PUT, kv
 
 TTL = 30
 
@@ -231,3 +232,13 @@ def test_renewal_does_not_wait_behind_work_on_other_leases(gateway, burst):
     gateway.clock.advance(TTL / 3)
     assert gateway.methods[-1] == "lease/keepalive"
     assert gateway.message == {"ID": lease.id}
+
+
+def test_every_step_of_a_lock_renewal_fails_over_within_the_ttl(gateway):
+    Lock(gateway.client(), "/lock", ttl=TTL).acquire()
+    gateway.respond(TTL=str(TTL))
+    gateway.respond_to_txn(PUT, {"response_range": {"kvs": [kv("/lock/a", "", 9)]}})
+    gateway.clock.advance(TTL / 3)
+    gateway.respond(TTL=str(TTL))
+    gateway.clock.advance(TTL / 6)
+    assert gateway.methods[-3:] == ["lease/keepalive", "kv/range", "kv/range"]

@@ -98,7 +98,7 @@ def leaders(history: Sequence[HistoryEvent], directory: str) -> list[int]:
         if event.removed:
             candidates.pop(event.key, None)
         else:
-            candidates[event.key] = event.created_index
+            candidates[event.key] = event.create_revision
         now = min(candidates.values(), default=0)
         if now != led[-1]:
             led.append(now)
@@ -242,14 +242,14 @@ def _check_claim_order(
     claimed: dict[str, int] = {}
     for event in history:
         parent, _, name = event.key.rpartition("/")
-        if parent == f"{directory}/items" and event.action == "create":
-            texts[name] = (event.value or "").rpartition(" ")[2]
+        if parent == f"{directory}/items" and event.revision == event.create_revision:
+            texts[name] = event.value.rpartition(" ")[2]
         elif parent == f"{directory}/items" and event.removed:
             if texts[name] not in worked:
                 yield f"{texts[name]} is gone, and nobody worked on it"
         elif parent == f"{directory}/claims" and not event.removed:
             claimed.setdefault(name, len(claimed))
-    if list(claimed) != sorted(claimed):
+    if list(claimed) != [name for name in texts if name in claimed]:
         yield f"claimed in the order {[texts[name] for name in claimed]}"
 
 

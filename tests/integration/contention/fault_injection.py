@@ -10,13 +10,14 @@ from __future__ import annotations
 import os
 import random
 import signal
+import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from tests.integration.contention.program import CALM
 from tests.integration.contention.record import RunLog
-from tests.integration.contention.worker import Worker, WorkerFailed
+from tests.integration.contention.worker import OLD_PYTHON, Worker, WorkerFailed
 from tests.servers import Server
 
 BEGIN_SECONDS = 60.0
@@ -81,6 +82,7 @@ class FaultInjectionRun:
                     "root": root,
                     "urls": urls[number % len(urls) :] + urls[: number % len(urls)],
                 },
+                OLD_PYTHON if OLD_PYTHON and number % 2 else sys.executable,
             )
             for number, name in enumerate(names)
         ]

@@ -1,93 +1,59 @@
-"""Records the cluster's event history, against which the workers' logs are checked."""
+"""Reads the cluster's keys and history, against which the workers' logs are checked."""
 
 from __future__ import annotations
 
-import random
-import threading
-import time
 from collections.abc import Sequence
 
 import attrs
 
-from tests.integration.contention.worker import END_SECONDS, WorkerFailed
-from tests.integration.torture import Client
+from kvd.client import NoResponse
+from kvd.client.sync import Client
+from kvd.client.v3 import prefix
+from tests.integration.contention.worker import END_SECONDS
+from tests.polling import until
 from tests.servers import Server
 
 
 @attrs.frozen
 class HistoryEvent:
-    """One v2 watch event."""
+    """One change to a key."""
 
-    index: int
-    action: str
+    revision: int
     key: str
-    value: str | None
-    created_index: int
-
-    @property
-    def removed(self) -> bool:
-        return self.action in {"delete", "compareAndDelete", "expire"}
+    value: str
+    create_revision: int
+    removed: bool
 
 
-class HistoryRecorder:
-    """
-    Records all events under a directory, using long polls in a thread.
-
-    :ivar events: the events read so far.
-    :param servers: running members whose ``event-history`` is large enough for the run.
-    """
-
-    def __init__(self, servers: Sequence[Server], directory: str, seed: int) -> None:
-        self._ports = [item.port for item in servers]
-        self._random = random.Random(f"{seed} chronicle")
-        self._directory = directory
-        self._next = 1 + max(item.etcd_index() for item in servers)
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._read, daemon=True)
-        self._problem = ""
-        self._last = f"{directory}/that-is-all"
-        self.events: list[HistoryEvent] = []
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._over.set()
-        self._thread.join(END_SECONDS)
-
-    def finish(self) -> list[HistoryEvent]:
-        """Write a sentinel key, wait for its event, and return all events before it."""
-        client = Client(self._ports, self._random)
-        deadline = time.monotonic() + END_SECONDS
-        while not any(item.key == self._last for item in self.events):
-            client.fetch("PUT", f"/v2/keys{self._last}?prevExist=false", value="")
-            if self._problem or time.monotonic() > deadline:
-                raise WorkerFailed(
-                    f"the chronicle ends at {self._next}: {self._problem}"
+def read_history(servers: Sequence[Server], directory: str) -> list[HistoryEvent]:
+    """Return all changes under a directory. Nothing may have been compacted."""
+    events = []
+    with Client([server.url for server in servers]) as client:
+        end = client.put(f"{directory}/that-is-all", "")
+        watch = client.watch(prefix(f"{directory}/"), after=0, relist=False)
+        while (changes := watch.next(END_SECONDS)).revision < end:
+            events += [
+                HistoryEvent(
+                    changes.revision,
+                    event.kv.name,
+                    event.kv.text,
+                    event.kv.create_revision,
+                    event.removed,
                 )
-            time.sleep(0.1)
-        client.close()
-        self.stop()
-        return self.events[:-1]
+                for event in changes
+            ]
+    return events
 
-    def _read(self) -> None:
-        client = Client(self._ports, self._random)
-        path = f"/v2/keys{self._directory}?wait=true&recursive=true&waitIndex="
-        while not self._over.is_set():
-            response = client.fetch("GET", f"{path}{self._next}", seconds=2.0)
-            if response.status == 0 or response.status >= 500:
-                continue
-            if response.status != 200:
-                self._problem = str(response)
-                break
-            node = response.node
-            happened = HistoryEvent(
-                index=node["modifiedIndex"],
-                action=response.body["action"],
-                key=node["key"],
-                value=node.get("value"),
-                created_index=node["createdIndex"],
-            )
-            self._next = happened.index + 1
-            self.events.append(happened)
-        client.close()
+
+def read_values(servers: Sequence[Server], start: str) -> dict[str, str]:
+    """Return the values under a prefix by the rest of their keys, despite failures."""
+
+    def read() -> list[dict[str, str]]:
+        try:
+            listing = client.range(prefix(start))
+        except NoResponse:
+            return []
+        return [{kv.name.removeprefix(start): kv.text for kv in listing}]
+
+    with Client([server.url for server in servers]) as client:
+        return until(read, f"{start} cannot be read")[0]

@@ -1,6 +1,9 @@
 """
-The blocking, asyncio and Twisted clients and ``etcdctl lock`` contend for one lock,
-while leaders are killed. ``make lock-contention`` runs this against kvd and etcd.
+The blocking, asyncio and Twisted clients, ``kvctl lock`` and ``etcdctl lock`` contend
+for one lock, while leaders are killed.
+
+``make lock-contention`` runs this against kvd and etcd. Set
+``KVD_CONTENTION_OLD_PYTHON`` to add the clients of an earlier release.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from contextlib import suppress
 import pytest
 
 from tests.integration.conftest import require
+from tests.integration.contention.worker import OLD_PYTHON
 from tests.polling import until
 from tests.servers import Implementation, cluster, kill_all, missing_tools, start_all
 
@@ -71,6 +75,13 @@ while true; do
         echo enter etcdctl - >> journal; sleep 0.03; echo leave etcdctl - >> journal'
 done
 """
+KVCTL = """
+while true; do
+    "$1" -m kvd.cli.kvctl --endpoints "$0" lock --ttl 10 lock sh -c '
+        echo enter kvctl $ETCD_LOCK_REV >> journal; sleep 0.03
+        echo leave kvctl $ETCD_LOCK_REV >> journal'
+done
+"""
 
 
 @pytest.fixture(params=Implementation, ids=lambda make: make.value)
@@ -92,6 +103,10 @@ def contenders(members, tmp_path):
         for name, program in PROGRAMS.items()
     }
     commands["etcdctl"] = ["sh", "-c", ETCDCTL, ",".join(urls)]
+    commands["kvctl"] = ["sh", "-c", KVCTL, ",".join(urls), sys.executable]
+    if OLD_PYTHON:
+        program = PREAMBLE + PROGRAMS["sync"].replace('"sync"', '"old"')
+        commands["old"] = [OLD_PYTHON, "-c", program, *urls]
     (tmp_path / "journal").touch()
     processes = {
         name: subprocess.Popen(command, cwd=tmp_path, start_new_session=True)

@@ -20,15 +20,11 @@ from typing import TypeVar
 
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
-from twisted.internet.error import ConnectionLost
-from twisted.internet.protocol import Protocol
 from twisted.internet.task import LoopingCall, deferLater
-from twisted.python.failure import Failure
-from twisted.web.client import ResponseNeverReceived
-from twisted.web.iweb import IResponse
 
 from kvd.client import Limits
-from kvd.client.v2 import Client
+from kvd.client.v3 import Client
+from kvd.net.http_client import ResponseLostError
 from tests.integration.contention.record import PULSE_SECONDS, STALL_SECONDS, WorkerLog
 
 T = TypeVar("T")
@@ -43,18 +39,15 @@ def drop_responses(client: Client, rng: random.Random, share: float) -> None:
 
     :param share: the fraction of write responses to drop.
     """
-    read_response = client._transport._read_response
+    send = client._transport.send
 
-    def lose(response: IResponse) -> None:
-        response.deliverBody(Protocol())
-        raise ResponseNeverReceived([Failure(ConnectionLost())])
+    async def send_or_lose(endpoint, request):
+        response = await send(endpoint, request)
+        if (request.changes or not request.idempotent) and rng.random() < share:
+            raise ResponseLostError("the test dropped the response")
+        return response
 
-    def read_or_lose(endpoint, request, pending):
-        if request.method != "GET" and rng.random() < share:
-            pending.addCallback(lose)
-        return read_response(endpoint, request, pending)
-
-    client._transport._read_response = read_or_lose
+    client._transport.send = send_or_lose
 
 
 class WorkerStopping(Exception):

@@ -212,11 +212,13 @@ def _skipped_since_oldest(item: SubscriptionLog, skipped: list[int]) -> Iterator
 def check_no_gaps(record: RunLog, of: str) -> list[str]:
     """
     Check that a topic that retains everything reports no gaps after its first message.
+
+    A durable subscription is exempt, because it does not know how long it was stopped.
     """
     first = min(published_messages(record, of), default=0)
     return [
         f"{of}: {note} though nothing was removed"
-        for note in record.of("missed", of=of)
+        for note in record.of("missed", of=of, by="")
         if note["after"] >= first
     ]
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import closing
+from contextlib import closing, suppress
 
 from kvd.client import NoResponse, OutcomeUnknown
 from kvd.client.recipes import (
@@ -17,7 +16,7 @@ from kvd.client.recipes import (
     Subscription,
     Topic,
 )
-from kvd.client.v2 import Change, KeyNotFound, Response, Watch
+from kvd.client.v3 import Compacted, Delete, Put
 from tests.integration.contention.program import RoleContext
 from tests.integration.contention.roles import TIMES
 
@@ -33,7 +32,8 @@ RETAINED = {
 }
 BEFORE_RESUMING = 8
 """Number of messages after which a durable subscriber resubscribes."""
-_relisted = Watch._relist
+HISTORY = 50
+"""Number of revisions that are kept, so few that a frozen worker loses events."""
 
 
 def registry_of(work: RoleContext) -> ServiceRegistry:
@@ -42,6 +42,16 @@ def registry_of(work: RoleContext) -> ServiceRegistry:
 
 def topic_of(work: RoleContext, of: str) -> Topic:
     return Topic(work.client, f"{work.root}/topics/{of}", **RETAINED[of])
+
+
+async def compact(work: RoleContext) -> None:
+    """Keep discarding all but the most recent history."""
+    while True:
+        await work.pause(1.0, 3.0)
+        with suppress(NoResponse, OutcomeUnknown, Compacted):
+            revision = (await work.wait_or_stop(work.client.range("/"))).revision
+            if revision > HISTORY:
+                await work.wait_or_stop(work.client.compact(revision - HISTORY))
 
 
 # Registry
@@ -163,20 +173,16 @@ async def log_subscription(
         while True:
             log_item(work, of, await work.wait_or_stop(subscription.next()), by="")
             if work.random.random() < dozes and not work.calm:
+                # An open watch would keep receiving the messages.
+                subscription.close()
                 await work.pause(1.0, 3.0)
                 await until_removed(work, of, subscription.position)
+                subscription = topic_of(work, of).subscribe(after=subscription.position)
     finally:
         subscription.close()
 
 
 async def subscribe_new(work: RoleContext) -> None:
-    """Subscribe to new messages, and log each time any watch loses history."""
-
-    async def relisted(watch: Watch) -> Change | None:
-        work.note("lost history", index=watch.index)
-        return await _relisted(watch)
-
-    Watch._relist = relisted
     await log_subscription(work, KEPT, topic_of(work, KEPT).subscribe(), dozes=0.0)
 
 
@@ -213,24 +219,18 @@ async def consume(work: RoleContext) -> None:
 KEYS = ("a", "b", "dir/c", "dir/d")
 
 
-async def write(
-    work: RoleContext,
-    key: str,
-    value: str | None,
-    send: Callable[[], Awaitable[Response]],
-) -> bool:
+async def write(work: RoleContext, key: str, value: str | None) -> bool:
     """
     Perform a write, logging before and after. Return whether its outcome is known.
     """
     work.note("setting", key=key, value=value)
+    path = f"{work.root}/config/{key}"
+    operation = Delete(path) if value is None else Put(path, value)
     try:
-        response = await send()
+        done = await work.wait_or_stop(work.client.txn(then=[operation]))
     except (NoResponse, OutcomeUnknown):
         return False
-    except KeyNotFound as absent:
-        work.note("set", key=key, value=None, index=absent.index)
-        return True
-    work.note("set", key=key, value=value, index=response.etcd_index)
+    work.note("set", key=key, value=value, index=done.revision)
     return True
 
 
@@ -245,17 +245,9 @@ async def configure(work: RoleContext) -> None:
         calm = work.calm
         name = min(left) if calm else work.random.choice(KEYS)
         key = f"{work.name}/{name}"
-        path = f"{work.root}/config/{key}"
         value = None if work.random.random() < 0.2 and not calm else str(serial)
-
-        async def send(path: str = path, value: str | None = value) -> Response:
-            if value is None:
-                return await work.wait_or_stop(work.client.delete(path))
-            output = f"{work.who} {value}"
-            return await work.wait_or_stop(work.client.set(path, output))
-
         output = None if value is None else f"{work.who} {value}"
-        if await write(work, key, output, send) and calm:
+        if await write(work, key, output) and calm:
             left.discard(name)
         await work.pause(0.05, 0.15)
     work.note("configured")

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -13,6 +13,8 @@ from tests.integration.docs_runner import ROOT
 
 PROGRAM = "tests.integration.contention.program"
 END_SECONDS = 60.0
+OLD_PYTHON = os.environ.get("KVD_CONTENTION_OLD_PYTHON")
+"""An interpreter with an earlier release of kvd, which then runs some contenders."""
 
 
 class WorkerFailed(Exception):
@@ -24,9 +26,11 @@ class Worker:
     A restartable worker whose successive processes are named ``w1.0``, ``w1.1``, ...
 
     :param settings: passed to the process as JSON, with its name added as ``who``.
+    :param python: the interpreter, whose installed kvd the worker uses.
     """
 
-    def __init__(self, name: str, settings: dict) -> None:
+    def __init__(self, name: str, settings: dict, python: str) -> None:
+        self._python = python
         self._name = name
         self._settings = settings
         self._lives = 0
@@ -41,10 +45,14 @@ class Worker:
     def start(self) -> None:
         self._lives += 1
         settings = json.dumps({**self._settings, "who": self.who})
-        with open(Path(self._settings["directory"]) / f"{self.who}.log", "wb") as log:
+        directory = Path(self._settings["directory"])
+        # Make the tests importable, but not the kvd package that is next to them.
+        if not (directory / "tests").exists():
+            (directory / "tests").symlink_to(ROOT / "tests")
+        with open(directory / f"{self.who}.log", "wb") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", PROGRAM, settings],
-                cwd=ROOT,
+                [self._python, "-m", PROGRAM, settings],
+                cwd=directory,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

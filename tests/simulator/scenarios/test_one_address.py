@@ -68,13 +68,13 @@ def cluster():
         yield made
 
 
-@pytest.fixture(params=[Client, v3.Client], ids=["v2", "v3"])
-def connect(cluster, request):
+@pytest.fixture
+def connect(cluster):
     clients = []
 
-    def connect(reactor):
+    def connect(reactor, kind=v3.Client):
         port = urlsplit(cluster.endpoints[0]).port
-        clients.append(request.param(reactor, [f"kvd.test:{port}"]))
+        clients.append(kind(reactor, [f"kvd.test:{port}"]))
         return clients[-1]
 
     yield connect
@@ -101,7 +101,7 @@ def test_lock_and_watch_survive_the_loss_of_their_member(
     reactor.spread()
     fault(victim)
     cluster.advance(4)
-    cluster.result_of(writer.tree.create("/config/mode", "new"))
+    cluster.result_of(writer.put("/config/mode", "new"))
     cluster.advance(25)
     assert dict(config) == {"mode": "new"}
     cluster.advance(10)
@@ -110,6 +110,20 @@ def test_lock_and_watch_survive_the_loss_of_their_member(
     cluster.heal()
     for held in locks:
         cluster.result_of(held.release())
+
+
+@pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
+def test_v2_watch_survives_the_loss_of_its_member(cluster, connect, fault):
+    victim = cluster.leader
+    healthy = next(member for member in cluster.members if member is not victim)
+    watch = connect(NameWithSeveralAddresses(cluster, victim), Client).watch("/mode")
+    change = watch.next()
+    cluster.settle()
+    fault(victim)
+    cluster.advance(4)
+    cluster.result_of(cluster.client(healthy).set("/mode", "new"))
+    assert cluster.result_of(change, 25).node.value == "new"
+    cluster.heal()
 
 
 def test_idle_watch_stays_connected_and_is_stale_only_without_a_quorum(
@@ -131,9 +145,10 @@ def test_idle_watch_stays_connected_and_is_stale_only_without_a_quorum(
     assert not config.is_stale
 
 
-def test_caller_with_a_short_timeout_leaves_a_hung_member(cluster, connect):
+@pytest.mark.parametrize("kind", [Client, v3.Client], ids=["v2", "v3"])
+def test_caller_with_a_short_timeout_leaves_a_hung_member(cluster, connect, kind):
     victim = next(member for member in cluster.members if not member.is_leader)
-    client = connect(NameWithSeveralAddresses(cluster, victim))
+    client = connect(NameWithSeveralAddresses(cluster, victim), kind)
     cluster.result_of(client.get("/"))
     victim.pause()
     with pytest.raises(DeferredTimeout):

@@ -23,6 +23,7 @@ from kvd.client.recipes import (
     Topic,
 )
 from kvd.client.recipes.subscription import Retention
+from kvd.client.v3 import prefix
 from kvd.testing import InMemoryCluster
 
 LIMITS = Limits(watch_idle_seconds=5, request_seconds=3)
@@ -37,13 +38,24 @@ def cluster():
         yield made
 
 
+def compact(cluster):
+    """Discard the history, which watches use."""
+    client = cluster.v3_client(*reversed(cluster.members), limits=LIMITS)
+
+    async def write_and_compact():
+        await client.compact(await client.put("/other", ""))
+
+    cluster.result_of(client.retries.until_response(write_and_compact))
+    cluster.result_of(client.close())
+
+
 def test_service_registry_watcher_fails_over_from_a_partitioned_member(cluster):
     """Otherwise the partitioned member would keep serving its stale list forever."""
     near, far = cluster.members[:2]
-    client = cluster.client(near, far, limits=LIMITS)
+    client = cluster.v3_client(near, far, limits=LIMITS)
     instances = ServiceRegistry(client, ttl=30).instances("web")
     cluster.result_of(instances.start())
-    other = ServiceRegistry(cluster.client(*cluster.members[1:]), ttl=30)
+    other = ServiceRegistry(cluster.v3_client(*cluster.members[1:]), ttl=30)
     near.isolate()
     cluster.advance(3)
     registration = cluster.result_of(other.register("web", "w1", "10.0.0.1:80"))
@@ -63,7 +75,7 @@ def test_service_registry_watcher_fails_over_from_a_partitioned_member(cluster):
 def test_service_registry_watcher_reports_stale_data_in_an_outage_and_then_recovers(
     cluster,
 ):
-    client = cluster.client(limits=LIMITS)
+    client = cluster.v3_client(limits=LIMITS)
     registry = ServiceRegistry(client, ttl=30)
     registration = cluster.result_of(registry.register("web", "w1", "10.0.0.1:80"))
     instances = registry.instances("web")
@@ -84,25 +96,25 @@ def test_service_registry_watcher_reports_stale_data_in_an_outage_and_then_recov
     instances.close()
 
 
-def test_config_watcher_resynchronizes_after_the_event_history_it_needs_is_cleared(
+def test_config_watcher_resynchronizes_after_the_event_history_it_needs_is_compacted(
     cluster,
 ):
-    client = cluster.client(limits=LIMITS)
+    client = cluster.v3_client(limits=LIMITS)
     notified = []
     config = ConfigWatcher(
         client, "/config", changed=lambda settings, _: notified.append(settings.index)
     )
     cluster.result_of(config.start())
-    cluster.result_of(client.set("/config/a", "1"))
+    cluster.result_of(client.put("/config/a", "1"))
     cluster.settle()
     for member in cluster.members:
         member.isolate(members=False, clients=True)
     for member in cluster.members[1:]:
         member.heal()
-    other = cluster.client(*cluster.members[1:])
-    cluster.result_of(other.set("/config/b", "2"))
+    other = cluster.v3_client(*cluster.members[1:])
+    cluster.result_of(other.put("/config/b", "2"))
     cluster.result_of(other.delete("/config/a"))
-    cluster.clear_history()
+    compact(cluster)
     cluster.advance(60)
     cluster.heal()
     cluster.advance(10)
@@ -118,7 +130,7 @@ class Publisher:
         self.rng = rng
         self.clock = cluster.clock
         self.topics = [
-            Topic(cluster.client(limits=LIMITS), "/topic", **retention)
+            Topic(cluster.v3_client(limits=LIMITS), "/topic", **retention)
             for _ in range(2)
         ]
         self.at = []
@@ -193,7 +205,7 @@ def inject_random_fault(cluster, rng):
     lost = 0
     match rng.choice(["history", "leader", "cut", "answer", "pause", "nothing"]):
         case "history":
-            cluster.clear_history()
+            compact(cluster)
         case "leader":
             cluster.drop_leader().restart()
         case "cut":
@@ -222,7 +234,7 @@ def run(cluster, seed, **retention):
     lost = 0
     while cluster.seconds < SECONDS:
         lost += inject_random_fault(cluster, rng)
-    cluster.clear_history()
+    compact(cluster)
     publisher.over = True
     cluster.result_of(publishing, seconds=200)
     for _ in range(1 + lost):
@@ -256,12 +268,12 @@ def test_topic_subscriber_is_told_that_it_missed_messages_dropped_by_the_size_li
 ):
     with InMemoryCluster(3, seed=seed) as cluster:
         publisher, awake, dozing = run(cluster, seed, retain_seconds=None, retain_max=8)
-        client = cluster.client()
-        retained = cluster.result_of(client.get("/topic", quorum=True)).node.nodes
+        client = cluster.v3_client()
+        retained = cluster.result_of(client.range(prefix("/topic/")))
     for item in (awake, *dozing):
         assert list(item.problems()) == []
     assert 8 <= len(retained) <= 10
-    kept = sorted(item.created_index for item in retained)
+    kept = sorted(item.create_revision for item in retained)
     # The retained messages may include a late write that was never acknowledged.
     assert set(kept) >= {item for item in publisher.at if item >= kept[-8]}
 
@@ -272,10 +284,10 @@ def test_topic_subscriber_on_a_lagging_member_learns_it_missed_expired_messages(
     """The first events that the member delivers are old, although it just got them."""
     cluster.wait_for_leader()
     near, far = sorted(cluster.members, key=lambda item: not item.is_leader)[:2]
-    client = cluster.client(near)
+    client = cluster.v3_client(near)
     published = Topic(client, "/topic", retain_seconds=RETAIN_SECONDS)
     listening = Topic(
-        cluster.client(far, limits=LIMITS), "/topic", retain_seconds=RETAIN_SECONDS
+        cluster.v3_client(far, limits=LIMITS), "/topic", retain_seconds=RETAIN_SECONDS
     ).subscribe(after=0)
     cluster.result_of(published.publish("heard"))
     assert cluster.result_of(listening.next()).text == "heard"
@@ -285,10 +297,7 @@ def test_topic_subscriber_on_a_lagging_member_learns_it_missed_expired_messages(
     cluster.result_of(published.publish("first"))
     cluster.result_of(published.publish("never heard"))
     cluster.advance(RETAIN_SECONDS + 10)
-    for number in range(1100):
-        client.set("/other", str(number))
-        if number % 100 == 0:
-            cluster.settle()
+    cluster.result_of(client.compact(cluster.result_of(client.put("/other", ""))))
     last = cluster.result_of(published.publish("last"))
     cluster.advance(1)
     far.heal()

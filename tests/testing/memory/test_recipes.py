@@ -26,16 +26,11 @@ from kvd.client.recipes import (
     ServiceAgent,
     ServiceRegistry,
 )
+from kvd.client.v3 import prefix
 
 
-@pytest.fixture(params=["client", "v3_client"], ids=["v2", "v3"])
-def connect(request):
-    """Provide a function that creates a v2 or v3 client for a member or cluster."""
-    return lambda system, *members: getattr(system, request.param)(*members)
-
-
-def test_a_lock_is_kept_as_long_as_it_is_refreshed(member, connect):
-    held = member.result_of(Lock(connect(member), "/lock", ttl=10).acquire())
+def test_a_lock_is_kept_as_long_as_it_is_refreshed(member):
+    held = member.result_of(Lock(member.v3_client(), "/lock", ttl=10).acquire())
 
     member.advance(100)
 
@@ -53,10 +48,10 @@ def test_client_connections_are_not_logged(member):
     assert not [line for line in map(formatEvent, logged) if "factory" in line]
 
 
-def test_a_lock_is_lost_when_time_passes_without_a_refresh(cluster, connect):
+def test_a_lock_is_lost_when_time_passes_without_a_refresh(cluster):
     first, second = cluster.members[:2]
-    held = cluster.result_of(Lock(connect(cluster, first), "/lock", ttl=10).acquire())
-    waiting = Lock(connect(cluster, second), "/lock", ttl=10).acquire()
+    held = cluster.result_of(Lock(cluster.v3_client(first), "/lock", ttl=10).acquire())
+    waiting = Lock(cluster.v3_client(second), "/lock", ttl=10).acquire()
     lost = held.when_lost()
     cluster.settle()
 
@@ -75,12 +70,12 @@ def test_a_lock_is_lost_when_time_passes_without_a_refresh(cluster, connect):
     cluster.advance(30)
 
 
-def test_new_candidate_is_elected_when_the_leader_is_partitioned(cluster, connect):
+def test_new_candidate_is_elected_when_the_leader_is_partitioned(cluster):
     ours, theirs = cluster.members[:2]
     leading = cluster.result_of(
-        Election(connect(cluster, ours), "/cron", ttl=5).campaign("ours")
+        Election(cluster.v3_client(ours), "/cron", ttl=5).campaign("ours")
     )
-    election = Election(connect(cluster, theirs), "/cron", ttl=5)
+    election = Election(cluster.v3_client(theirs), "/cron", ttl=5)
     coming = election.campaign("theirs")
     cluster.settle()
 
@@ -134,7 +129,7 @@ def test_v3_lock_has_one_holder_under_random_faults(cluster):
 
 
 def test_leader_task_is_canceled_on_lost_leadership_and_restarted_on_reelection(
-    cluster, connect
+    cluster,
 ):
     ours, theirs = cluster.members[:2]
     started, ended = [], []
@@ -148,9 +143,9 @@ def test_leader_task_is_canceled_on_lost_leadership_and_restarted_on_reelection(
             raise
         return "done"
 
-    leading = Election(connect(cluster, ours), "/cron", ttl=5).lead("ours", work)
+    leading = Election(cluster.v3_client(ours), "/cron", ttl=5).lead("ours", work)
     cluster.settle()
-    following = Election(connect(cluster, theirs), "/cron", ttl=5).campaign("theirs")
+    following = Election(cluster.v3_client(theirs), "/cron", ttl=5).campaign("theirs")
     cluster.settle()
     ours.isolate(clients=True)
     held = cluster.result_of(following)
@@ -163,8 +158,8 @@ def test_leader_task_is_canceled_on_lost_leadership_and_restarted_on_reelection(
     assert started[0] < held.token < started[1]
 
 
-def test_a_leader_that_is_canceled_resigns(member, connect):
-    election = Election(connect(member), "/cron")
+def test_a_leader_that_is_canceled_resigns(member):
+    election = Election(member.v3_client(), "/cron")
     working = []
 
     async def work(held):
@@ -180,8 +175,8 @@ def test_a_leader_that_is_canceled_resigns(member, connect):
     assert member.result_of(election.leader()) is None
 
 
-def test_election_survives_a_raft_leader_failure(cluster, connect):
-    election = Election(connect(cluster), "/cron", ttl=30)
+def test_election_survives_a_raft_leader_failure(cluster):
+    election = Election(cluster.v3_client(), "/cron", ttl=30)
     held = cluster.result_of(election.campaign("ours"))
 
     cluster.drop_leader()
@@ -191,25 +186,24 @@ def test_election_survives_a_raft_leader_failure(cluster, connect):
     cluster.result_of(held.release())
 
 
-def test_lock_is_acquired_after_a_lost_creation_response(member, connect):
-    client = connect(member)
+def test_lock_is_acquired_after_a_lost_creation_response(member):
+    client = member.v3_client()
     member.lose_next_response(method="POST")
 
     held = member.result_of(Lock(client, "/lock").acquire())
 
-    assert len(member.result_of(client.tree.get("/lock/")).node.nodes) == 1
+    assert len(member.result_of(client.range(prefix("/lock/")))) == 1
     member.result_of(held.release())
 
 
-def test_counter_barriers_and_queue_work_with_both_apis(member, connect):
-    first, second = connect(member), connect(member)
+def test_counter_barriers_and_queue_work_together(member):
+    first, second = member.v3_client(), member.v3_client()
 
     async def work():
         counters = [Counter(item, "/counters/n") for item in (first, second)]
         assert sorted(await gatherResults([item.add() for item in counters])) == [1, 2]
         # A counter ignores the keys under its own key.
-        if first.tree.lease_name:
-            assert await Counter(first, "/counters").add() == 1
+        assert await Counter(first, "/counters").add() == 1
 
         barrier = Barrier(first, "/barrier")
         await barrier.block()
@@ -262,12 +256,12 @@ class Named(Resource):
         return self.name.encode()
 
 
-def test_service_discovery_and_balancing_work_in_memory(cluster, connect):
+def test_service_discovery_and_balancing_work_in_memory(cluster):
     """Two web servers, a registry and a balancing agent run in virtual time."""
     reactor, near = cluster.reactor, cluster.members[0]
-    registry = ServiceRegistry(connect(cluster, *cluster.members[1:]), ttl=10)
+    registry = ServiceRegistry(cluster.v3_client(*cluster.members[1:]), ttl=10)
     ports, registered = {}, {}
-    for name, via in (("one", connect(cluster, near)), ("two", connect(cluster))):
+    for name, via in (("one", cluster.v3_client(near)), ("two", cluster.v3_client())):
         ports[name] = reactor.listenTCP(0, Site(Named(name), reactor=reactor))
         address = f"127.0.0.1:{ports[name].getHost().port}"
         registered[name] = cluster.result_of(
@@ -305,19 +299,18 @@ def test_service_discovery_and_balancing_work_in_memory(cluster, connect):
 
 def test_config_watcher_converges_after_history_is_lost(cluster):
     cut, *others = sorted(cluster.members, key=lambda item: item.is_leader)
-    writer = cluster.client(*others)
-    cluster.result_of(writer.set("/config/size", "1"))
-    config = ConfigWatcher(cluster.client(cut), "/config", decode=int)
+    writer = cluster.v3_client(*others)
+    cluster.result_of(writer.put("/config/size", "1"))
+    config = ConfigWatcher(cluster.v3_client(cut), "/config", decode=int)
     cluster.result_of(config.start())
     assert config["size"] == 1
 
     cut.kill()
-    cluster.result_of(writer.set("/config/size", "2"))
-    cluster.result_of(writer.set("/config/size", "3"))
-    cluster.clear_history()
+    cluster.result_of(writer.put("/config/size", "2"))
+    revision = cluster.result_of(writer.put("/config/size", "3"))
+    cluster.result_of(writer.compact(revision))
     cut.start()
     cut.wait_until_serving()
-    cluster.clear_history()
     cluster.advance(10)
 
     assert config["size"] == 3

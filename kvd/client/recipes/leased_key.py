@@ -1,0 +1,196 @@
+"""A key whose owner keeps renewing its lease, so that it expires if the owner dies."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvd.client import v3
+from kvd.client.errors import ClientError, NoResponse, RequestRejected
+from kvd.client.ownership import run_shielded
+from kvd.client.recipes.keys import require_v3_client
+from kvd.client.renewal import KeyRenewal, TtlSettings
+from kvd.client.retries import is_no_response_error
+from kvd.client.validation import checked
+
+T = TypeVar("T")
+
+
+class KeyLost(ClientError):
+    """A key that the client kept alive has expired or was deleted."""
+
+
+@attrs.define(eq=False, repr=False)
+class LeasedKey(KeyRenewal):
+    """
+    A key that has a lease to itself, which is renewed until the key is lost or removed.
+
+    ::
+
+        take_lease --> write --> keep --> stop_and_remove
+                         |                  |- delete the key, and recycle the lease
+                         `- no response ----`- or revoke the lease
+
+    The lease is recycled only if it has no key, and no request in flight can attach one
+    to it or revoke it. In particular, a write that got no response may still arrive.
+    Revoking the lease both undoes that write and prevents it.
+
+    :ivar lease_id: the lease, or 0 if this object does not own one.
+    :ivar revision: the revision at which the key was written.
+    """
+
+    _missing_reason = "the key expired or was deleted"
+
+    _client: v3.Client
+    lease_id: int = attrs.field(default=0, init=False)
+    revision: int = attrs.field(default=0, init=False)
+    _is_recyclable: bool = attrs.field(default=True, init=False)
+
+    @property
+    def is_unchanged(self) -> v3.Compare:
+        """The condition that the key is still as this object wrote it."""
+        return v3.Compare(self.key, "mod_revision", "=", self.revision)
+
+    async def take_lease(self) -> None:
+        """Obtain the lease, which needs no request if the client has an idle one."""
+        self.lease_id, self.renewed_seconds = await self._client.leases.take(self._ttl)
+
+    async def write(self, txn: v3.Txn) -> v3.TxnResult:
+        """
+        Send a transaction that may put a key with the lease. Call :meth:`keep` if so.
+
+        :raises KeyLost: the lease no longer exists.
+        """
+        self._is_recyclable = False
+        client = self._client.for_renewal(self._ttl, queue="lease")
+        try:
+            done = await client.txn(
+                when=txn.when, then=txn.then, otherwise=txn.otherwise
+            )
+        except v3.LeaseNotFound:
+            self.lease_id = 0
+            self._client.leases.clear()
+            raise KeyLost("the lease expired before the key was written") from None
+        except NoResponse:
+            self._is_recyclable = True
+            raise
+        self._is_recyclable = True
+        return done
+
+    def keep(self, key: str, revision: int) -> None:
+        """Start renewing the key that :meth:`write` has put at a revision."""
+        self.key, self.revision = key, revision
+        self.start(self.renewed_seconds)
+
+    def raise_if_lost(self) -> None:
+        """Raise :class:`KeyLost` unless the key is still safely held."""
+        self.check_deadline()
+        if self.loss_reason:
+            raise KeyLost(self.loss_reason)
+
+    def recycle_lease(self) -> None:
+        """Offer the lease to the client's next key. This one must be deleted."""
+        if self.lease_id and self._is_recyclable:
+            self._client.leases.put_back(self.lease_id, self._ttl, self.renewed_seconds)
+            self.lease_id = 0
+
+    @property
+    def _ttl(self) -> int:
+        return self._ttl_settings.ttl
+
+    async def _renew(self) -> bool:
+        if not await self._client.leases.keep_alive(self.lease_id, self._ttl):
+            return False
+        # The lease stays alive even if another client deletes or overwrites the key.
+        found = await self._client.for_renewal(self._ttl).get(self.key)
+        return found is not None and found.lease == self.lease_id
+
+    async def _remove(self) -> None:
+        if not self.key:
+            self.recycle_lease()
+        elif self.lease_id and self._is_recyclable:
+            client = self._client.for_renewal(self._ttl, queue="lease")
+            with suppress(RequestRejected):
+                # The condition keeps a delayed request from deleting a later key that
+                # has the same lease, and therefore the same name.
+                if await client.txn(
+                    when=[self.is_unchanged],
+                    then=[v3.Delete(self.key)],
+                    idempotent=True,
+                ):
+                    self.recycle_lease()
+        if self.lease_id:
+            self._is_recyclable = False
+            await self._client.leases.revoke(self.lease_id)
+
+
+async def attempt_with_key(
+    client: v3.Client,
+    settings: TtlSettings,
+    attempt: Callable[[LeasedKey], Awaitable[T]],
+) -> T:
+    """Call ``attempt`` with a new leased key, and remove the key if that fails."""
+    key = LeasedKey(client.retries, settings, client)
+    await key.take_lease()
+    try:
+        return await attempt(key)
+    except CancelledError:
+        run_shielded(key.stop_and_remove())
+        raise
+    except ClientError:
+        await key.stop_and_remove()
+        raise
+
+
+def is_transient(problem: ClientError) -> bool:
+    """Return True if an attempt with a new key may succeed."""
+    return isinstance(problem, KeyLost) or is_no_response_error(problem)
+
+
+@checked
+@attrs.define(eq=False, repr=False)
+class RecipeWithLeasedKeys:
+    """
+    The base class of recipes, such as locks, whose keys expire unless they are renewed.
+
+    :param ttl: the TTL in seconds. Keys are renewed every third of it.
+    :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
+    :raises TypeError: the client is not a :class:`kvd.client.v3.Client`.
+    :raises ValueError: ``ttl`` is too short for the margin.
+    """
+
+    _client: v3.Client = attrs.field(converter=require_v3_client)
+    _path: str
+    _ttl: int = attrs.field(default=30, kw_only=True)
+    _margin_seconds: float | None = attrs.field(default=None, kw_only=True)
+    _ttl_settings: TtlSettings = attrs.field(init=False)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._path!r}>"
+
+    def __attrs_post_init__(self) -> None:
+        if not self._path:
+            raise ValueError("path must not be empty")
+        self._ttl_settings = TtlSettings.from_ttl(self._ttl, self._margin_seconds)
+
+    def withdrawn(self) -> Deferred[None]:
+        """
+        Fire when the keys of the client's canceled attempts have been deleted.
+
+        This takes at most ``release_seconds``. Await it before the program exits.
+        Otherwise such a key blocks other clients until its TTL expires.
+        """
+        return self._client.retries.when_released()
+
+    async def _retry_with_new_keys(
+        self, attempt: Callable[[LeasedKey], Awaitable[T]]
+    ) -> T:
+        """Repeat ``attempt`` with a new key, through outages and lost keys."""
+        return await self._client.retries.until_response(
+            lambda: attempt_with_key(self._client, self._ttl_settings, attempt),
+            retry_if=is_transient,
+        )

@@ -1,0 +1,46 @@
+"""Runs the code fragments of ``docs/python/recipes.rst``, apart from its programs."""
+
+import ast
+import json
+import re
+import textwrap
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from treq.client import HTTPClient
+from twisted.web.client import Agent
+from twisted.web.pages import notFound
+from twisted.web.server import Site
+
+from kvd.client import recipes
+
+PAGE = Path(__file__).parents[3] / "docs/python/recipes.rst"
+FRAGMENTS = re.findall(r"::\n\n((?:    .*\n|\n)+)", PAGE.read_text())
+
+
+def test_fragments_are_found():
+    assert len(FRAGMENTS) >= 7
+
+
+@pytest.mark.parametrize("fragment", FRAGMENTS, ids=range(len(FRAGMENTS)))
+def test_documented_fragment_runs(member, run, client, fragment):
+    registry = recipes.ServiceRegistry(client)
+    port = member.reactor.listenTCP(0, Site(notFound(), reactor=member.reactor))
+    run(registry.register("web", "web-0", f"127.0.0.1:{port.getHost().port}"))
+    names = {
+        **vars(recipes),
+        **dict.fromkeys(["stop_working", "check", "changed"], lambda *_: None),
+        "client": client,
+        "registry": registry,
+        "json": json,
+        "HTTPClient": lambda agent: SimpleNamespace(
+            get=lambda url: HTTPClient(agent).get(url, reactor=member.reactor)
+        ),
+        "Agent": lambda _: Agent(member.reactor),
+        "reactor": SimpleNamespace(addSystemEventTrigger=lambda *_: None),
+    }
+    source = textwrap.dedent(fragment)
+    code = compile(source, PAGE, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    if (coroutine := eval(code, names)) is not None:
+        run(coroutine)
