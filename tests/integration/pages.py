@@ -334,3 +334,16 @@ def stray_commands(document: str) -> list[str]:
         for line in node.astext().splitlines()
         if _COMMAND.match(line)
     ]
+
+
+def unused_code_blocks(document: str) -> list[str]:
+    """Return the code blocks that are neither commands nor files used by one."""
+    words = {word for _, command in commands(document) for word in command.split()}
+    return [
+        node.astext()
+        for _, node in _blocks(document)
+        if isinstance(node, nodes.literal_block)
+        and node.get("language") != "console"
+        and not isinstance(node.parent, nodes.system_message)  # a Sphinx directive
+        and node.get("caption") not in words
+    ]

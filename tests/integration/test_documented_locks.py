@@ -32,8 +32,8 @@ RECIPE = """
 import subprocess, sys
 from twisted.internet.task import react
 from twisted.internet.threads import deferToThread
-from {package} import Client
 from kvd.client.recipes import Lock
+from kvd.client.v3 import Client
 
 async def main(reactor):
     client = Client(reactor, [sys.argv[1]])
@@ -58,7 +58,6 @@ CONTENDERS = {
     "etcdctl": "ETCDCTL_API=3 etcdctl --endpoints $URL lock $LOCK -- sh critical.sh",
     "v3 recipe": f"{PYTHON} v3.py $URL $LOCK",
     "blocking client": f"{PYTHON} blocking.py $URL $LOCK",
-    "v2 recipe": f"{PYTHON} v2.py $URL $LOCK",
     "kvctl": (
         f"until {KVCTL} mk --ttl 600 $LOCK $$; do touch rejected; sleep 0.2; done; "
         f"sh critical.sh; {KVCTL} rm --with-value $$ $LOCK"
@@ -82,17 +81,15 @@ def server(tmp_path):
     "names",
     [
         ("etcdctl", "etcdctl", "v3 recipe", "v3 recipe", "blocking client"),
-        ("v2 recipe",) * 3,
         ("kvctl",) * 2,
     ],
-    ids=["v3", "v2", "kvctl"],
+    ids=["v3", "kvctl"],
 )
 def test_documented_lock_examples_allow_one_holder_at_a_time(
     etcdctl_installed, server, tmp_path, names
 ):
     (tmp_path / "critical.sh").write_text(CRITICAL_SECTION)
-    (tmp_path / "v2.py").write_text(RECIPE.format(package="kvd.client.v2"))
-    (tmp_path / "v3.py").write_text(RECIPE.format(package="kvd.client.v3"))
+    (tmp_path / "v3.py").write_text(RECIPE)
     (tmp_path / "blocking.py").write_text(BLOCKING)
     journal = tmp_path / "journal"
     journal.touch()
@@ -100,12 +97,11 @@ def test_documented_lock_examples_allow_one_holder_at_a_time(
     def all_have_tried():
         if (tmp_path / "rejected").exists() or len(journal.read_text().split()) > 1:
             return True
-        v2_keys = server.fetch("/v2/keys/locks/report")[2].count(b"/locks/report/")
         listed = run(
             *("etcdctl", "--endpoints", server.url, "get", "--prefix", "/locks/"),
             ETCDCTL_API="3",
         )
-        return v2_keys + listed.stdout.count("/locks/report/") == len(names)
+        return listed.stdout.count("/locks/report/") == len(names)
 
     environment = {**os.environ, "URL": server.url, "LOCK": "/locks/report"}
     contenders = [
@@ -135,9 +131,11 @@ def test_docs_do_not_show_the_unsafe_locks_of_third_party_python_clients():
     pages = [ROOT / "README.rst", *(ROOT / "docs").rglob("*.rst")]
     untested = re.compile(r"\.lock\(|\betcd\w*\.Lock\(")
     with_locks = [page for page in pages if untested.search(page.read_text())]
-    # These two pages show the lock of kvd's own client, which is tested above.
+    # These pages show the lock of kvd's own client, which is tested above.
     assert {page.name for page in with_locks} == {
         "README.rst",
+        "distributed-locks.rst",
+        "quick-start.rst",
         "scripts-and-asyncio.rst",
     }
     for page in with_locks:

@@ -18,6 +18,7 @@ from tests.integration.pages import (
     parse_console_block,
     steps,
     stray_commands,
+    unused_code_blocks,
 )
 
 pytestmark = pytest.mark.slow
@@ -31,6 +32,7 @@ FOLLOWED = (
     ("docs/tutorials/distributed-locks.rst", ""),
     ("docs/tutorials/job-queues.rst", ""),
     ("docs/tutorials/live-configuration.rst", ""),
+    ("docs/tutorials/twisted.rst", ""),
     ("docs/reference/v2-api.rst", ""),
     ("docs/reference/v3-api.rst", ""),
     ("docs/operations/running-a-member.rst", ""),
@@ -140,6 +142,11 @@ def test_every_documented_command_is_run_by_a_test(document):
         for command in (*missing, *stray_commands(document))
         if (document, command) not in NOT_TYPED
     ] == []
+
+
+@pytest.mark.parametrize("document", [page for page in PAGES if "/tutorials/" in page])
+def test_every_code_block_in_a_tutorial_is_run_by_a_test(document):
+    assert unused_code_blocks(document) == []
 
 
 def test_list_of_untested_doc_commands_has_no_stale_entries():
