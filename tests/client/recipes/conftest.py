@@ -1,8 +1,10 @@
 """Provides an in-memory member, and a client whose requests can be made to fail."""
 
+import warnings
+
 import pytest
 
-from kvd.testing import InMemoryMember
+from kvd.testing import InMemoryMember, LeftoverWarning
 from tests.client.recipes.wire import Store, Wire
 
 
@@ -11,8 +13,7 @@ def member():
     member = InMemoryMember()
     yield member
     # Tests leave locks held and watches open.
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("warnings.warn", lambda *_, **__: None)
+    with warnings.catch_warnings(action="ignore", category=LeftoverWarning):
         member.close()
 
 

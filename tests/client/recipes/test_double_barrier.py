@@ -7,6 +7,8 @@ from kvd.client.recipes import DoubleBarrier
 from kvd.client.v3 import PermissionDenied, prefix
 from tests.client.recipes.wire import FAULTS, cancel, is_waiting
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def barrier(client):

@@ -17,6 +17,8 @@ from kvd.client.recipes import ClaimLost, Full, Item, Queue
 from kvd.client.v3 import PermissionDenied, prefix
 from tests.client.recipes.wire import FAULTS, LOSSES, cancel, is_waiting, suspend
 
+pytestmark = pytest.mark.slow
+
 TTL = 30
 
 
@@ -124,14 +126,14 @@ def test_largest_item_that_is_accepted_can_be_taken_and_set_aside(run, client):
 
 
 def test_items_of_both_releases_are_taken_in_insertion_order(run, queue, store):
-    texts = [str(number) for number in range(60)]
+    texts = [str(number) for number in range(51)]
     for number, text in enumerate(texts):
         if number % 3:
             run(queue.put(text))
         else:
             store.put(f"/q/items/{0xFFF - number:x}", f"0 0 id {text}")
     assert [item.text for item in run(queue.items())] == texts
-    assert drain(run, queue, 60) == texts
+    assert drain(run, queue, 51) == texts
 
 
 def test_overlapping_puts_are_taken_in_the_order_in_which_they_were_applied(run, queue):

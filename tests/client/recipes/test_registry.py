@@ -11,6 +11,8 @@ from kvd.client.recipes import Instance, Replaced, ServiceRegistry
 from kvd.client.v3 import PermissionDenied, prefix
 from tests.client.recipes.wire import FAULTS, cancel, is_waiting
 
+pytestmark = pytest.mark.slow
+
 KEY = "/services/web/w1"
 TTL = 30
 

@@ -10,6 +10,8 @@ from kvd.client.recipes import Message, Missed, PositionLost, Topic
 from kvd.client.v3 import PermissionDenied
 from tests.client.recipes.wire import FAULTS, cancel, is_waiting
 
+pytestmark = pytest.mark.slow
+
 RETAIN = 100
 
 

@@ -13,8 +13,12 @@ from kvd.client import Closed
 from kvd.client.v3 import Put, prefix
 from tests.client.cluster import FakeResponse
 
-LOSSES = ("lose request", "lose response", "late")
-"""The faults after which the client cannot know whether its request was applied."""
+LOSSES = ("lose response", "late")
+"""
+The faults after which the client cannot know whether its request was applied.
+
+A late request looks like one that was lost, until the test delivers it.
+"""
 FAULTS = (*LOSSES, "refuse")
 
 

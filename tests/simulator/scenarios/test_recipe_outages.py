@@ -231,10 +231,15 @@ def run(cluster, seed, **retention):
     listening = [
         Deferred.fromCoroutine(listener.listen()) for listener in (awake, *dozing)
     ]
+    # An open watch receives messages during a stall. This one is not open yet.
+    absent = Listener(publisher, publisher.topics[0].subscribe(), 150)
+    cluster.result_of(absent.subscription.start())
     lost = 0
     while cluster.seconds < SECONDS:
         lost += inject_random_fault(cluster, rng)
     compact(cluster)
+    dozing.append(absent)
+    listening.append(Deferred.fromCoroutine(absent.listen()))
     publisher.over = True
     cluster.result_of(publishing, seconds=200)
     for _ in range(1 + lost):
