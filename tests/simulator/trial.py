@@ -277,6 +277,9 @@ class Trial:
 
     def _members_lag(self) -> bool:
         members = self._configured_members()
+        # A write from before the faults were reverted may still be in flight.
+        if any(run.node.is_stalled or run.core.is_persist_slow for run in members):
+            return True
         return not members or len({run.node.applied_index for run in members}) > 1
 
     # -- Final checks ------------------------------------------------------------------

@@ -47,6 +47,7 @@ class DiskHealth:
         self._disk_space = disk_space
         self._transfer = transfer
         self._on_stall_changed = on_stall_changed
+        self._was_overdue = False
         self._is_stuck = False
         self._logged_no_successor = False
         self._next_transfer = 0.0
@@ -61,7 +62,11 @@ class DiskHealth:
         # This is stricter than the condition for resigning, so that a new leader does
         # not resign again soon.
         self._raft.report_disk_health(writable=not is_low and not is_overdue)
-        is_stalled = is_overdue and self._raft.is_held_back_by_disk
+        # After a process pause, one tick may run before the write's completion does.
+        is_stalled = (
+            is_overdue and self._was_overdue and self._raft.is_held_back_by_disk
+        )
+        self._was_overdue = is_overdue
         is_stuck = is_stalled or seconds > self._settings.request_timeout_seconds
         if is_stuck and not self._is_stuck:
             _log.error(

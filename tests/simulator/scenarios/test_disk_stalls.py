@@ -193,6 +193,22 @@ def test_stalled_leader_still_confirms_lease_renewals():
     assert world.until(lambda: results) == [leader.raft.commit]
 
 
+def test_process_pause_during_a_disk_write_is_not_a_stall():
+    world, leader = settled_world()
+    paused = world.others(leader)[0]
+    stalls = []
+    paused.node.on_stall_changed(stalls.append)
+    paused.machine.disk.freeze()
+    add_learner(world, leader)
+    world.run(0.1)
+    resume = paused.pause()
+    world.run(1.0)
+    resume()
+    paused.machine.disk.heal()
+    world.run(1.0)
+    assert stalls == []
+
+
 def test_pending_requests_fail_as_soon_as_a_member_stalls():
     world, leader = settled_world()
     frozen = world.others(leader)[0]
