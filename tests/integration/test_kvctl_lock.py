@@ -114,6 +114,13 @@ def test_lost_lock_stops_the_command_and_its_children(lock, kvctl):
     assert err.startswith("Error: the lock /d was lost: ")
 
 
+def test_children_may_clean_up_after_a_loss_even_if_their_shell_exits(lock, kvctl):
+    child = "trap 'sleep 0.1; echo clean' TERM; echo $ETCD_LOCK_KEY; sleep 600 & wait"
+    holder = lock("--ttl", "10", "/h", "sh", "-c", f"({child}) & wait")
+    kvctl("lease", "revoke", holder.stdout.readline().strip().removeprefix("/h/"))
+    assert finish(holder)[:2] == (76, "clean\n")
+
+
 def test_command_and_its_children_die_with_kvctl(lock):
     holder = lock("/e", "sh", "-c", STUBBORN)
     holder.stdout.readline()

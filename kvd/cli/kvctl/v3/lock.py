@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final, NoReturn
 
 from kvd.cli.kvctl.cluster_access import tls_files
@@ -130,10 +130,7 @@ def _run_command(context: Context, held: Held, grace_seconds: float) -> int:
                     _send_signal(target, number)
             time.sleep(_POLL_SECONDS)
         if process.returncode is None:
-            _send_signal(target, signal.SIGTERM)
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(grace_seconds)
-            _send_signal(target, signal.SIGKILL)
+            _terminate(process, target, grace_seconds)
         status = process.wait()
     return status if status >= 0 else _SIGNALED - status
 
@@ -181,9 +178,27 @@ def _start_guard() -> Iterator[int]:
             os.close(writing)
 
 
-def _send_signal(target: int, number: int) -> None:
-    with suppress(ProcessLookupError, PermissionError):
+def _terminate(
+    process: subprocess.Popen[bytes], target: int, grace_seconds: float
+) -> None:
+    """Send SIGTERM to a process or its group, and SIGKILL to what remains later."""
+    deadline = time.monotonic() + grace_seconds
+    _send_signal(target, signal.SIGTERM)
+    # A shell exits at once, while its children may still be cleaning up.
+    while process.poll() is None or _send_signal(target, 0):
+        if time.monotonic() >= deadline:
+            _send_signal(target, signal.SIGKILL)
+            return
+        time.sleep(_POLL_SECONDS)
+
+
+def _send_signal(target: int, number: int) -> bool:
+    """Signal a process or a group, and return whether there is one to receive it."""
+    try:
         os.kill(target, number)
+    except (ProcessLookupError, PermissionError):
+        return False
+    return True
 
 
 def _is_in_foreground() -> bool:
