@@ -400,6 +400,7 @@ def test_authentication_matches_etcdctl(member):
         kvctl(member, "--user", "ann:pw", "put", "/ann/2", "x")
         (by_ann,) = history(member, "--user", "ann:pw", "/ann/2")
         assert by_ann[1:] == ["put", "x"]
+        assert kvctl(member, "--user", "ann:no", "export", "-")[0] == 2
         # This user has permission only for the exported prefix.
         words = ("--user", "ann:pw", "export", "-", "--prefix", "/ann/")
         assert kvctl(member, *words)[0] == 0

@@ -10,8 +10,13 @@ import attrs
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.cluster_access import tls_files
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import BAD_ARGUMENTS, SERVER_ERROR
-from kvd.cli.kvctl.gateway import connect_gateway
+from kvd.cli.kvctl.errors import (
+    BAD_ARGUMENTS,
+    BAD_CONNECTION,
+    SERVER_ERROR,
+    command_error,
+)
+from kvd.cli.kvctl.gateway import LoginFailed, connect_gateway
 from kvd.cli.kvctl.library import background_reactor, library_error, run_coroutine
 from kvd.cli.kvctl.move.clients import LIMITS, ClusterClients, make_clients
 from kvd.cli.kvctl.move.records import MARKER
@@ -58,7 +63,7 @@ def connect_end(context: Context, request_seconds: float = 0.0) -> ClusterEnd:
     :raises ClusterError: if the cluster is unreachable.
     """
     is_v3 = context.string_flag("api") == "3"
-    cluster = connect_gateway(context).cluster if is_v3 else context.cluster
+    cluster = _log_in(context) if is_v3 else context.cluster
     # The library would retry a wrong endpoint or certificate until the timeout, and
     # does not recognize a disabled v2 API.
     target = "/version" if is_v3 else f"/v2/keys/_{MARKER}"
@@ -90,3 +95,13 @@ def connect_end(context: Context, request_seconds: float = 0.0) -> ClusterEnd:
     clients.patience_seconds = total_seconds
     context.closing.callback(lambda: run_coroutine(clients.close()))
     return ClusterEnd(cluster, clients, BAD_ARGUMENTS if is_v3 else SERVER_ERROR)
+
+
+def _log_in(context: Context) -> Cluster:
+    """Check the v3 password, so that a wrong one has the usual exit status."""
+    gateway = connect_gateway(context)
+    try:
+        gateway.authenticate()
+    except LoginFailed as rejection:
+        raise command_error(rejection, BAD_CONNECTION) from None
+    return gateway.cluster
