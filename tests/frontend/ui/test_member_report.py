@@ -1,13 +1,16 @@
 """Tests for encoding and decoding the status reports that members exchange."""
 
 import json
+import re
+from pathlib import Path
 
 import attrs
 import pytest
 
 from kvd.errors import PeerError
+from kvd.frontend import checks
 from kvd.frontend.ui.member_history import Incident, IncidentRecord, PeerStateInterval
-from kvd.frontend.ui.member_report import decode_report, encode_report
+from kvd.frontend.ui.member_report import METRICS, decode_report, encode_report
 from tests.frontend.ui.reports import DISCONNECTED, LEADS, NOW, ago, report
 
 NOTE = IncidentRecord(ago(5), Incident.SNAPSHOT, 1, 14)
@@ -66,3 +69,13 @@ def test_report_times_are_shifted_by_the_clock_offset():
     ]
     assert moved.notes == [attrs.evolve(NOTE, time=ago(7))]
     assert known().adjust_for_clock_offset(0) == known()
+
+
+def test_report_has_every_metric_that_the_health_checks_read():
+    """Otherwise kvctl check would find a problem that the web UI does not show."""
+    files = Path(checks.__file__).parent.glob("*.py")
+    text = "".join(file.read_text() for file in files)
+    names_in_1_0 = {"kvd_disk_floor_bytes", "kvd_snapshot_lacks_room"}
+    read = {*re.findall(r'"((?:kvd|etcd)_\w+)"', text)} - names_in_1_0
+    assert len(read) > 5
+    assert read - METRICS == set()
