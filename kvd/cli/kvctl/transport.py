@@ -339,7 +339,8 @@ class BlockingTransport:
         bytes_max = self._settings.body_bytes_max
         try:
             while True:
-                with self._translate_errors(endpoint, connection, inf):
+                with self._translate_errors(endpoint, connection, inf) as progress:
+                    progress["verdict"] = Verdict.UNKNOWN
                     line = response.readline(bytes_max + 1)
                     if len(line) > bytes_max:
                         raise _too_large_error(bytes_max)

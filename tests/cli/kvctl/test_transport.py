@@ -65,6 +65,15 @@ def test_streamed_response_yields_lines_until_connection_is_lost():
         next(lines)
 
 
+def test_stream_that_may_not_idle_times_out():
+    request = ClientRequest("GET", "/silent", streamed=True, may_idle=False)
+    with misbehaving_server() as url:
+        transport = make_transport(clock=lambda: 0.0)
+        response = transport.send(parse_endpoint(url), request, 2.0)
+        with pytest.raises(EndpointFailed, match="no response"):
+            next(response.lines)
+
+
 def test_response_size_limit_applies_to_each_line_of_a_streamed_response():
     with pytest.raises(InvalidResponse, match="larger than 10 bytes"):
         next(stream_lines("torn", body_bytes_max=10))

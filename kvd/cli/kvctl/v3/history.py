@@ -74,7 +74,7 @@ def _deletions(gateway: BlockingGatewayClient, key: bytes) -> list[int]:
     except ClusterError as problem:
         raise CommandError(
             f"cannot list the key's deletions: {problem}",
-            hint="history needs kvd members; with etcd, use watch --rev",
+            hint="raise --command-timeout; with etcd, use watch --rev instead",
         ) from None
 
 
