@@ -70,6 +70,7 @@ class FailoverChecker(AvailabilityChecker):
             return len(runs) == len(leader.cluster.members()) and all(
                 run.raft.leader == leader.member_id
                 and run.node.applied_index == leader.node.last_index
+                and run.node.saved_index == leader.node.last_index
                 and not run.node.disk_space.is_low
                 and not run.node.proposals
                 for run in runs

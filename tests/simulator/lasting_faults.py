@@ -196,10 +196,11 @@ class AvailabilityChecker:
         for run in slow:
             run.machine.disk.heal()
         self._wait(
-            "members to apply everything",
+            "members to save and apply everything",
             lambda: (
                 len(
                     {run.node.applied_index for run in runs}
+                    | {run.node.saved_index for run in runs}
                     | {run.node.last_index for run in runs}
                 )
                 == 1

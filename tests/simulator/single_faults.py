@@ -31,6 +31,9 @@ class SingleFaultChecker(FailoverChecker):
         voters = leader.raft.configuration.voters
         if len(voters) < 3 or leader.cluster.feature_level < level:
             return
+        learners = leader.raft.configuration.learners
+        if not all(leader.cluster.is_read_replica(learner) for learner in learners):
+            return  # A promotion would wait for the frozen disk.
         for check in (
             self._check_lost_forwards,
             self._check_frozen_disk,
