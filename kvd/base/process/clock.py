@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from kvd.base.reactor import Reactor
 
@@ -13,11 +14,10 @@ from kvd.base.reactor import Reactor
 _CLOCK: int | None = getattr(
     time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None)
 )
-# Use functools.partial, which is faster than a Python function, because the clock is
-# read about twenty times per write request.
 _SINCE_BOOT: Callable[[], float] = (
     time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 )
+_MARKER: Final = "kvd_has_monotonic_clock"
 
 
 def use_monotonic_clock(
@@ -31,21 +31,21 @@ def use_monotonic_clock(
     elections and lock renewals. The monotonic clock never goes backward, and keeps
     counting while the machine is suspended.
 
-    Existing timers keep their remaining delay. A second call has no effect.
+    ``reactor.seconds()`` continues from the current date, so dates and existing timers
+    are unaffected. It ignores later steps of the wall clock. A second call has no
+    effect.
 
     :param reactor: one of Twisted's own reactors.
     :param monotonic: returns the seconds since an arbitrary fixed point.
 
     .. versionadded:: 1.0
     """
-    before = reactor.seconds
-    if before is monotonic:
+    if hasattr(reactor, _MARKER):
         return
-    waiting = [(call, call.getTime() - before()) for call in reactor.getDelayedCalls()]
-    reactor.seconds = monotonic
-    for call, remaining in waiting:
-        call.seconds = monotonic
-        # The reactor reorders its timer queue only when reset() moves a timer earlier,
-        # so set the timer's deadline to infinity first.
-        call.time, call.delayed_time = float("inf"), 0.0
-        call.reset(max(remaining, 0.0))
+    setattr(reactor, _MARKER, True)
+    offset = float(reactor.seconds() - monotonic())
+    # This returns monotonic() + offset without running any Python code, because the
+    # clock is read about twenty times per write request.
+    reactor.seconds = map(offset.__add__, iter(monotonic, None)).__next__
+    for call in reactor.getDelayedCalls():
+        call.seconds = reactor.seconds

@@ -76,7 +76,16 @@ def test_existing_timers_keep_their_delay_after_switching_to_the_monotonic_clock
         monotonic.now += 1
         reactor.runUntilCurrent()
     assert fired == [1, 2, 3, 5, 6, 7, 8, 9]
-    assert postponed.seconds is monotonic
+    assert postponed.seconds() == reactor.seconds()
+
+
+def test_reactor_keeps_its_date_but_ignores_later_steps_of_the_wall_clock(reactor):
+    wall, monotonic = ManualClock(1_000_000.0), ManualClock(50.0)
+    reactor.seconds = wall
+    use_monotonic_clock(reactor, monotonic)
+    wall.now -= 120.0
+    monotonic.now += 1.0
+    assert reactor.seconds() == 1_000_001.0
 
 
 def test_clock_keeps_counting_during_suspend(reactor, monkeypatch):
