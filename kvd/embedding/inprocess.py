@@ -23,10 +23,14 @@ from kvd.client.endpoints import normalize_endpoint
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED, Call, CallRequest, split_header_lines
 from kvd.net.http.exchange import ClientIdentity, Response
+from kvd.net.http.headers import CLIENT_CERTIFICATE_OPTION
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.store.v2.accounts import ROOT
 
 ENDPOINT: Final = "http://localhost:80"
+# The user is passed like the name in a client certificate, which the v3 API heeds only
+# on request.
+_HEADERS: Final = {"Host": "localhost", "Connection": CLIENT_CERTIFICATE_OPTION}
 _NOT_SERVING = "the embedded member is not serving requests yet"
 _WRONG_ENDPOINT = "an in-process client can only reach the embedded member"
 
@@ -73,7 +77,7 @@ class InProcess:
         authority, slash, target = rest.partition("/")
         if f"{scheme}://{authority}" not in self._endpoints:
             return fail(RequestNotSentError(_WRONG_ENDPOINT))
-        headers = {"Host": "localhost", **(options.get("headers") or {})}
+        headers = {**_HEADERS, **(options.get("headers") or {})}
         data: bytes = options.get("data") or b""
         request = CallRequest(
             method=method.encode("ascii"),
