@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from kvd.base.histogram import Histogram
 from kvd.frontend.admin.member_context import MemberContext
@@ -255,22 +255,19 @@ class ClientPort(HttpPort):
 
         :param web_request: the original request, if a ``twisted.web`` site received it.
         """
-        return Deferred.fromCoroutine(self._render_with_klein(request, web_request))
-
-    async def _render_with_klein(
-        self, request: Request, web_request: server.Request | None
-    ) -> AnyResponse:
         has_key = request.path.startswith((_BELOW_PREFIX, _BELOW_IMPORT))
         if len(request.path) > _PATH_LENGTH_MAX and not has_key:
-            return NOT_FOUND
+            return succeed(NOT_FOUND)
         if request.path.startswith("//"):
             # werkzeug would strip the leading slashes, and then match a path that
             # route() has not checked.
-            return NOT_FOUND
+            return succeed(NOT_FOUND)
         size = len(request.path) + len(request.body)
-        if not self.scheduler.has_time_left(size):
-            await self.scheduler.wait_to_start_request()
-        return await self.routes.render(request, web_request)
+        if self.scheduler.has_time_left(size):
+            return self.routes.render(request, web_request)
+        return self.scheduler.wait_to_start_request().addCallback(
+            lambda _: self.routes.render(request, web_request)
+        )
 
     @cached_property
     def routes(self) -> ResourceBridge:
