@@ -13,10 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from typing import Final, TypeVar, cast
-from weakref import ref
 
-from OpenSSL.crypto import X509
-from OpenSSL.SSL import VERIFY_PEER, Connection
 from OpenSSL.SSL import Error as OpenSslError
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.error import (
@@ -28,12 +25,10 @@ from twisted.internet.error import (
 )
 from twisted.internet.interfaces import (
     IConsumer,
-    IOpenSSLClientConnectionCreator,
     IProtocol,
     IReactorTime,
 )
 from twisted.internet.protocol import Protocol, connectionDone
-from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from twisted.web.client import (  # type: ignore[attr-defined]  # not all in __all__
     HTTPConnectionPool,
@@ -47,7 +42,6 @@ from zope.interface import implementer
 from kvd.base.reactor import Reactor
 from kvd.base.twisted_compat import guard_http_responses
 from kvd.errors import KvdError
-from kvd.net.certificate_names import display_name, is_valid_for_host
 
 HEADER_BYTES_MAX: Final = 1 << 20
 """Maximum size of a response's status line and headers."""
@@ -115,43 +109,6 @@ def connection_pool(reactor: Reactor, *, persistent: bool = True) -> HTTPConnect
     pool = HTTPConnectionPool(reactor, persistent=persistent)
     guard_http_responses(pool, HEADER_BYTES_MAX)
     return pool
-
-
-@implementer(IOpenSSLClientConnectionCreator)
-class HostnameVerifier:
-    """
-    Wraps Twisted's client TLS options, and verifies the hostname itself.
-
-    Twisted 26.10 accepts a certificate for any host if it contains an unusual name,
-    such as ``*.local``.
-    """
-
-    def __init__(self, options: IOpenSSLClientConnectionCreator, host: str) -> None:
-        self._options = options
-        self._host = host
-
-    def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> Connection:
-        connection = self._options.clientConnectionForTLS(tlsProtocol)
-        protocol = ref(tlsProtocol)
-
-        def verify(_: Connection, shown: X509, __: int, depth: int, ok: int) -> bool:
-            if (
-                depth
-                or not ok
-                or is_valid_for_host(shown.to_cryptography(), self._host)
-            ):
-                return bool(ok)
-            connected = protocol()
-            if connected is not None:
-                owner = display_name(shown.to_cryptography())
-                message = (
-                    f"the certificate of {owner} is not valid for host {self._host}"
-                )
-                connected.failVerification(Failure(RequestNotSentError(message)))
-            return False
-
-        connection.set_verify(VERIFY_PEER, verify)
-        return connection
 
 
 @implementer(IBodyProducer)
