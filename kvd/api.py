@@ -7,8 +7,8 @@ package may change between releases.
 
 from kvd.base.process.clock import use_monotonic_clock
 from kvd.base.process.host import Embedded, Standalone
-from kvd.config import Config
 from kvd.errors import ConfigError, InvariantViolated, KvdError, StorageError
+from kvd.server.options.keywords import Config
 from kvd.server.options.load import Loaded, load
 from kvd.server.proxy.service import ProxyService
 from kvd.server.service import KvdService

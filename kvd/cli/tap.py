@@ -10,42 +10,34 @@ from __future__ import annotations
 import os
 import platform
 import shlex
-import socket
 import stat
 import sys
 import textwrap
 from collections.abc import Sequence
 from functools import partial
 from pwd import getpwuid
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from twisted.application.service import IService
 from twisted.python import usage
 
 import twisted
 from kvd.base.gocompat.flags import FlagError, NotAFlag, pop_flag, undefined_flag_error
-from kvd.base.process.cgroup import memory_limit_bytes
+from kvd.base.process.daemon import DaemonLauncher
 from kvd.base.process.logs import Logs
 from kvd.base.process.systemd import EXIT_NO_RESTART, notify
 from kvd.config.options import OPTIONS
-from kvd.errors import ConfigError, StorageError
-from kvd.replica.storage.disk import RealDisk
-from kvd.replica.storage.etcd_files import reject_etcd_files
-from kvd.server.options.config_file import BYTES_MAX
+from kvd.errors import ConfigError
 from kvd.server.options.load import (
     FILE_FLAGS,
     Loaded,
     closest_option_name,
     current_option_name,
-    load,
 )
+from kvd.server.options.machine import IDENTITY_FILE, load_on_this_machine
 from kvd.server.options.unsupported_options import UNSUPPORTED
 
 _PROBLEMS_SHOWN_MAX: Final = 100
-IDENTITY_FILE: Final = "member/identity"
-PROXY_DIRECTORY: Final = "proxy"
-# A documentation address (RFC 5737), used only to look up the default route.
-_ROUTE_PROBE_ADDRESS: Final = ("203.0.113.1", 9)
 _EXIT_BAD_CONFIGURATION: Final = 1
 _EXIT_BAD_USAGE: Final = 2
 _SHORT: Final = {"h": "help", "c": "config"}
@@ -128,15 +120,7 @@ class Options(usage.Options):
                 _print_and_exit(f"{self.getSynopsis()}\n{self._describe_all_options()}")
             if "version" in names:
                 _print_and_exit(version_text())
-            self.loaded = load(
-                flags=flags,
-                environ=os.environ,
-                read_file=_read_file,
-                is_new=_is_new_member,
-                is_proxy=_is_proxy,
-                default_host=_default_route_address,
-                memory_limit_bytes=memory_limit_bytes(),
-            )
+            self.loaded = load_on_this_machine(flags=flags, environ=os.environ)
             # With --uid, twistd switches to another user later, so do not check who
             # owns the data directory.
             if self.parent is None or not self.parent.get("uid"):
@@ -238,6 +222,7 @@ def makeService(options: Options) -> IService:
         )
     loaded = options.loaded
     config = loaded.config
+    twistd: dict[str, Any] = options.parent or {}  # Any, as in usage.Options
     supervisor = os.environ.get("NOTIFY_SOCKET")
     return MemberOrProxyService(
         reactor=reactor,
@@ -254,6 +239,7 @@ def makeService(options: Options) -> IService:
             handshakes_max=handshakes_max(config),
             notify=partial(notify, supervisor) if supervisor else None,
             hang_seconds=config.hang_timeout / 1000,
+            launcher=None if twistd.get("nodaemon", True) else DaemonLauncher(twistd),
         ),
         warnings=loaded.warnings,
         source=loaded.file,
@@ -263,35 +249,6 @@ def makeService(options: Options) -> IService:
 def _print_and_exit(text: str) -> NoReturn:
     sys.stdout.write(text)
     raise SystemExit(0)
-
-
-def _read_file(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return file.read(BYTES_MAX + 1)
-
-
-def _default_route_address() -> str:
-    """Return the local address of the default route, without sending any packets."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect(_ROUTE_PROBE_ADDRESS)
-        except OSError:
-            return ""
-        return str(probe.getsockname()[0])
-
-
-def _is_new_member(data_dir: str) -> bool:
-    if os.path.exists(os.path.join(data_dir, IDENTITY_FILE)):
-        return False
-    try:
-        reject_etcd_files(RealDisk(), os.path.abspath(data_dir))
-    except StorageError:
-        # The directory has etcd's files. That error is reported later, when it is
-        # opened.
-        return False
-    except OSError:
-        pass
-    return True
 
 
 def check_data_dir_owner(
@@ -329,10 +286,6 @@ def check_data_dir_owner(
         f"root creates there; run kvd as that user: {change} "
         f"{shlex.join(['kvd', *arguments])}"
     )
-
-
-def _is_proxy(data_dir: str) -> bool:
-    return os.path.exists(os.path.join(data_dir, PROXY_DIRECTORY))
 
 
 def _exit_with_errors(

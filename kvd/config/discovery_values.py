@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from kvd.config.values import (
@@ -100,6 +100,9 @@ class NameServers(ValueType):
         if len(items) > _SERVERS_MAX:
             raise ValueError(f"expected at most {_SERVERS_MAX} name servers")
         return tuple(_parse_name_server(item) for item in items)
+
+    def format(self, value: Any) -> str:  # noqa: ANN401 -- the result of parse()
+        return ",".join(f"{host}:{port}" for host, port in value)
 
 
 def _parse_name_server(text: str) -> tuple[str, int]:

@@ -66,8 +66,8 @@ class Config:
     The configuration of a member or a proxy.
 
     Each field corresponds to the option of the same name, with underscores instead of
-    hyphens and in the same units. URLs are strings, and lists are tuples. The
-    constructor does not validate its arguments, but :func:`load` does.
+    hyphens and in the same units. URLs are strings, and lists are tuples. This
+    class checks nothing. Applications use :class:`kvd.api.Config`, which does.
     """
 
     # -- Member and cluster ------------------------------------------------------------
@@ -895,6 +895,15 @@ class Config:
         """All URLs on which to listen for clients, without duplicates."""
         urls = (*self.listen_client_urls, *self.listen_client_http_urls)
         return tuple(dict.fromkeys(urls))
+
+    @property
+    def key_files(self) -> tuple[str, ...]:
+        """The paths of all keys, certificates and revocation lists. Some are empty."""
+        options = (o for o in OPTIONS if o.kind is _FILE and o.name != "audit-log")
+        paths = [getattr(self, option.config_field) for option in options]
+        if self.auth_token is not None:
+            paths += [self.auth_token.public_key, self.auth_token.private_key]
+        return tuple(paths)
 
     @property
     def intended_voters(self) -> int:

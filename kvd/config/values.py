@@ -106,8 +106,17 @@ class ValueType(ABC):
         """
 
     def format(self, value: object) -> str:
-        """Format a value as text that parses back to it. Lists are comma-separated."""
-        return ",".join(map(str, value)) if isinstance(value, tuple) else str(value)
+        """
+        Format a value as text that parses back to it.
+
+        Lists are comma-separated, and pairs in them become ``name=value``.
+        """
+        if not isinstance(value, tuple):
+            return str(value)
+        return ",".join(
+            "=".join(map(str, item)) if isinstance(item, tuple) else str(item)
+            for item in value
+        )
 
 
 @attrs.frozen
@@ -353,7 +362,11 @@ class AuthToken(ValueType):
         return TokenSigning(method, public, private, ttl)
 
     def format(self, value: object) -> str:
-        return str(value or _SIMPLE)
+        if not isinstance(value, TokenSigning):
+            return str(value or _SIMPLE)
+        parts = value.method, value.public_key, value.private_key
+        pairs = zip(_SIGNED_PARTS, (*parts, f"{value.ttl_seconds}s"), strict=True)
+        return ",".join([_SIGNED, *(f"{name}={part}" for name, part in pairs if part)])
 
 
 class FeatureGates(ValueType):

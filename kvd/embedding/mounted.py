@@ -40,13 +40,14 @@ def resource(service: KvdService, *, client_cert_auth: bool = False) -> IResourc
         root.putChild(b"kvd", resource(service))  # /kvd/v2/keys/...
 
     Responses are the same as on the client port, except for connection-level headers.
+    A site cannot serve gRPC or WebSockets.
     Requests wait until the member is serving, and get status 503 after it has stopped.
 
     ``twisted.web`` buffers request bodies of any size, using a temporary file above 100
     kB. The member rejects a body that exceeds its own limit without reading it.
 
     :param client_cert_auth: treat the common name of a client's TLS certificate as a
-        v2 user name. Enable this only if the site verifies certificates against a CA
+        user name. Enable this only if the site verifies certificates against a CA
         that you trust to name kvd users. The member does not verify them again.
 
     .. versionadded:: 1.0

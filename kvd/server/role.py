@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -100,19 +101,27 @@ class MemberOrProxyService(MultiService):
     def __attrs_pre_init__(self) -> None:
         super().__init__()
 
+    def privilegedStartService(self) -> None:
+        with suppress(ConfigError):  # startService() reports it.
+            self._choose_role()
+        super().privilegedStartService()
+
     def startService(self) -> None:
-        super().startService()
         try:
-            role, note = determine_role(self._disk, self.config)
+            if self.inner is None:
+                self._choose_role()
         except ConfigError as error:
             self._process.prepare()
             for line in error.problems:
                 self._log.critical("cannot start: {line}", line=line)
             self._process.end(1)
-            return
-        self._start_role(role, (*self._warnings, *filter(None, [note])))
+        super().startService()
 
-    def _start_role(
+    def _choose_role(self) -> None:
+        role, note = determine_role(self._disk, self.config)
+        self._add_role(role, (*self._warnings, *filter(None, [note])))
+
+    def _add_role(
         self, role: ProcessRole, warnings: Sequence[str], peer_urls: Sequence[str] = ()
     ) -> None:
         if role is ProcessRole.MEMBER:
@@ -155,7 +164,7 @@ class MemberOrProxyService(MultiService):
         if self.inner is not None:
             await maybeDeferred(self.inner.disownServiceParent)
         if self.running:
-            self._start_role(ProcessRole.PROXY, (), peer_urls)
+            self._add_role(ProcessRole.PROXY, (), peer_urls)
 
     def stopService(self) -> Deferred[None]:
         """Stop the member or proxy; fires when it has stopped."""

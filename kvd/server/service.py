@@ -81,14 +81,14 @@ class KvdService(PortService):
     The member is *joined* once it participates in its cluster. It is *serving*, and
     accepts clients, once it has a leader and has published its own membership record.
 
-    :param process: an :class:`Embedded` or :class:`Standalone` object.
+    :param process: an :class:`Embedded` object, which is the default, or a
+        :class:`Standalone` object.
     :param warnings: configuration warnings to log at startup.
     :param source: the name of the configuration file, for the log. Empty if there is
         none.
     :param become_proxy: called with the peer URLs of the cluster if discovery finds
         that it was bootstrapped without this member. The service is then idle until it
         is stopped.
-    :ivar serving: a Deferred that fires when the member starts serving clients.
     :ivar calls: accepts in-process requests. See :mod:`kvd.embedding`.
     """
 
@@ -99,7 +99,7 @@ class KvdService(PortService):
         *,
         reactor: Reactor,
         config: Config,
-        process: Process,
+        process: Process | None = None,
         warnings: Sequence[str] = (),
         source: str = EMBEDDING,
         disk: Disk | None = None,
@@ -107,6 +107,7 @@ class KvdService(PortService):
         become_proxy: Callable[[tuple[str, ...]], None] | None = None,
     ) -> None:
         super().__init__(reactor, config, process, warnings, source)
+        config = self.config
         self.calls = CallQueue(waiting_max=config.connections_max)
         self._disk = disk if disk is not None else RealDisk()
         self._worker = worker
@@ -151,20 +152,16 @@ class KvdService(PortService):
             connect=tls.connect,
             peer_ports=self._peer_ports,
             wall_time_ns=lambda: self._environment().wall_time_ns(),
-            on_waiting=process.waiting,
+            on_waiting=self._process.waiting,
         )
+        self._listeners = (self._peer_ports, self._client_ports, self._metrics_ports)
         self._failed = False
 
     # -- start ----------------------------------------------------------------------
 
     async def _start(self) -> None:
         capacity = self._prepare()
-        problems = [
-            *self._peer_ports.open(),
-            *self._client_ports.open(),
-            *self._metrics_ports.open(),
-            *self._open_audit_log(),
-        ]
+        problems = [*self._open_listeners(), *self._open_audit_log()]
         if problems:
             raise ConfigError(problems)
         self._startup_probes.start_serving()
@@ -330,16 +327,18 @@ class KvdService(PortService):
             data=settings.data_dir,
             log=f" and WAL directory {settings.wal_dir}" if settings.wal_dir else "",
         )
-        self._log.info(
-            "listening for peers on {listen}, advertising {advertise}",
-            listen=",".join(config.listen_peer_urls),
-            advertise=",".join(config.initial_advertise_peer_urls),
-        )
-        self._log.info(
-            "listening for clients on {listen}, advertising {advertise}",
-            listen=",".join(config.client_urls),
-            advertise=",".join(config.advertise_client_urls),
-        )
+        for who, listen, advertise in (
+            ("peers", config.listen_peer_urls, config.initial_advertise_peer_urls),
+            ("clients", config.client_urls, config.advertise_client_urls),
+        ):
+            self._log.info(
+                "listening for {who} on {listen}, advertising {advertise}"
+                if listen
+                else "opening no port for {who}, because no listen URL is set",
+                who=who,
+                listen=",".join(listen),
+                advertise=",".join(advertise),
+            )
         if open_urls := unauthenticated_peer_urls(config):
             self._log.warn(
                 "peer certificates are not required on {urls}, so anyone who can read "
@@ -348,9 +347,9 @@ class KvdService(PortService):
                 urls=",".join(open_urls),
             )
         if config.listen_metrics_urls:
-            listen = ",".join(config.listen_metrics_urls)
             self._log.info(
-                "serving metrics and health checks on {listen}", listen=listen
+                "serving metrics and health checks on {listen}",
+                listen=",".join(config.listen_metrics_urls),
             )
         now_ns = time.time_ns()
         if now_ns < EARLIEST_NS:

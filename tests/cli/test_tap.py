@@ -24,6 +24,7 @@ from kvd.cli.tap import Options, check_data_dir_owner, makeService, split_flags
 from kvd.config.options import OPTIONS
 from kvd.errors import ConfigError
 from kvd.frontend.admin.versions import SERVER_VERSION
+from kvd.server.options import machine
 
 
 @pytest.fixture(autouse=True)
@@ -334,7 +335,7 @@ def test_initial_cluster_options_are_not_checked_for_existing_proxy(tmp_path, ca
 def test_member_listening_on_all_interfaces_advertises_its_default_route_address(
     monkeypatch,
 ):
-    monkeypatch.setattr(tap, "_default_route_address", lambda: "192.0.2.7")
+    monkeypatch.setattr(machine, "_default_route_address", lambda: "192.0.2.7")
     loaded = parse_options("--listen-peer-urls", "http://0.0.0.0:3380")
     assert loaded.config.initial_cluster == (("default", ("http://192.0.2.7:3380",)),)
 
@@ -342,9 +343,9 @@ def test_member_listening_on_all_interfaces_advertises_its_default_route_address
 def test_default_route_address_is_an_ip_address_or_empty_if_there_is_no_route(
     monkeypatch,
 ):
-    assert normalize_ip(tap._default_route_address() or "127.0.0.1")
-    monkeypatch.setattr(tap, "_ROUTE_PROBE_ADDRESS", ("256.0.0.1", 9))
-    assert tap._default_route_address() == ""
+    assert normalize_ip(machine._default_route_address() or "127.0.0.1")
+    monkeypatch.setattr(machine, "_ROUTE_PROBE_ADDRESS", ("256.0.0.1", 9))
+    assert machine._default_route_address() == ""
 
 
 def test_creating_the_twisted_service_has_no_side_effects(tmp_path):

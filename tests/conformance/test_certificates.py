@@ -20,11 +20,11 @@ from pathlib import Path
 import pytest
 from twisted.internet.task import Clock
 
+from kvd.base.process.key_files import read_key_file
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
 from kvd.client import TLS, ClientError
 from kvd.client.sync import Client
-from kvd.net.listeners.tls import read_tls_file
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
 from tests.conformance.certificate_cases import (
@@ -180,6 +180,6 @@ def test_peers_trust_each_other_and_name_an_unusable_certificate(case, tmp_path)
     settings = TlsSettings(
         prefix="peer-", cert_file=certificate, key_file=key, trusted_ca_file=ca
     )
-    port = TlsPort(settings, "peer", read_tls_file, Clock(), 5.0, 10)
+    port = TlsPort(settings, "peer", read_key_file, Clock(), 5.0, 10)
     assert bool(TlsSession(port, port, host=HOST).end().output) is case.is_accepted
     assert bool([*port.own_certificate_problems([HOST])]) is not case.is_accepted

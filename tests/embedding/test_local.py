@@ -127,11 +127,9 @@ def test_pending_write_fails_with_unknown_outcome_after_a_fatal_member_error(har
     harness.run(0.1)
     with pytest.raises(NoResponse, match="the member has stopped"):
         result(late)
-    assert is_pending(write)
-    stopped = service.stopService()
-    harness.run(0.1)
     with pytest.raises(OutcomeUnknown):
         result(write)
+    stopped = service.stopService()
     harness.worker.held = False
     harness.worker.release()
     harness.run(0.1)

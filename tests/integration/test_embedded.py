@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
+from pathlib import Path
 
 import attrs
+import pytest
 from treq.client import HTTPClient
 from twisted.application.service import MultiService
 from twisted.internet.defer import gatherResults, maybeDeferred
@@ -13,11 +17,13 @@ from twisted.web.client import Agent, HTTPConnectionPool, readBody
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from kvd.api import Config, Embedded, KvdService
-from kvd.client.recipes import Election
+from kvd.api import Config, Embedded, KvdError, KvdService
+from kvd.client import ClientError, NoResponse
+from kvd.client.recipes import Election, Lock
 from kvd.client.v2 import Client, Event
 from kvd.embedding import InProcess, local_client, resource, v3_client
 from tests.integration.reactor_thread import react
+from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST, free_ports
 
 
@@ -164,3 +170,76 @@ def test_member_can_be_mounted_as_a_resource_in_a_twisted_site(tmp_path):
         await pool.closeCachedConnections()
 
     react(work)
+
+
+def test_lock_and_watch_survive_the_failover_of_an_embedded_leader(tmp_path):
+    """Authentication is enabled while the lock is held, and no client port is open."""
+    configs = [
+        attrs.evolve(config, listen_client_urls=(), advertise_client_urls=())
+        for config in configurations(tmp_path)
+    ]
+
+    async def work(reactor):
+        program = Program(reactor)
+        members = [program.member(config) for config in configs]
+        program.startService()
+        await gatherResults([member.serving for member in members])
+        for member in members:
+            status = await v3_client(member).call("maintenance/status", {})
+            if status["leader"] == status["header"]["member_id"]:
+                leader = member
+        first, second = (v3_client(other) for other in members if other is not leader)
+        held = await Lock(first, "/lock", ttl=30).acquire()
+        await first.call("auth/user/add", {"name": "root", "password": "secret"})
+        await first.call("auth/role/add", {"name": "root"})
+        await first.call("auth/user/grant", {"user": "root", "role": "root"})
+        await first.call("auth/enable", {})
+        with pytest.raises(ClientError, match="user name is empty"):
+            await v3_client(leader, user=None).get("/a")
+        waiting = Lock(second, "/lock").acquire()
+        watch = second.watch("/a", after=await first.put("/a", "before"))
+        change = watch.next()
+        await maybeDeferred(leader.disownServiceParent)
+        await first.put("/a", "after")
+        assert (await change).events[0].kv.value == b"after"
+        assert (held.is_held, waiting.called) == (True, False)
+        with pytest.raises(NoResponse, match="the member is stopping"):
+            await v3_client(leader).put("/a", "stopped")
+        await held.release()
+        await (await waiting).release()
+        await gatherResults([first.close(), second.close()])
+        await maybeDeferred(program.stopService)
+        assert program.ended == []
+
+    react(work)
+
+
+def test_member_that_cannot_start_says_why_and_releases_its_ports(tmp_path):
+    (port,) = free_ports(1)
+    (tmp_path / "file").touch()
+    url = f"http://{HOST}:{port}"
+    ports = {"listen_client_urls": url, "advertise_client_urls": url}
+
+    async def work(reactor):
+        program = Program(reactor)
+        broken = program.member(Config(data_dir=tmp_path / "file" / "data", **ports))
+        early = broken.serving
+        broken.startService()
+        for serving in (early, broken.serving):
+            with pytest.raises(KvdError, match=r"cannot start: .*file/data"):
+                await serving
+        while broken.running:
+            await deferLater(reactor, 0.01)
+        assert program.ended == [1]
+        member = program.member(Config(data_dir=tmp_path / "data", **ports))
+        member.startService()
+        await member.serving
+        await member.serving
+        await member.stopService()
+
+    react(work)
+
+
+def test_member_opens_no_port_and_changes_nothing_that_its_host_can_observe(tmp_path):
+    command = [sys.executable, Path(__file__).with_name("host_application.py")]
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=WAIT_TIMEOUT_SECONDS)

@@ -27,6 +27,7 @@ from kvd.errors import (
     DataLost,
     EntriesLost,
     InvariantViolated,
+    KvdError,
     PeerError,
     RequestError,
     StorageError,
@@ -745,8 +746,10 @@ def test_clients_wait_until_there_is_a_leader(harness, monkeypatch):
     harness.line(level="info", text="initial members: default, second, third")
     assert harness.fetch(GET) == b""
     assert "recovered" not in harness.process.output
-    assert not harness.service.serving.called
+    serving = harness.service.serving
+    assert not serving.called
     harness.stop()
+    serving.addErrback(lambda failure: failure.trap(KvdError))
 
 
 def test_stop_closes_the_ports_and_unlocks_the_data_directory(harness):
@@ -1397,7 +1400,9 @@ def test_member_stopped_before_it_has_a_leader_never_serves(harness):
         harness.reactor.advance(0)
     harness.stop()
     service._serve(service._components)
-    assert not service.serving.called
+    reasons = []
+    service.serving.addErrback(lambda failure: reasons.append(str(failure.value)))
+    assert reasons == ["stopped before it could serve clients"]
     assert harness.process.output == ["prepare"]
 
 

@@ -27,6 +27,7 @@ from kvd.base.histogram import Histogram, Peak, exponential_bounds
 from kvd.base.process import main_loop
 from kvd.base.process.allocator import HeapTrimmer, configure_malloc
 from kvd.base.process.clock import use_monotonic_clock
+from kvd.base.process.daemon import DaemonLauncher
 from kvd.base.process.descriptors import (
     RESERVED_DESCRIPTORS,
     ConnectionLimits,
@@ -118,8 +119,9 @@ class Embedded:
     The service then leaves signals, resource limits, the garbage collector and the
     reactor's clock unchanged.
 
-    :param on_exit: called with an exit status if the member has to stop. The status is
-        78 if the member was removed and must not be restarted, and 1 otherwise.
+    :param on_exit: called with an exit status if the member has to stop, which it then
+        does by itself. The status is 78 if the member was removed and must not be
+        restarted, and 1 otherwise.
     :param set_log_level: called with the new level when a client requests a change of
         log level. If omitted, such requests are rejected.
     """
@@ -127,7 +129,7 @@ class Embedded:
     gc_pauses: ClassVar[Sequence[Histogram]] = ()
     iteration_times: ClassVar[Histogram | None] = None
 
-    end: Callable[[int], None] = attrs.field(alias="on_exit")
+    end: Callable[[int], None] = attrs.field(default=lambda _: None, alias="on_exit")
     _set_log_level: Callable[[str], None] | None = None
 
     def set_log_level(self, level: str) -> bool:
@@ -202,6 +204,7 @@ class Standalone:
         ``sd_notify``. None if there is no supervisor.
     :param hang_seconds: terminate the process if one reactor iteration uses this much
         CPU time. 0 disables the check.
+    :param launcher: the ``twistd`` command that waits for this daemon to start, if any.
     """
 
     _log = Logger()
@@ -213,6 +216,7 @@ class Standalone:
     _limits: ResourceLimits = attrs.field(factory=ResourceLimits)
     _notify: Callable[[str], None] | None = None
     _hang_seconds: float = 0
+    _launcher: DaemonLauncher | None = None
 
     def __attrs_post_init__(self) -> None:
         self._pauses = GcPauseMonitor()
@@ -233,6 +237,8 @@ class Standalone:
             self._logs.begin()
         except ConfigError as error:
             problems = error.problems
+        if self._launcher is not None:
+            self._launcher.take_over()
         connection_limits = self._reserve_descriptors(sockets_per_client)
         # cryptography warns about minor defects in the certificates that it parses,
         # which would let any client write to the server log.
@@ -293,6 +299,9 @@ class Standalone:
         self._notify_supervisor("READY=1\nSTATUS=serving client requests")
 
     def _notify_supervisor(self, message: str) -> None:
+        # A member that waits for others has started: they may be launched after it.
+        if self._launcher is not None and not self._status:
+            self._launcher.release(has_started=True)
         if self._notify is None:
             return
         try:
@@ -371,6 +380,8 @@ class Standalone:
         This runs at interpreter exit, so ``os._exit`` skips nothing important once the
         output is flushed.
         """
+        if self._launcher is not None:
+            self._launcher.release(has_started=False)
         if self._status:
             sys.stdout.flush()
             sys.stderr.flush()

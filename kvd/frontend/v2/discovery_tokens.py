@@ -56,6 +56,9 @@ class DiscoveryTokens:
 
     def handle(self, request: Request) -> Response | Deferred[Response]:
         """Create a discovery token, and respond with its URL as plain text."""
+        if not self._client_urls:
+            text = "set advertise-client-urls, from which a token's URL is made"
+            return common_responses.plain_error(501, text)
         try:
             size = _read_cluster_size(request)
         except RequestError as error:

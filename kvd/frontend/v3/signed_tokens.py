@@ -5,13 +5,13 @@ Signed authentication tokens (JWT), which name their user and need no stored sta
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Any, Final
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from kvd.base.process.key_files import read_key_file
 from kvd.config import TokenSigning
 from kvd.errors import ConfigError
 from kvd.store.mvcc.accounts import V3Identity
@@ -126,7 +126,7 @@ def _read_key(method: str, path: str) -> Any:  # noqa: ANN401
         return None
     algorithm = jwt.get_algorithm_by_name(method)
     try:
-        data = Path(path).read_bytes()
+        data = read_key_file(path)
         if _CERTIFICATE in data and b"PRIVATE KEY" not in data and method[:2] != "HS":
             key = x509.load_pem_x509_certificate(data).public_key()
             data = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)

@@ -38,6 +38,7 @@ from kvd.net.tls.port import TlsPort
 _log: Final = Logger(__name__)
 _ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- only compared
 _BACKLOG: Final = 65_535  # the listen() backlog, which the kernel limits to somaxconn
+_UNPRIVILEGED_PORT_MIN: Final = 1024
 CONNECT_SECONDS: Final = 10.0
 
 # A listening port. IListeningPort does not declare startReading and stopReading, so
@@ -102,10 +103,18 @@ class ListenerGroup:
     _open: list[Port] = attrs.field(factory=list, init=False)
     # The paths of the Unix socket files that this group listens on.
     _paths: list[str] = attrs.field(factory=list, init=False)
+    # The result of binding the TCP ports before the process dropped its privileges.
+    _privileged_problems: list[str] | None = attrs.field(default=None, init=False)
     _factory: PlaceholderFactory = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._factory = PlaceholderFactory(self._option)
+
+    def open_privileged(self) -> None:
+        """Bind the ports now if one needs root. :meth:`open` reports any errors."""
+        ports = (_host_and_port(u)[1] for u in self.urls if not u.startswith(PREFIX))
+        if any(0 < port < _UNPRIVILEGED_PORT_MIN for port in ports):
+            self._privileged_problems = self._open_urls(is_unix=False)
 
     def open(self) -> list[str]:
         """
@@ -116,10 +125,17 @@ class ListenerGroup:
 
         :return: an error message for each URL whose port cannot be opened.
         """
+        problems = self._privileged_problems
+        if problems is None:
+            problems = self._open_urls(is_unix=False)
+        # Socket files are never created as root, which would own them.
+        return problems + self._open_urls(is_unix=True)
+
+    def _open_urls(self, *, is_unix: bool) -> list[str]:
         problems = []
         shared = self._shared_addresses()
-        for url in self.urls:
-            is_shared = not url.startswith(PREFIX) and _host_and_port(url) in shared
+        for url in (url for url in self.urls if url.startswith(PREFIX) is is_unix):
+            is_shared = not is_unix and _host_and_port(url) in shared
             if is_shared and urlsplit(url).scheme == "https":
                 # Skip the https URL: the listener for the http URL on this address
                 # accepts TLS too.
@@ -137,7 +153,7 @@ class ListenerGroup:
             self._open.append(opened)
             opened.stopReading()
         # This comes last, so that it takes no address from an explicit IPv6 URL.
-        for opened in list(self._open):
+        for opened in () if is_unix else list(self._open):
             if isinstance(opened, TcpListener) and opened.interface == _ALL_INTERFACES:
                 self._add_ipv6(opened)
         return problems

@@ -5,21 +5,25 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from typing import Final
 
+import attrs
 from twisted.application.service import MultiService
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.completion import completion_of
 from kvd.base.process.descriptors import ConnectionLimits
-from kvd.base.process.host import Process, StallWatchdog
+from kvd.base.process.host import Embedded, Process, StallWatchdog
+from kvd.base.process.key_files import read_before_dropping_privileges
 from kvd.base.process.logs import log_startup_banner
 from kvd.base.reactor import Reactor
 from kvd.config import Config
-from kvd.errors import ConfigError
+from kvd.errors import ConfigError, KvdError
+from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.tls import TlsManager
 
 # How often to check whether the reactor has stalled. This matches the interval of the
@@ -41,7 +45,6 @@ class PortService(MultiService):
     :param warnings: configuration warnings to log at startup.
     :param source: where the configuration came from, for the log. Empty means the
         command line and the environment.
-    :ivar serving: fires when the service starts to serve client requests.
     """
 
     _log: Logger
@@ -50,15 +53,19 @@ class PortService(MultiService):
         self,
         reactor: Reactor,
         config: Config,
-        process: Process,
+        process: Process | None,
         warnings: Sequence[str],
         source: str,
     ) -> None:
         super().__init__()
-        self.config = config
+        # Copy it as a plain value, which can be changed without loading it again.
+        self.config = config = Config(**attrs.asdict(config, recurse=False))
         self.reactor = reactor
-        self.serving: Deferred[None] = Deferred()
-        self._process = process
+        self._process = process or Embedded()
+        self._listeners: Sequence[ListenerGroup] = ()
+        self._has_served = False
+        self._start_error: KvdError | None = None
+        self._awaiting_start: list[Deferred[None]] = []
         self._warnings = tuple(warnings)
         self._source = source
         self._tls = TlsManager(config, reactor)
@@ -73,6 +80,40 @@ class PortService(MultiService):
         self._stop_finished: Deferred[None] | None = None
 
     # -- Starting ----------------------------------------------------------------------
+
+    @property
+    def serving(self) -> Deferred[None]:
+        """
+        A new Deferred that fires when the service has started to serve clients.
+
+        It fails with :class:`KvdError` if the service stops or fails before that.
+        """
+        if self._has_served:
+            return succeed(None)
+        if self._start_error is not None:
+            return fail(self._start_error)
+        self._awaiting_start.append(Deferred())
+        return self._awaiting_start[-1]
+
+    def _finish_starting(self, error: KvdError | None = None) -> None:
+        """Resolve ``serving``. Only the first call counts."""
+        if not self._has_served and self._start_error is None:
+            self._has_served, self._start_error = error is None, error
+            waiting, self._awaiting_start = self._awaiting_start, []
+            for waiter in waiting:
+                self.serving.chainDeferred(waiter)
+
+    def privilegedStartService(self) -> None:
+        """Bind low ports and read key files, before ``twistd --uid`` drops root."""
+        super().privilegedStartService()
+        if os.geteuid() == 0:
+            read_before_dropping_privileges(self.config.key_files)
+        for listeners in self._listeners:
+            listeners.open_privileged()
+
+    def _open_listeners(self) -> list[str]:
+        """Bind all ports, and return an error message for each that cannot be bound."""
+        return [problem for group in self._listeners for problem in group.open()]
 
     def startService(self) -> None:
         """Begin starting the service. Wait for ``serving`` to know when it is ready."""
@@ -111,7 +152,7 @@ class PortService(MultiService):
         self._process.on_recovered()
         self._log.info("ready to serve client requests")
         self._process.serving()
-        self.serving.callback(None)
+        self._finish_starting()
 
     def _start_failed(self, failure: Failure) -> None:
         error = failure.value
@@ -122,6 +163,7 @@ class PortService(MultiService):
             self._log.critical("cannot start: {line}", line=line)
         if not lines:
             self._log.failure("cannot start because of an unexpected error", failure)
+        self._finish_starting(KvdError(f"cannot start: {'; '.join(lines) or error}"))
         self._exit_process()
 
     def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
@@ -131,6 +173,8 @@ class PortService(MultiService):
     def _exit_process(self, status: int = 1) -> None:
         """Exit the process, because the service cannot continue."""
         self._process.end(status)
+        # An embedding application keeps running, so release the ports and files.
+        self.reactor.callLater(0, self.stopService)
 
     def reload(self) -> None:
         """Reload certificates, keys and revocation lists, as on SIGHUP."""
@@ -149,6 +193,7 @@ class PortService(MultiService):
             self._stopping = True
             self._log.info("stopping")
             self._stop_finished = Deferred()
+            self._finish_starting(KvdError("stopped before it could serve clients"))
             stopping = Deferred.fromCoroutine(self._stop())
             stopping.addErrback(lambda failure: self._log.failure("stopping", failure))
             stopping.addCallback(lambda _: self._on_stopped())

@@ -13,12 +13,13 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.logger import Logger
 
+from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.listeners import CONNECT_SECONDS, endpoint
 from kvd.net.tls.certificates import BOTH, issue, write_private_file
-from kvd.net.tls.material import FILE_BYTES_MAX, days_left, utc_now
+from kvd.net.tls.material import days_left, utc_now
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.rotation import WARN_DAYS, CertificateReloader
 from kvd.net.tls.settings import TlsSettings, tls_settings
@@ -65,7 +66,7 @@ class TlsManager:
             TlsPort(
                 port_settings,
                 what=what,
-                read_file=read_tls_file,
+                read_file=read_key_file,
                 clock=self._reactor,
                 handshake_seconds=config.tls_handshake_timeout / 1000,
                 pending_max=config.tls_handshakes_max,
@@ -235,12 +236,3 @@ class TlsManager:
 def _host_of(url: str) -> str:
     """Return a URL's host as it appears in certificates, without an IPv6 zone."""
     return (urlsplit(url).hostname or "").partition("%")[0]
-
-
-def read_tls_file(path: str) -> bytes:
-    """
-    Read a TLS file. At most one byte beyond the size limit is read, which is enough to
-    detect an oversized file.
-    """
-    with open(path, "rb") as file:
-        return file.read(FILE_BYTES_MAX + 1)

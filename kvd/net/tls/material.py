@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from OpenSSL import SSL
 
+from kvd.base.process.key_files import FILE_BYTES_MAX
 from kvd.errors import ConfigError
 from kvd.net.certificate_names import (
     PARSE_ERRORS,
@@ -24,7 +25,6 @@ from kvd.net.certificate_names import (
 )
 from kvd.net.tls.settings import TlsSettings
 
-FILE_BYTES_MAX = 4 << 20
 _PEM_CRL = b"-----BEGIN X509 CRL-----"
 _PEM_BEGIN: Final = b"-----BEGIN "
 _PEM_LINE: Final = re.compile(rb"-----(BEGIN|END) [^-\r\n]*-----")

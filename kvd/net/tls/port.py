@@ -26,6 +26,7 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from kvd.base.process.key_files import FILE_BYTES_MAX
 from kvd.base.twisted_compat import check_tls_transport
 from kvd.errors import PeerError
 from kvd.net.certificate_names import PARSE_ERRORS, is_valid_for_host, read_common_name
@@ -37,7 +38,6 @@ from kvd.net.tls.handshake import (
     InnerFactory,
 )
 from kvd.net.tls.material import (
-    FILE_BYTES_MAX,
     ReadFile,
     TlsMaterial,
     hash_tls_files,

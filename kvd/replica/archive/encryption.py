@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from kvd.base.process.key_files import read_key_file
 from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ObjectStore
 
 MAGIC: Final = b"kvd-aes1"
@@ -30,7 +31,6 @@ BLOCK_BYTES: Final = 1 << 20
 _ID_BYTES: Final = 8
 _SALT_BYTES: Final = 32
 _TAG_BYTES: Final = 16
-_KEY_FILE_BYTES_MAX: Final = 1024
 _KEY: Final = re.compile(rb"[0-9a-fA-F]{64}")
 _SUFFIX: Final = ".key-"
 # An archive's own directories, as opposed to others such as lost+found.
@@ -108,8 +108,7 @@ def load_key(path: str) -> BackupKey | None:
     if not path:
         return None
     try:
-        with open(path, "rb") as file:
-            digits = file.read(_KEY_FILE_BYTES_MAX).strip()
+        digits = read_key_file(path).strip()
     except OSError as error:
         raise ArchiveError(f"backup-key-file: {path}: {error.strerror}") from None
     if not _KEY.fullmatch(digits):

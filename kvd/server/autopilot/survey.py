@@ -23,6 +23,7 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.gocompat.urls import normalize_ip
+from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError, PeerError, RequestError
@@ -123,6 +124,13 @@ def _decode_report(data: bytes) -> StatusReport:
     )
 
 
+def _read_secret(disk: Disk, path: str) -> bytes:
+    try:
+        return disk.read(os.path.realpath(path), 0, _SECRET_BYTES_MAX)
+    except PermissionError:
+        return read_key_file(path)  # It may have been read before twistd dropped root.
+
+
 def derive_shared_key(config: Config, disk: Disk) -> bytes:
     """
     Derive the 32-byte key that encrypts and authenticates status requests.
@@ -136,7 +144,7 @@ def derive_shared_key(config: Config, disk: Disk) -> bytes:
     _, tls = tls_settings(config)
     if path:
         try:
-            secret = disk.read(os.path.realpath(path), 0, _SECRET_BYTES_MAX).strip()
+            secret = _read_secret(disk, path)[:_SECRET_BYTES_MAX].strip()
         except OSError as error:
             problem = f"{path}: {error.strerror or error}"
             raise ConfigError(f"autopilot-secret-file: {problem}") from None

@@ -249,6 +249,7 @@ class Bootstrap:
     async def _discover(self, opened: OpenedStorage) -> Config:
         self._check_options()
         self._peer_ports.reject()
+        self._on_waiting("the other members to be discovered")
         discovery = InitialMemberDiscovery(config=self._config, reactor=self._reactor)
         existing = opened.recovered.identity is not None
         try:

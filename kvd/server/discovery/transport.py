@@ -23,6 +23,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgent, IAgentEndpointFactory, IPolicyForHTTPS, IResponse
 from zope.interface import implementer
 
+from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
 from kvd.client.tls import TLS, ClientTlsPolicy
 from kvd.config import Config
@@ -33,7 +34,6 @@ from kvd.net.http_client import (
     connection_pool,
 )
 from kvd.net.listeners.listeners import endpoint
-from kvd.net.listeners.tls import read_tls_file
 from kvd.net.tls.port import HandshakeError, TlsPort
 from kvd.net.tls.settings import TlsSettings
 from kvd.server.discovery.failures import DiscoveryFailed
@@ -149,7 +149,7 @@ def make_v3_agent(reactor: Reactor, config: Config) -> IAgent:
             skips_verification=config.discovery_insecure_skip_tls_verify,
         ),
         what="discovery",
-        read_file=read_tls_file,
+        read_file=read_key_file,
         clock=reactor,
         handshake_seconds=REQUEST_SECONDS,
         pending_max=1,

@@ -31,7 +31,7 @@ def replace_localhost_defaults(
         ("listen_peer_urls", "initial_advertise_peer_urls"),
         ("listen_client_urls", "advertise_client_urls"),
     ):
-        first = urlsplit(getattr(config, listen)[0])
+        first = urlsplit(next(iter(getattr(config, listen)), ""))
         by_default = getattr(config, advertised) == getattr(_DEFAULTS, advertised)
         if first.hostname == _ALL_INTERFACES and by_default:
             ports[advertised] = first.port

@@ -59,6 +59,7 @@ def cross_option_problems(
             f"--{advertises} is required when --{listens} is set explicitly",
             source=listens,
         )
+    yield from _missing_port_problems(config, proxy=proxy)
     yield from _service_url_problems(config, given)
     yield from _discovery_problems(config, given)
     yield from _option_pair_problems(given)
@@ -93,6 +94,22 @@ def proxy_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str
             "listen-client-urls",
             "a proxy forwards TCP and cannot terminate TLS; listen on an http URL, "
             f"which passes TLS through to the members, or {instead}",
+        )
+
+
+def _missing_port_problems(config: Config, *, proxy: bool) -> Iterator[str]:
+    """Yield an error if an embedded service needs a port that it was not given."""
+    is_alone = (
+        len(config.initial_cluster) == 1
+        and config.initial_cluster_state == "new"
+        and not config.autopilot
+    )
+    if proxy and not config.client_urls:
+        yield "listen-client-urls: must be set for an embedded proxy"
+    elif not (proxy or is_alone or config.listen_peer_urls):
+        yield (
+            "listen-peer-urls: must be set for an embedded member that has peers, for "
+            f"example to {config.initial_advertise_peer_urls[0]}"
         )
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
@@ -19,6 +19,7 @@ from kvd.config.options import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS
 from kvd.config.values import (
     Integer,
     Milliseconds,
+    Text,
     UnusableValueError,
     ValueType,
 )
@@ -55,6 +56,9 @@ For a Service named ``kvd``, they would be mistaken for kvd's options.
 """
 _EXPERIMENTAL: Final = "experimental-"
 _DEFAULTS: Final = Config()
+_NO_PORTS: Final = dict.fromkeys(
+    ("listen_client_urls", "advertise_client_urls", "listen_peer_urls"), ()
+)
 
 
 @attrs.frozen
@@ -82,7 +86,9 @@ def load(
     is_new: Callable[[str], bool],
     is_proxy: Callable[[str], bool] = lambda _: False,
     default_host: Callable[[], str] = str,
+    expand_path: Callable[[str], str] = str,
     memory_limit_bytes: int = 0,
+    is_embedded: bool = False,
 ) -> Loaded:
     """
     Build and validate a configuration from flags, the environment and a file.
@@ -97,15 +103,19 @@ def load(
     :param default_host: returns this machine's address on the default route, or an
         empty string.
     :param memory_limit_bytes: the process's memory limit, or 0 if it has none.
+    :param expand_path: replaces a leading ``~`` in a path.
+    :param is_embedded: true if ``flags`` are keyword arguments of an application. By
+        default, its member listens on no port.
     :raises ConfigError: with one line for each problem, followed by any warnings.
     """
     collector = _SettingsCollector()
     path = _config_file_path(flags, environ, collector)
     if path:
-        collector.add_file(path, read_file)
+        collector.add_file(expand_path(path), read_file)
     collector.add_environment(environ)
-    collector.add_flags(flags)
-    config = _build_config(collector)
+    collector.add_flags(flags, are_keywords=is_embedded)
+    config = _build_config(collector, _NO_PORTS if is_embedded else {})
+    config = _expand_paths(config, expand_path)
     given, unreliable = collector.given, collector.options_with_unknown_value()
     config, lines = replace_localhost_defaults(config, given, default_host)
     collector.warnings.extend(lines)
@@ -206,9 +216,16 @@ class _SettingsCollector:
             else:
                 self._add_setting(name, Setting(environ[variable], where))
 
-    def add_flags(self, flags: Sequence[tuple[str, str]]) -> None:
+    def add_flags(
+        self, flags: Sequence[tuple[str, str]], *, are_keywords: bool
+    ) -> None:
         for name, text in flags:
-            if name not in FILE_FLAGS:
+            if name in FILE_FLAGS:
+                continue
+            if are_keywords:
+                where = f"argument {name.replace('-', '_')}"
+                self._add_setting(name, Setting(text, where))
+            else:
                 self._add_setting(name, Setting(text, f"flag --{name}", flag=True))
 
     def reject_value(self, name: str, error: ValueError, given: Setting) -> None:
@@ -287,14 +304,16 @@ def _as_flag_value(kind: ValueType, given: Setting) -> str:
     return given.number if given.number and isinstance(kind, Integer) else given.text
 
 
-def _build_config(collector: _SettingsCollector) -> Config:
+def _build_config(
+    collector: _SettingsCollector, defaults: Mapping[str, object]
+) -> Config:
     """
     Build the configuration from the collected settings.
 
     Invalid values are replaced by defaults, so that the other options are still
     checked.
     """
-    values: dict[str, object] = {}
+    values = dict(defaults)
     for option in OPTIONS:
         given = collector.given.get(option.name)
         if given is None:
@@ -319,6 +338,23 @@ def _build_config(collector: _SettingsCollector) -> Config:
     discovered = any(values.get(BY_NAME[option].config_field) for option in sources)
     values.setdefault("initial_cluster", () if discovered else ((name, urls),))
     return Config(**values)  # type: ignore[arg-type]  # validated by each ValueType
+
+
+def _expand_paths(config: Config, expand: Callable[[str], str]) -> Config:
+    """Expand ``~`` in every path, which a shell does only for some flags."""
+    # Any, because the dictionary holds values for options of different types.
+    paths: dict[str, Any] = {
+        option.config_field: expand(getattr(config, option.config_field))
+        for option in OPTIONS
+        if isinstance(option.kind, Text) and option.kind.path
+    }
+    paths["log_outputs"] = tuple(map(expand, config.log_outputs))
+    if (signing := config.auth_token) is not None:
+        public, private = expand(signing.public_key), expand(signing.private_key)
+        paths["auth_token"] = attrs.evolve(
+            signing, public_key=public, private_key=private
+        )
+    return attrs.evolve(config, **paths)
 
 
 def _config_file_path(

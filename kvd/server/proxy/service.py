@@ -49,7 +49,8 @@ class ProxyService(PortService):
     The proxy starts serving after its first attempt to contact the members. It closes
     client connections until a member is reachable.
 
-    :param process: an :class:`Embedded` or :class:`Standalone` object.
+    :param process: an :class:`Embedded` object, which is the default, or a
+        :class:`Standalone` object.
     :param peer_urls: the initial peer URLs of the members. If empty, those in
         ``initial-cluster`` are used. URLs saved in the data directory by an earlier run
         take precedence over both.
@@ -66,7 +67,7 @@ class ProxyService(PortService):
         *,
         reactor: Reactor,
         config: Config,
-        process: Process,
+        process: Process | None = None,
         peer_urls: Sequence[str] = (),
         find: Callable[[], Coroutine[Deferred[Any], Any, tuple[str, ...]]]
         | None = None,
@@ -76,6 +77,7 @@ class ProxyService(PortService):
         worker: Worker | None = None,
     ) -> None:
         super().__init__(reactor, config, process, warnings, source)
+        config = self.config
         self._peer_urls = tuple(peer_urls) or tuple(
             url for _, urls in config.initial_cluster for url in urls
         )
@@ -89,6 +91,7 @@ class ProxyService(PortService):
         self._metrics_ports = ListenerGroup(
             reactor, "listen-metrics-urls", config.listen_metrics_urls, self._tls.client
         )
+        self._listeners = (self._ports, self._metrics_ports)
         self._endpoints = Upstreams(
             clock=reactor,
             shuffle=SystemRandom().shuffle,
@@ -137,10 +140,7 @@ class ProxyService(PortService):
                 self.config.connections_max, capacity.clients
             )
         # Check again here, for an embedded proxy or a member that falls back to one.
-        problems = [*proxy_problems(self.config, {})] or [
-            *self._ports.open(),
-            *self._metrics_ports.open(),
-        ]
+        problems = [*proxy_problems(self.config, {})] or self._open_listeners()
         if problems:
             raise ConfigError(problems)
         self._probes.start_serving()
@@ -149,6 +149,7 @@ class ProxyService(PortService):
         saved = await worker.call(self._data_dir.open)
         peer_urls = saved or self._peer_urls
         if not peer_urls and self._find is not None:
+            self._process.waiting("the members to be discovered")
             self._discovery = Deferred.fromCoroutine(self._find())
             peer_urls = await self._discovery
         self._log.info(

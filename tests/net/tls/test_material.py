@@ -10,10 +10,11 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from kvd.base.process.key_files import FILE_BYTES_MAX
 from kvd.errors import ConfigError
 from kvd.net.tls.certificates import CLIENT, revoke
 from kvd.net.tls.contexts import inbound_context, outbound_context
-from kvd.net.tls.material import FILE_BYTES_MAX, read_material
+from kvd.net.tls.material import read_material
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.helpers import NOW, Certificates
 

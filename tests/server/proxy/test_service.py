@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.process.descriptors import ConnectionLimits
 from kvd.config import Config
-from kvd.errors import ConfigError
+from kvd.errors import ConfigError, KvdError
 from kvd.server.proxy.service import ProxyService
 from tests.server.proxy.wires import Wire
 from tests.server.test_service import Process as MemberProcess
@@ -66,7 +66,9 @@ class ProxyMachine:
             **others,
         )
         self.served = []
-        self.service.serving.addCallback(self.served.append)
+        self.service.serving.addCallbacks(
+            self.served.append, lambda f: f.trap(KvdError)
+        )
         self.service.startService()
         self.run()
         return self

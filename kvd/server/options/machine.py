@@ -1,0 +1,78 @@
+"""Loads the configuration with this machine's files, addresses and memory limit."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from kvd.base.process.cgroup import memory_limit_bytes
+from kvd.errors import StorageError
+from kvd.replica.storage.disk import RealDisk
+from kvd.replica.storage.etcd_files import reject_etcd_files
+from kvd.server.options.config_file import BYTES_MAX
+from kvd.server.options.load import Loaded, load
+
+IDENTITY_FILE: Final = "member/identity"
+PROXY_DIRECTORY: Final = "proxy"
+# A documentation address (RFC 5737), used only to look up the default route.
+_ROUTE_PROBE_ADDRESS: Final = ("203.0.113.1", 9)
+
+
+def load_on_this_machine(
+    *,
+    flags: Sequence[tuple[str, str]],
+    environ: Mapping[str, str],
+    is_embedded: bool = False,
+) -> Loaded:
+    """Call :func:`load`, which does no I/O itself, with the real machine's facts."""
+    return load(
+        flags=flags,
+        environ=environ,
+        read_file=_read_file,
+        is_new=_is_new_member,
+        is_proxy=_is_proxy,
+        default_host=_default_route_address,
+        expand_path=_expand_home,
+        memory_limit_bytes=memory_limit_bytes(),
+        is_embedded=is_embedded,
+    )
+
+
+def _expand_home(path: str) -> str:
+    """Expand ``~``, unless an earlier release has created a directory of that name."""
+    return path if os.path.lexists(path) else os.path.expanduser(path)
+
+
+def _read_file(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read(BYTES_MAX + 1)
+
+
+def _default_route_address() -> str:
+    """Return the local address of the default route, without sending any packets."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect(_ROUTE_PROBE_ADDRESS)
+        except OSError:
+            return ""
+        return str(probe.getsockname()[0])
+
+
+def _is_new_member(data_dir: str) -> bool:
+    if os.path.exists(os.path.join(data_dir, IDENTITY_FILE)):
+        return False
+    try:
+        reject_etcd_files(RealDisk(), os.path.abspath(data_dir))
+    except StorageError:
+        # The directory has etcd's files. That error is reported later, when it is
+        # opened.
+        return False
+    except OSError:
+        pass
+    return True
+
+
+def _is_proxy(data_dir: str) -> bool:
+    return os.path.exists(os.path.join(data_dir, PROXY_DIRECTORY))
