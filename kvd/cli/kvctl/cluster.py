@@ -10,10 +10,8 @@ from typing import Final
 
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.errors import (
-    SERVER_ERROR,
     AllEndpointsFailed,
     ClusterError,
-    CommandError,
     DeadlineExceeded,
     EndpointFailed,
     InvalidResponse,
@@ -219,9 +217,9 @@ class Cluster:
 
         If all configured endpoints use https, only https URLs replace them, so that
         credentials are not sent in clear text. If there are none, as behind a proxy
-        that terminates TLS, the configured endpoints remain.
+        that terminates TLS or in an application's site, the configured endpoints
+        remain.
 
-        :raises CommandError: if no member advertises a client URL.
         :raises ClusterError: if no member is reachable, or none returns a member list.
         """
         response = self.send(ClientRequest("GET", MEMBERS_PATH))
@@ -232,12 +230,9 @@ class Cluster:
             found = [parse_endpoint(url) for url in urls][:ENDPOINTS_MAX]
         except ValueError as error:
             raise InvalidResponse(str(error)) from None
-        if not found:
-            problem = "no member advertises a client URL"
-            hint = "pass --no-sync to use only the given endpoints"
-            raise CommandError(problem, SERVER_ERROR, hint)
         if all(item.secure for item in self._endpoints):
-            found = [item for item in found if item.secure] or [*self._endpoints]
+            found = [item for item in found if item.secure]
+        found = found or [*self._endpoints]
         if {*found} != {*self._endpoints} or len(found) != len(self._endpoints):
             self._endpoints = tuple(self._shuffle(found))
             self._preferred_index = 0

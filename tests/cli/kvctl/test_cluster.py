@@ -9,7 +9,6 @@ import pytest
 from kvd.cli.kvctl.cluster import ENDPOINTS_MAX, Cluster
 from kvd.cli.kvctl.errors import (
     AllEndpointsFailed,
-    CommandError,
     DeadlineExceeded,
     EndpointFailed,
     InvalidResponse,
@@ -203,10 +202,11 @@ def test_endpoint_sync_drops_http_urls_if_all_given_endpoints_use_https(
 @pytest.mark.parametrize(
     "document", [{}, {"members": None}, {"members": []}, {"members": [{"id": "1"}]}]
 )
-def test_endpoint_sync_fails_if_members_have_no_client_urls(transport, document):
+def test_endpoints_remain_if_members_have_no_client_urls(transport, document):
     transport.responses = {A: document}
-    with pytest.raises(CommandError, match="no member advertises"):
-        cluster(transport, A).sync()
+    client = cluster(transport, A)
+    client.sync()
+    assert client.endpoints == (A,)
 
 
 @pytest.mark.parametrize(
