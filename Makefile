@@ -209,6 +209,9 @@ docs: $(TESTS) ## build the manual in docs/_build/html
 upgrade: $(TESTS) ## upgrade a cluster of the previous release under load, member by member
 	@$(PYTEST) tests/upgrade
 
+memory-limit: $(TESTS) ## write 20 times the quota to members in 512 MiB cgroups; needs root
+	@$(PYTEST) -s tests/integration/memory_cgroup.py
+
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python -m bench soak --build '$(CURRENT)' --minutes $(or $(MINUTES),60)

@@ -52,7 +52,8 @@ COMPILED = {
     "frontend/v3": "audit authorization availability call_counts calls headers "
     "key_proposals key_reads key_responses key_validation keys "
     "lease_batcher lease_clock lease_deadlines "
-    "leases quota unapplied_leases v2_auth_guard wait_queue watch_responses watches",
+    "leases quota_costs unapplied_leases v2_auth_guard wait_queue watch_responses "
+    "watches",
     "net/admission": "*",
     "net/http": "connection_limit channel chunked_body common_responses "
     "exchange headers json_text long_forms long_responses query request_line "

@@ -177,18 +177,28 @@ enable-grpc-gateway: true
 # v3 transaction
 max-txn-ops: 128
 
-# storage quota of the v3 store in bytes, including history; leases may use a
-# quarter of it; 0 means 2 GiB, or less under a memory limit, and a negative
-# value means no limit
+# storage quota in bytes for the keys of both APIs, the v3 history and leases;
+# leases may use a quarter of it; 0 means 2 GiB, or less to fit
+# memory-limit-bytes, and a negative value means no limit
 quota-backend-bytes: 0
+
+# compact the oldest v3 history when the store nears quota-backend-bytes,
+# whatever auto-compaction-retention says; if false, history can fill the
+# store and stop writes, as in etcd
+compact-near-quota: true
+
+# memory in bytes that this member may use, which lowers the default quota and
+# client limits; 0 means the cgroup's limit or the physical memory, and no
+# limit for an embedded member
+memory-limit-bytes: 0
 
 # how to interpret auto-compaction-retention: periodic for a duration, or
 # revision for a number of revisions
 auto-compaction-mode: periodic
 
 # how much v3 history automatic compaction keeps: hours or a duration in
-# periodic mode, a number of revisions in revision mode; 0 disables automatic
-# compaction
+# periodic mode, a number of revisions in revision mode; 0 keeps as much as
+# fits in the quota
 auto-compaction-retention: 0
 
 # interval of progress notifications to idle v3 watchers that request them; at

@@ -104,14 +104,14 @@ groups:
           description: >-
             Check the follower's disk and its network connection to the leader.
       - alert: KvdStoreNearQuota
-        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
+        expr: kvd_quota_live_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "The v3 store on {{ $labels.instance }} is using {{ $value | humanizePercentage }} of its quota"
+          summary: "The live data on {{ $labels.instance }} is using {{ $value | humanizePercentage }} of its quota"
           description: >-
-            At quota-backend-bytes, all members reject puts. Compact the history, delete
-            keys or raise the quota.
+            At quota-backend-bytes, all members reject puts. Delete keys or raise the
+            quota. If compact-near-quota is false, compact the history.
       - alert: KvdNearLimit
         expr: kvd_limit_used / kvd_limit > 0.8
         for: 5m

@@ -77,6 +77,7 @@ class UnavailableReason(Enum):
     STOPPED = "server stopped"
     NO_LEADER = "no leader"
     NO_SPACE = "free disk space is below disk-reserve-bytes"
+    QUOTA = "mvcc: database space exceeded"
     DISK_FULL = "the disk is full"
     DISK_STALLED = "this member's disk is stalled; use another member"
     TOO_MANY_REQUESTS = "too many requests"

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import attrs
 import pytest
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime, ITCPTransport
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
@@ -15,10 +15,11 @@ from zope.interface import directlyProvides
 
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
-from kvd.errors import KvdError, Unavailable, UnavailableReason
+from kvd.errors import KvdError, PeerError, Unavailable, UnavailableReason
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.client_port import ClientPort
+from kvd.frontend.space.quota import Quota
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpcs
 from kvd.net.admission.control import AdmissionControl
@@ -77,6 +78,7 @@ class FakeMember:
         self.changes: list[tuple[Deferred, ConfigChange]] = []
         self.cluster = ClusterMachine()  # receives membership changes
         self.cancelled = 0
+        self.peers: dict[int, Callable] = {}  # RPC handlers by member ID
         # if set, proposals fail immediately with it
         self.rejection: KvdError | None = None
 
@@ -100,6 +102,16 @@ class FakeMember:
 
     def abandon_proposal(self, proposal: Deferred) -> None:
         proposal.cancel()
+
+    def when_ready(self) -> Deferred:
+        return succeed(None)
+
+    def register_peer_rpc(self, kind: str, handler: Callable) -> None:
+        self.peers[self.member_id] = handler
+
+    def call_peer(self, member_id: int, kind: str, body: bytes) -> Deferred:
+        handler = self.peers.get(member_id)
+        return handler(body) if handler else fail(PeerError("unknown RPC"))
 
     def read_index(self) -> Deferred:
         waiting: Deferred = Deferred(self._cancelled)
@@ -377,7 +389,7 @@ class Port:
         self.member = FakeMember(self.v2, self.auth)
         self.threads = FakeThreads()
         self.cluster = FakeCluster()
-        self.v3 = V3()
+        self.v3 = self.member.machines["v3"] = V3()
         self.traffic = self.member.traffic = RaftTraffic()
         self.tokens = 0
         self.ui = None
@@ -387,12 +399,21 @@ class Port:
         self.admission = AdmissionControl(
             self.clock, AfterReading(self.clock), config, self._read_cost_clock
         )
+        self.quota = Quota(
+            config,
+            self.member,
+            v2=self.v2,
+            v3=self.v3,
+            clock=self.clock,
+            scheduler=self.admission.scheduler,
+        )
         self.site = ClientPort(
             MemberContext(
                 config=config,
                 node=self.member,
                 v2=self.v2,
                 v3=self.v3,
+                quota=self.quota,
                 auth=self.auth,
                 cluster=self.cluster,
                 diagnostics=self.diagnostics,

@@ -6,8 +6,10 @@ from typing import Any
 
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
+from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.context import ServiceContext
 from kvd.net.admission.control import AdmissionControl
+from kvd.store.v2.machine import V2
 
 
 def service_context(
@@ -27,9 +29,14 @@ def service_context(
     """
     config = Config(**{"quota_backend_bytes": -1, **options})
     after_reading = (parts or {}).get("after_reading") or AfterReading(clock)
+    admission = AdmissionControl(clock, after_reading, config, cost_seconds)
+    v2 = getattr(member, "v2", None) or V2()
     usual = {
         "after_reading": after_reading,
-        "admission": AdmissionControl(clock, after_reading, config, cost_seconds),
+        "admission": admission,
+        "quota": Quota(
+            config, member, v2=v2, v3=store, clock=clock, scheduler=admission.scheduler
+        ),
         "wall_time_ns": lambda: 0,
         "randbelow": lambda limit: limit // 2,
     }

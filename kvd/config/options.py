@@ -45,6 +45,18 @@ from kvd.config.values import (
 DEFAULT_QUOTA_BYTES: Final = 2 << 30
 """The storage quota if ``quota_backend_bytes`` is 0, as in etcd."""
 
+PROCESS_BYTES: Final = 128 << 20
+"""The memory for the interpreter, and for buffers that do not grow with the store."""
+
+MEMORY_LIMIT_BYTES_MIN: Final = 256 << 20
+"""The lowest memory limit that the defaults can be made to fit."""
+
+STORE_DIVISOR: Final = 4
+"""
+The memory to allow for each byte of the store. A member that installs a snapshot
+briefly holds two stores, and its Raft log can be as large as a third one.
+"""
+
 
 BUMP_REVISION_MAX = 1 << 50
 """The highest ``bump-revision``, which keeps revisions exact as JSON numbers."""
@@ -375,16 +387,31 @@ class Config:
     quota_backend_bytes: int = etcd_option(
         0,
         Integer(-(10**18) + 1, 10**18 - 1),
-        "storage quota of the v3 store in bytes, including history; leases may use a "
-        "quarter of it; 0 means 2 GiB, or less under a memory limit, and a negative "
-        "value means no limit",
+        "storage quota in bytes for the keys of both APIs, the v3 history and leases; "
+        "leases may use a quarter of it; 0 means 2 GiB, or less to fit "
+        "memory-limit-bytes, and a negative value means no limit",
         difference=(
             "The quota applies to the data in memory; in etcd it applies to the "
             "database file"
         ),
         reached=(
-            "etcdserver: mvcc: database space exceeded, and the NOSPACE alarm is raised"
+            "etcdserver: mvcc: database space exceeded, and the NOSPACE alarm is "
+            "raised until space is freed"
         ),
+    )
+    compact_near_quota: bool = kvd_option(
+        True,
+        Boolean(),
+        "compact the oldest v3 history when the store nears quota-backend-bytes, "
+        "whatever auto-compaction-retention says; if false, history can fill the store "
+        "and stop writes, as in etcd",
+    )
+    memory_limit_bytes: int = kvd_option(
+        0,
+        Integer(0, 10**18 - 1),
+        "memory in bytes that this member may use, which lowers the default quota and "
+        "client limits; 0 means the cgroup's limit or the physical memory, and no "
+        "limit for an embedded member",
     )
     auto_compaction_mode: str = etcd_option(
         "periodic",
@@ -396,8 +423,8 @@ class Config:
         "0",
         CompactionRetention(),
         "how much v3 history automatic compaction keeps: hours or a duration in "
-        "periodic mode, a number of revisions in revision mode; 0 disables automatic "
-        "compaction",
+        "periodic mode, a number of revisions in revision mode; 0 keeps as much as "
+        "fits in the quota",
     )
     watch_progress_notify_interval: int = etcd_option(
         600_000,
@@ -916,6 +943,18 @@ class Config:
     def watch_progress_seconds(self) -> float:
         """The idle time after which a watcher can get a progress notification."""
         return max(self.watch_progress_notify_interval, 100) / 1000
+
+    @property
+    def spare_memory_bytes(self) -> int:
+        """The part of ``memory_limit_bytes`` that is left for data and clients."""
+        return max(self.memory_limit_bytes, MEMORY_LIMIT_BYTES_MIN) - PROCESS_BYTES
+
+    @property
+    def storage_quota_bytes(self) -> int:
+        """The explicit or default storage quota; negative if there is none."""
+        if self.quota_backend_bytes or not self.memory_limit_bytes:
+            return self.quota_backend_bytes or DEFAULT_QUOTA_BYTES
+        return min(self.spare_memory_bytes // STORE_DIVISOR, DEFAULT_QUOTA_BYTES)
 
     @property
     def compaction_period_seconds(self) -> float:

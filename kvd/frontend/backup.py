@@ -92,11 +92,11 @@ class BackupApi:
         Stream a backup to the client.
 
         A running backup keeps compaction from freeing old revisions. It is aborted if
-        those could exceed ``quota-backend-bytes``.
+        writes need their space.
         """
         port, source = self._port, self._source
         writer = BodyWriter(port.admission, lines, outlet, held_bytes=_HELD_BYTES)
-        pinned = RevisionPinningReads(source.v3, source.clock, port.settings)
+        pinned = RevisionPinningReads(source.v3, source.clock)
         pinned.track_export(writer.stopped).addErrback(lambda _: outlet.abort())
         return writer
 

@@ -23,11 +23,11 @@ from kvd.frontend.admin.versions import version_json
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources
 from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
+from kvd.frontend.space.quota import Quota, watcher_history_bytes_max
 from kvd.frontend.ui.member_report import METRICS
 from kvd.frontend.v2.audit import Audit as AuditOfV2
 from kvd.frontend.v3.audit import Audit as AuditOfV3
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.quota import watcher_history_bytes_max
 from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
@@ -229,7 +229,7 @@ class Components:
     @cached_property
     def v3(self) -> V3:
         """The state machine for the keys, leases and users of the v3 API."""
-        undelivered_max = watcher_history_bytes_max(self.config.quota_backend_bytes)
+        undelivered_max = watcher_history_bytes_max(self.config.storage_quota_bytes)
         return V3(undelivered_bytes_max=undelivered_max)
 
     @cached_property
@@ -404,6 +404,18 @@ class Components:
         return lambda time_ns: time_ns >= started_ns and self.node.is_leader
 
     @cached_property
+    def quota(self) -> Quota:
+        """The storage quota, which both APIs share."""
+        return Quota(
+            self.config,
+            self.node,
+            v2=self.v2,
+            v3=self.v3,
+            clock=self.environment.reactor,
+            scheduler=self.admission.scheduler,
+        )
+
+    @cached_property
     def v3_api(self) -> V3Api:
         """The services of the v3 API."""
         environment, audit = self.environment, None
@@ -414,6 +426,7 @@ class Components:
             config=self.config,
             member=self.node,
             store=self.v3,
+            quota=self.quota,
             clock=environment.reactor,
             after_reading=environment.after_reading,
             admission=self.admission,
@@ -442,6 +455,7 @@ class Components:
             node=self.node,
             v2=self.v2,
             v3=self.v3,
+            quota=self.quota,
             auth=self.auth,
             cluster=self.cluster,
             diagnostics=ProcessDiagnostics(
@@ -526,7 +540,6 @@ class Components:
             MemberCollector(
                 node=self.node,
                 lease_clock=self.v3_api.leases.clock,
-                quota=self.v3_api.quota,
                 watches=self.v3_api.watches,
                 checks=self.password_checks,
                 transport=self.transport,

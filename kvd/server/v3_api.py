@@ -19,14 +19,12 @@ from kvd.frontend.v3.cluster import ClusterService
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs, with_default_handlers
 from kvd.frontend.v3.elections import Elections
-from kvd.frontend.v3.garbage_collector import GarbageCollector
 from kvd.frontend.v3.health import HealthService
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.leases import Leases
 from kvd.frontend.v3.locks import Locks
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.frontend.v3.migration import MigrationService
-from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.signed_tokens import SignedTokens
 from kvd.frontend.v3.simple_tokens import SimpleTokens
@@ -77,25 +75,16 @@ class V3Api:
         return Authorization(self.context, self.tokens)
 
     @cached_property
-    def quota(self) -> Quota:
-        """The storage quota of the v3 store."""
-        return Quota(self.context)
-
-    @cached_property
     def watches(self) -> Watches:
         """The gRPC Watch service of the v3 API."""
         return Watches(self.context, self.authorization)
-
-    @cached_property
-    def _mvcc_garbage_collector(self) -> GarbageCollector:
-        return GarbageCollector(self.context)
 
     def kv_and_watch_rpcs(self) -> Rpcs:
         """
         Return the gRPC handlers of the KV and Watch services, without permission
         checks.
         """
-        keys = Keys(self.context, self.quota, self.authorization)
+        keys = Keys(self.context, self.authorization)
         return {
             **build_rpc_table("etcdserverpb.KV", keys),
             **build_rpc_table("etcdserverpb.Watch", self.watches),
@@ -113,7 +102,7 @@ class V3Api:
     @cached_property
     def leases(self) -> Leases:
         """The Lease service, which expires leases while this member is the leader."""
-        return Leases(self.context, self.quota, self.authorization.check)
+        return Leases(self.context, self.authorization.check)
 
     def _cluster_service(self) -> ClusterService:
         membership = Membership(
@@ -166,12 +155,10 @@ class V3Api:
             **coroutine_rpcs(
                 "v3electionpb.Election", Elections(client, self.context.store)
             ),
-            **coroutine_rpcs(
-                "kvdpb.Migration", MigrationService(self.context, self.quota)
-            ),
+            **coroutine_rpcs("kvdpb.Migration", MigrationService(self.context)),
             **build_rpc_table("grpc.health.v1.Health", HealthService()),
         }
-        services = with_default_handlers(services, self.context, self.quota)
+        services = with_default_handlers(services, self.context)
         missing = METHODS.keys() - services.keys()
         invariant(not missing, f"these methods have no handler: {sorted(missing)}")
         if self.context.config.enable_v2:
@@ -190,11 +177,11 @@ class V3Api:
         self.leases.start()
         self._availability.start()
         self._auto_compaction.start()
-        self._mvcc_garbage_collector.start()
+        self.context.quota.start()
 
     def stop(self) -> None:
         """Stop the background tasks of the v3 API, such as lease expiry."""
-        self._mvcc_garbage_collector.stop()
+        self.context.quota.stop()
         self._auto_compaction.stop()
         self.watches.stop()
         self._availability.stop()

@@ -21,6 +21,7 @@ from tests.cli.kvctl.conftest import run_kvctl
 from tests.cli.kvctl.fake_transport import Terminal
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import COMMAND_SECONDS
+from tests.polling import until
 from tests.servers import Implementation, kill_all, single_member, start_all
 
 pytestmark = pytest.mark.usefixtures("etcdctl_installed")
@@ -421,9 +422,11 @@ def test_import_creates_keys_in_the_order_in_which_they_were_originally_created(
     ] == names
 
 
-def test_compaction_and_alarm_disarm_make_a_full_store_writable_again(tmp_path):
+def test_compaction_makes_a_full_store_writable_again(tmp_path):
     full = single_member(
-        Implementation.KVD, tmp_path, **{"quota-backend-bytes": 500_000}
+        Implementation.KVD,
+        tmp_path,
+        **{"quota-backend-bytes": 500_000, "compact-near-quota": False},
     )
     put = ("put", "k", "v" * 100_000)
     try:
@@ -432,10 +435,10 @@ def test_compaction_and_alarm_disarm_make_a_full_store_writable_again(tmp_path):
         alarms = kvctl(full, "alarm", "list")
         assert "alarm:NOSPACE" in alarms[1]
         assert alarms == etcdctl(full, "alarm", "list")
-        assert kvctl(full, "compaction", str(writes + 1))[0] == 0
-        assert "space exceeded" in run_kvctl(*put, environ=environment(full)).err
         assert kvctl(full, "alarm", "disarm") == alarms
-        assert kvctl(full, *put)[0] == 0
+        assert "space exceeded" in run_kvctl(*put, environ=environment(full)).err
+        assert kvctl(full, "compaction", str(writes + 1))[0] == 0
+        until(lambda: kvctl(full, *put)[0] == 0)
         assert kvctl(full, "alarm", "list") == (0, "", "")
     finally:
         kill_all([full])

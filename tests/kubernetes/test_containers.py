@@ -24,6 +24,7 @@ from tests.kubernetes.release import (
     create_certificates,
     create_namespace,
 )
+from tests.polling import until
 from tests.s3.seaweedfs import BUCKET, KEY_ID, SECRET, run_seaweedfs
 
 VOTERS = ("kvd-0", "kvd-1", "kvd-2")
@@ -370,16 +371,17 @@ def test_full_store_rejects_writes_and_stays_within_the_memory_limit(release):
     release.settle(3)
     leader = release.leader()
     with pytest.raises(HTTPException, match="database space exceeded"):
-        for _ in range(400):
-            release.query(leader, "kv/put", key=b"large", value=os.urandom(10**6))
+        for number in range(400):
+            release.query(
+                leader, "kv/put", key=b"large%d" % number, value=os.urandom(10**6)
+            )
     assert_no_restarts(release)
     release.kubectl("delete", "pod", leader.name)
     release.settle(3)
     assert_no_restarts(release)
     lose_the_leaders_volume(release)
     leader = release.leader()
-    revision = release.query(leader, "maintenance/status")["header"]["revision"]
-    release.query(leader, "kv/compaction", revision=revision, physical=True)
-    run("etcdctl", f"--endpoints={leader.address}:2379", "alarm", "disarm")
+    release.query(leader, "kv/deleterange", key=b"large", range_end=b"largf")
+    until(lambda: not release.query(leader, "maintenance/alarm").get("alarms"))
     assert release.kvctl("put", "color", "red") == "OK\n"
     assert_no_restarts(release)

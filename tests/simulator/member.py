@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 import attrs
 
 from kvd.config import Config
+from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.authorization import Tokens
 from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.garbage_collector import GarbageCollector
 from kvd.raft.messages import Configuration
 from kvd.raft.state import State
 from kvd.replica.node.interfaces import Persistence
@@ -47,6 +47,7 @@ from tests.simulator.simulated_member import (
     name_of,
     record_of,
 )
+from tests.simulator.space import SecondReleaseQuota
 from tests.simulator.transport import DialingTransport
 from tests.simulator.upgrades import (
     FIRST_RELEASE,
@@ -188,6 +189,7 @@ class CheckedRun(Run):
 
     rpcs: Rpcs
     tokens: Tokens
+    quota: Quota
     ledger: Ledger
 
     def __init__(
@@ -286,15 +288,29 @@ class CheckedRun(Run):
 
     def _v3_services(self) -> Rpcs:
         """Build the v3 RPC services that the simulated clients use."""
+        config = attrs.evolve(
+            self.config,
+            auth_token_ttl=TOKEN_SECONDS,
+            watchers_max=100,
+            watch_progress_notify_interval=300,
+            quota_backend_bytes=self.owner.tuning.quota_bytes,
+        )
+        is_old = (
+            self.owner.tuning.has_old_quota and self.machine.feature_level_max < NEW
+        )
+        self.quota = (SecondReleaseQuota if is_old else Quota)(
+            config,
+            self.node,
+            v2=self.v2,
+            v3=self.v3,
+            clock=self.process,
+            scheduler=self.admission.scheduler,
+        )
         context = ServiceContext(
-            config=attrs.evolve(
-                self.config,
-                auth_token_ttl=TOKEN_SECONDS,
-                watchers_max=100,
-                watch_progress_notify_interval=300,
-            ),
+            config=config,
             member=self.node,
             store=self.v3,
+            quota=self.quota,
             clock=self.process,
             after_reading=self.after_reading,
             admission=self.admission,
@@ -310,7 +326,8 @@ class CheckedRun(Run):
             secret=b"",
         )
         self.tokens = api.tokens
-        GarbageCollector(context, stalled_watcher_polls=STALLED_WATCHER_POLLS).start()
+        self.quota.collector.stalled_watcher_polls = STALLED_WATCHER_POLLS
+        (self.quota if config.quota_backend_bytes else self.quota.collector).start()
         return api.authorization.wrap_rpcs(api.kv_and_watch_rpcs())
 
     def _start_listener(

@@ -21,6 +21,7 @@ from tests.simulator.ledger import OLD
 from tests.simulator.member import Factories
 from tests.simulator.restores import ReconnectingClient
 from tests.simulator.simulated_member import Tuning
+from tests.simulator.space import QUOTA_BYTES
 from tests.simulator.transport import encode_and_decode
 from tests.simulator.trial import Trial
 from tests.simulator.triggers import TRIGGERS
@@ -132,6 +133,8 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
             ahead_bytes=(4096, 0, 200)[seed % 3],
             state_check_seconds=0.7,
             watch_matches_max=(3, 30)[seed // 2 % 2],
+            quota_bytes=QUOTA_BYTES if seed % 16 in {9, 11} else 0,
+            has_old_quota=seed % 16 == 9,
         ),
         wire=seed % 16 == 0,
         grants=seed % 4 == 3,

@@ -27,6 +27,7 @@ from tests.simulator.linearizability import (
 )
 from tests.simulator.member import CheckedRun
 from tests.simulator.single_faults import SingleFaultChecker
+from tests.simulator.space import SpaceClient
 from tests.simulator.upgrades import Upgrades
 from tests.simulator.v3_auth_client import V3AuthClient
 from tests.simulator.v3_clients import V3Client, V3WatchingClient
@@ -91,6 +92,7 @@ class Trial:
             cluster, Random(f"{self._seed} upgrades"), plan.first_level
         )
         self._ledger = LedgerClient(number, cluster, Random(f"{self._seed} ledger"))
+        self._space = SpaceClient(number, cluster, Random(f"{self._seed} space"))
         self._v3_granting = V3AuthClient(
             number, cluster, Random(f"{self._seed} v3 granting")
         )
@@ -126,6 +128,8 @@ class Trial:
                 v3_watcher.start()
         if self._plan.v3_grants:
             self._v3_granting.start()
+        if self._plan.tuning.quota_bytes:
+            self._space.start()
         if self._plan.grants:
             self._granting.start()
         if self._plan.upgrades:
@@ -189,6 +193,7 @@ class Trial:
                 f"everything was healed"
             )
         self._granting.stop()
+        self._space.stop()
         self._v3_granting.stop()
         for v3_client in self._v3_clients:
             v3_client.stop()
@@ -209,6 +214,11 @@ class Trial:
             v3_watcher.stop()
         self._wait("operators", lambda: bool(self.nemesis.operator.unfinished))
         self._wait("members to catch up", self._members_lag)
+        if self._plan.tuning.quota_bytes:
+            if any(cluster.counts[name] for name in DELAYING):
+                cluster.run(DELAY_SECONDS_MAX)  # An alarm may still be in flight.
+            self._space.check()
+            self._wait("members to catch up", self._members_lag)
         if self._plan.lasting:
             AvailabilityChecker(cluster, Random(f"{self._seed} lasting")).check()
             cluster.heal()

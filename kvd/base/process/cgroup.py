@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -9,6 +10,12 @@ from typing import Final
 
 # cgroup v1 reports a missing limit as a number just below 2**63.
 _UNLIMITED_BYTES: Final = 1 << 62
+
+
+def usable_memory_bytes() -> int:
+    """Return the physical memory, or this process's memory limit if that is lower."""
+    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return min(memory_limit_bytes() or physical, physical)
 
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:

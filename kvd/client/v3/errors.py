@@ -35,7 +35,7 @@ class PermissionDenied(RequestRejected):
 
 class NoSpace(RequestRejected):
     """
-    The storage quota is exceeded. Writes fail until the alarm is cleared.
+    The storage quota is exceeded. Writes fail until keys are deleted.
 
     .. versionadded:: 1.0
     """

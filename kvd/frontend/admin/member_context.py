@@ -9,6 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.config import Config
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
+from kvd.frontend.space.quota import Quota
 from kvd.net.admission.control import AdmissionControl
 from kvd.replica.node.node import Node
 from kvd.store.membership.machine import ClusterMachine
@@ -30,6 +31,7 @@ class MemberContext:
     node: Node
     v2: V2
     v3: V3
+    quota: Quota
     auth: AuthStore
     cluster: ClusterMachine
     diagnostics: ProcessDiagnostics

@@ -122,6 +122,7 @@ def handle_readyz(
             "this member has not yet published its name and client URLs",
         ),
         "disk_space": (status.out_of_space, "less than disk-reserve-bytes is free"),
+        "memory": (bool(member.quota.limit.problem), member.quota.limit.problem),
         "data_corruption": (differs, "data corruption was detected (CORRUPT alarm)"),
         "non_learner": (is_learner, "this member is a learner"),
         "serializable_read": (False, ""),

@@ -145,8 +145,8 @@ def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]
         yield problem(
             "space",
             "the v3 API rejects puts: the store has reached quota-backend-bytes",
-            "delete keys if necessary, run kvctl compaction, then run kvctl alarm "
-            "disarm",
+            "delete keys or raise the quota; with compact-near-quota off, also run "
+            "kvctl compaction",
         )
 
 

@@ -25,7 +25,6 @@ from kvd.frontend.metrics.exposition import (
 from kvd.frontend.metrics.table import ETCD, OWN
 from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.lease_clock import LeaseClock
-from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.watches import Watches
 from kvd.net.admission.control import EVENTS
 from kvd.raft.status import RaftStatus
@@ -91,7 +90,6 @@ class MemberCollector(Collector):
 
     node: Node
     lease_clock: LeaseClock
-    quota: Quota
     watches: Watches
     checks: PasswordChecks
     transport: AmpTransport
@@ -199,7 +197,8 @@ class MemberCollector(Collector):
         )
 
     def _v3_store_samples(self) -> Iterator[Sample]:
-        v3, watches = self.site.member.v3, self.watches
+        member, watches = self.site.member, self.watches
+        v3, quota = member.v3, member.quota
         streams = [
             calls.in_flight
             for calls in self.site.services.counts
@@ -209,7 +208,9 @@ class MemberCollector(Collector):
             etcd_mvcc_db_total_size_in_bytes=v3.database_size,
             etcd_mvcc_db_total_size_in_use_in_bytes=v3.database_size,
             kvd_mvcc_live_bytes=v3.live_size,
-            etcd_server_quota_backend_bytes=self.quota.bytes_max,
+            etcd_server_quota_backend_bytes=quota.bytes_max,
+            kvd_quota_live_bytes=quota.live_bytes,
+            kvd_quota_compactions_total=quota.compactions,
             etcd_debugging_mvcc_watcher_total=watches.watcher_count,
             etcd_debugging_mvcc_slow_watcher_total=max(
                 watches.watcher_count - v3.synced_watcher_count, 0

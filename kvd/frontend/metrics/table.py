@@ -74,7 +74,7 @@ counter   etcd_debugging_store_watch_requests_total           Number of v2 watch
 gauge     etcd_debugging_store_watchers                       Number of v2 watches waiting for an event
 gauge     etcd_mvcc_db_total_size_in_bytes                    Size of the v3 store including history; this counts against the quota
 gauge     etcd_mvcc_db_total_size_in_use_in_bytes             Same as the total size, because the v3 store has no fragmentation
-gauge     etcd_server_quota_backend_bytes                     Storage quota of the v3 store; a negative value means no limit
+gauge     etcd_server_quota_backend_bytes                     Storage quota in force for both APIs; a negative value means no limit
 gauge     etcd_debugging_mvcc_watcher_total                   Number of open v3 watchers
 gauge     etcd_debugging_mvcc_slow_watcher_total              Number of v3 watchers that are catching up, or waiting for their client to read
 gauge     etcd_debugging_mvcc_watch_stream_total              Number of open v3 watch streams
@@ -139,6 +139,8 @@ gauge     kvd_state_compared_index                            Raft log index of 
 gauge     kvd_state_differs{To}                               1 if the peer's data differed from this member's at the last corruption check
 gauge     kvd_snapshot_out_of_space                           1 while there is not enough disk space to save a snapshot or receive one from the leader
 gauge     kvd_disk_free_bytes                                 Free disk space for the data or WAL directory, whichever has less
+gauge     kvd_quota_live_bytes                                Size of the data of both APIs that only clients can free; the store is full when this reaches the quota
+counter   kvd_quota_compactions_total                         Number of compactions that this member made to stay within the quota
 gauge     kvd_mvcc_live_bytes                                 Size that the v3 store would have after a full compaction
 gauge     kvd_disk_reserve_bytes                              Free disk space below which writes are rejected (disk-reserve-bytes)
 gauge     kvd_out_of_space                                    1 while writes are rejected because disk space is low

@@ -22,7 +22,7 @@ from kvd.net.http import common_responses
 from kvd.net.http.exchange import AnyResponse, Request, Response
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.net.http.query import form_fields
-from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command, quota_cost
 from kvd.store.v2.events import Event
 from kvd.store.v2.expiry import expiration_from_ttl
 
@@ -58,9 +58,8 @@ class ImportApi:
         if len(request.body) > LONG_BYTES:
             request = await read_long_form(self._scheduler, request)
         try:
-            body = encode_command(self._build_import_command(request, by))
-            observer = request.audit_observer()
-            result = (await self._member.node.propose("v2", body, observer)).value
+            command = self._build_import_command(request, by)
+            result = await self._propose(request, command)
         except RequestError as error:
             result = error
         except Unavailable as error:
@@ -74,6 +73,18 @@ class ImportApi:
         event = cast(Event, result)
         headers = error_headers(event.etcd_index, self._cluster_id)
         return Response(200, headers, event_json(event, now_ns=event.time_ns))
+
+    async def _propose(self, request: Request, command: Command) -> object:
+        body, quota = encode_command(command), self._member.quota
+        cost = quota_cost(command, len(body))
+        if (admitted := quota.admit(cost)) is not None:
+            await admitted
+        quota.reserve(cost)
+        try:
+            observer = request.audit_observer()
+            return (await self._member.node.propose("v2", body, observer)).value
+        finally:
+            quota.release(cost)
 
     def _build_import_command(self, request: Request, by: V2Identity) -> Command:
         """

@@ -14,6 +14,7 @@ from kvd.errors import KvdError, RequestError, Unavailable, invariant
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.heartbeats import wants_heartbeats
+from kvd.frontend.space.quota import Quota
 from kvd.frontend.v2.authorization import ONLY_V3, Authorization
 from kvd.frontend.v2.key_params import KeyParams, PathLimits, read_params
 from kvd.frontend.v2.key_responses import (
@@ -38,7 +39,7 @@ from kvd.net.http.exchange import (
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.auth import INSUFFICIENT
-from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command, quota_cost
 from kvd.store.v2.events import Event
 from kvd.store.v2.expiry import expiration_from_ttl
 
@@ -84,6 +85,7 @@ class Keys:
         self._durations = counts.durations
         self._seconds = member.clock.seconds
         self._store = member.v2
+        self._quota = member.quota
         self._auth = member.auth
         self._authorization = authorization
         self._watches = watches
@@ -159,26 +161,46 @@ class Keys:
         """
         method = parsed.method
         try:
-            body = self._encode_command(
+            command = self._build_command(
                 parsed, principal, slash=request.path.endswith("/")
             )
+            body = encode_command(command)
         except RequestError as error:
             return self._error_response(method, error)
         request.free_body()
-        write = _PendingWrite(self, parsed)
+        cost = quota_cost(command, len(body))
+        try:
+            admitted = self._quota.admit(cost)
+        except Unavailable as error:
+            return self._failure_response(error, method)
+        if admitted is None:
+            return self._propose(request, parsed, body, cost)
+        response: Deferred[AnyResponse] = admitted.addCallback(
+            lambda _: as_value_or_deferred(self._propose(request, parsed, body, cost))
+        )
+        return response.addErrback(self._on_failure, method, parsed)
+
+    def _propose(
+        self, request: Request, parsed: _KeysRequest, body: bytes, cost: int
+    ) -> _KeysResult:
+        reserved = _QuotaReservation(self._quota, cost)
+        write = _PendingWrite(self, parsed, reserved)
         self._scheduler.timing = parsed.timing
         try:
             proposal = self._member.propose_with_listener(
                 write, "v2", body, request.audit_observer()
             )
         except (RequestError, Unavailable) as error:
-            return self._failure_response(error, method)
+            return self._failure_response(error, parsed.method)
         finally:
             self._scheduler.timing = None
-        write.response = PendingResponse(
-            partial(self._member.abandon_proposal, proposal)
-        )
+        self._quota.reserve(cost)
+        write.response = PendingResponse(partial(self._abandon, reserved, proposal))
         return write.response
+
+    def _abandon(self, reserved: _QuotaReservation, proposal: int) -> None:
+        reserved.release()
+        self._member.abandon_proposal(proposal)
 
     def _authenticate(
         self, request: Request, parsed: _KeysRequest
@@ -330,17 +352,17 @@ class Keys:
         except RequestError as error:
             return self._error_response("GET", error)
 
-    def _encode_command(
+    def _build_command(
         self, parsed: _KeysRequest, principal: V2Identity | None, *, slash: bool
-    ) -> bytes:
+    ) -> Command:
         """
-        Encode a write as a command for the Raft log.
+        Build a write's command for the Raft log.
 
         :raises RequestError: the write is invalid.
         """
         params = parsed.params
         ttl = params.ttl
-        command = Command(
+        return Command(
             _store_operation_for(parsed.method, params),
             parsed.path,
             params.value,
@@ -353,7 +375,6 @@ class Keys:
             by=principal,
             slash=slash,
         )
-        return encode_command(command)
 
     def applied_write_response(
         self, applied: AppliedResult, parsed: _KeysRequest
@@ -447,17 +468,33 @@ class Keys:
         return self._headers
 
 
+class _QuotaReservation:
+    """A write's part of the storage quota, which is released at most once."""
+
+    def __init__(self, quota: Quota, cost: int) -> None:
+        self._quota: Final = quota
+        self._cost = cost
+
+    def release(self) -> None:
+        self._quota.release(self._cost)
+        self._cost = 0
+
+
 class _PendingWrite:
     """A proposed v2 write, which delivers the client's response once it is applied."""
 
     response: PendingResponse
 
-    def __init__(self, keys: Keys, parsed: _KeysRequest) -> None:
+    def __init__(
+        self, keys: Keys, parsed: _KeysRequest, reserved: _QuotaReservation
+    ) -> None:
         self._keys: Final = keys
         self._parsed: Final = parsed
+        self._reserved: Final = reserved
 
     def proposal_applied(self, applied: AppliedResult) -> None:
         """Respond to the client with the result of its applied write."""
+        self._reserved.release()
         try:
             response = self._keys.applied_write_response(applied, self._parsed)
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
@@ -483,6 +520,7 @@ class _PendingWrite:
 
     def proposal_failed(self, error: KvdError) -> None:
         """Respond to the client with the error that its write failed with."""
+        self._reserved.release()
         self.response.deliver(self._keys.failed_write_response(error, self._parsed))
 
 

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
+from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.headers import Headers
 from kvd.frontend.v3.long_responses import LongResponses
 from kvd.net.admission.control import AdmissionControl
@@ -30,6 +31,7 @@ class ServiceContext:
     config: Config
     member: Node
     store: V3
+    quota: Quota
     clock: IReactorTime
     after_reading: AfterReading
     admission: AdmissionControl

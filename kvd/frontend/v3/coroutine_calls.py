@@ -18,7 +18,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
-from kvd.frontend.v3.quota import Quota, entry_cost
+from kvd.frontend.v3.quota_costs import entry_cost
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.messages import ENTRY_KINDS, METHODS, Message, Request
 from kvd.store.mvcc.results import ApplyResult, WriteResult
@@ -65,7 +65,6 @@ async def propose(member: Node, caller: Caller, request: Message) -> ApplyResult
 
 async def serve_write(
     context: ServiceContext,
-    quota: Quota,
     caller: Caller,
     request: Message,
     cost: int | None = None,
@@ -74,12 +73,14 @@ async def serve_write(
     Propose a request unchanged, and respond with what the state machine returns.
 
     :param cost: the bytes of quota to reserve, or None to go by the request's size.
-    :raises RequestRejected: the request exceeds the quota, or was rejected.
+    :raises RequestRejected: the state machine rejected the request.
+    :raises Unavailable: the request exceeds the quota, or was not committed in time.
     """
     if cost is None:
         cost = entry_cost(request)
-    if (rejection := quota.check(cost)) is not None:
-        return await rejection
+    quota = context.quota
+    if (admitted := quota.admit(cost)) is not None:
+        await admitted
     quota.reserve(cost)
     try:
         done = await propose(context.member, caller, request)
@@ -89,9 +90,9 @@ async def serve_write(
     return context.headers.encode_header_field(done.revision) + fields
 
 
-def with_default_handlers(rpcs: Rpcs, context: ServiceContext, quota: Quota) -> Rpcs:
+def with_default_handlers(rpcs: Rpcs, context: ServiceContext) -> Rpcs:
     """Add :func:`serve_write` for each writing method that ``rpcs`` lacks."""
-    handler = coroutine_handler(partial(serve_write, context, quota))
+    handler = coroutine_handler(partial(serve_write, context))
     defaults = {
         path: Rpc(path, unary=handler)
         for path, method in METHODS.items()

@@ -27,6 +27,7 @@ _UNAVAILABLE: Final = {
     UnavailableReason.STOPPED: rpc_errors.STOPPED,
     UnavailableReason.NO_LEADER: rpc_errors.NO_LEADER,
     UnavailableReason.NO_SPACE: rpc_errors.NO_SPACE,
+    UnavailableReason.QUOTA: rpc_errors.NO_SPACE,
     UnavailableReason.DISK_FULL: rpc_errors.DISK_FULL,
     UnavailableReason.DISK_STALLED: rpc_errors.DISK_STALLED,
     UnavailableReason.TOO_MANY_REQUESTS: rpc_errors.TOO_MANY_REQUESTS,

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from kvd.errors import KvdError, RequestError, Unavailable
+from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.calls import (
     AuditRecord,
     Caller,
@@ -20,8 +21,7 @@ from kvd.frontend.v3.calls import (
     UnaryResult,
 )
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.failures import translate_error
-from kvd.frontend.v3.quota import Quota
+from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
 from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS, ProposalPermit
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
@@ -47,11 +47,11 @@ _COPIES_MAX: Final = 128.0
 class KeyProposer:
     """Submits the KV service's writes to Raft."""
 
-    def __init__(self, context: ServiceContext, quota: Quota) -> None:
+    def __init__(self, context: ServiceContext) -> None:
         self._context = context
         self._member = context.member
         self._request_bytes_max = context.config.max_request_bytes
-        self._quota = quota
+        self._quota = context.quota
 
     def propose(
         self,
@@ -74,24 +74,30 @@ class KeyProposer:
             be proposed.
         """
         body = entry + caller.encode_user_field()
-        if (rejection := self._quota.check(cost)) is not None:
-            if permit is not None:
-                permit.release()
-            return rejection
         if len(body) > self._request_bytes_max:
             raise RequestRejected(rpc_errors.REQUEST_TOO_LARGE)
-        proposal = _Proposal(self._quota, cost, respond, permit, audit_record)
         try:
-            self._member.propose_with_listener(
-                proposal, "v3", body, caller.audit_observer()
-            )
+            admitted = self._quota.admit(cost)
+            if admitted is None:
+                proposal = _Proposal(self._quota, cost, respond, permit, audit_record)
+                self._submit(proposal, caller, body, cost)
+                # The interceptor audits the errors that never reach the proposal.
+                if audit_record is not None:
+                    audit_record.proposal_reports_failure = True
+                return proposal
         except (RequestError, Unavailable) as error:
             raise _as_rpc_error(error) from None
+        delayed = _Proposal(self._quota, cost, respond, permit, None)
+        admitted.addCallback(lambda _: self._submit(delayed, caller, body, cost))
+        admitted.addErrback(delayed.on_not_submitted)
+        return admitted.addCallback(lambda _: delayed.as_deferred())
+
+    def _submit(
+        self, proposal: _Proposal, caller: Caller, body: bytes, cost: int
+    ) -> None:
+        observer = caller.audit_observer()
+        self._member.propose_with_listener(proposal, "v3", body, observer)
         self._quota.reserve(cost)
-        # An error raised above never reaches the proposal. The interceptor audits it.
-        if audit_record is not None:
-            audit_record.proposal_reports_failure = True
-        return proposal
 
     def propose_slow(
         self,
@@ -224,6 +230,13 @@ class _Proposal(PendingRpc):
         listener = self._release_reservations()
         if listener is not None:
             self._fail(listener, _as_rpc_error(error))
+
+    def on_not_submitted(self, failure: Failure) -> Failure:
+        """Release the permit of a write that failed while it waited for space."""
+        if self._permit is not None:
+            self._permit.release()
+        is_canceled = isinstance(failure.value, CancelledError)
+        return failure if is_canceled else raise_as_rpc_error(failure)
 
     def _release_reservations(self) -> ResponseCallbacks | None:
         """

@@ -101,9 +101,7 @@ class KeyReader:
         self._headers = context.headers
         self._responses = context.long_responses
         self._scheduler = context.scheduler
-        self._pinned = RevisionPinningReads(
-            context.store, context.clock, context.config
-        )
+        self._pinned = RevisionPinningReads(context.store, context.clock)
         self._authorization = authorization
 
     # -- Ranges ------------------------------------------------------------------------

@@ -36,7 +36,7 @@ from kvd.frontend.v3.key_validation import (
     check_range,
     check_txn,
 )
-from kvd.frontend.v3.quota import Quota, put_cost, put_list_cost, txn_cost
+from kvd.frontend.v3.quota_costs import put_cost, put_list_cost, txn_cost
 from kvd.frontend.v3.range_streams import RangeStream
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import txn_operations
@@ -62,9 +62,7 @@ class Keys:
         are checked again when they execute, and writes when they are applied.
     """
 
-    def __init__(
-        self, context: ServiceContext, quota: Quota, authorization: Authorization
-    ) -> None:
+    def __init__(self, context: ServiceContext, authorization: Authorization) -> None:
         self._store = context.store
         self._headers = context.headers
         self._scheduler = context.scheduler
@@ -72,7 +70,7 @@ class Keys:
         self._request_bytes_max = context.config.max_request_bytes
         self._authorization = authorization
         self._reader = KeyReader(context, authorization)
-        self._proposer = KeyProposer(context, quota)
+        self._proposer = KeyProposer(context)
 
     # -- Range -------------------------------------------------------------------------
 

@@ -26,7 +26,6 @@ from kvd.frontend.v3.key_responses import repeated_field_response
 from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
 from kvd.frontend.v3.lease_clock import RETRY_LATER, UNKNOWN, LeaseClock
 from kvd.frontend.v3.lease_deadlines import lease_id_of
-from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import V3Identity
@@ -65,9 +64,7 @@ class Leases:
     :ivar renewals: sends renewals to the leader's :meth:`LeaseClock.renew`.
     """
 
-    def __init__(
-        self, context: ServiceContext, quota: Quota, authorize: Authorize
-    ) -> None:
+    def __init__(self, context: ServiceContext, authorize: Authorize) -> None:
         self._member = context.member
         self.machine = context.store
         self.headers = context.headers
@@ -82,7 +79,7 @@ class Leases:
         self._responses = context.long_responses
         self._scheduler = context.scheduler
         self._randbelow = context.randbelow
-        self._quota = quota
+        self._quota = context.quota
         self._authorize = authorize
         self.clock = LeaseClock(context)
         self.renewals = LeaseRequestBatcher(context, "lease-renew")
@@ -113,8 +110,8 @@ class Leases:
     async def lease_grant(
         self, caller: Caller, request: pb.LeaseGrantRequest
     ) -> Encoded:
-        if (rejection := self._quota.check_lease()) is not None:
-            return await rejection
+        if (admitted := self._quota.admit_lease()) is not None:
+            await admitted
         if request.TTL > TTL_MAX:
             raise RequestRejected(rpc_errors.LEASE_TTL_TOO_LARGE)
         lease_id = request.ID

@@ -10,7 +10,6 @@ from weakref import WeakValueDictionary
 import attrs
 from twisted.internet.defer import DeferredLock
 
-from kvd.config import DEFAULT_QUOTA_BYTES
 from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.admin.versions import minor_version
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
@@ -55,9 +54,7 @@ class Maintenance:
         )
         self._snapshots = SharedLimit(SNAPSHOTS_MAX)
         context = self._context
-        self._pinned = RevisionPinningReads(
-            context.store, context.clock, context.config
-        )
+        self._pinned = RevisionPinningReads(context.store, context.clock)
 
     async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
         if request.action == request.GET:
@@ -94,7 +91,7 @@ class Maintenance:
             storageVersion=minor_version(config),
             dbSize=machine.database_size,
             dbSizeInUse=machine.database_size,
-            dbSizeQuota=config.quota_backend_bytes or DEFAULT_QUOTA_BYTES,
+            dbSizeQuota=self._context.quota.bytes_max,
             leader=status.leader,
             raftIndex=member.commit_index,
             raftAppliedIndex=member.applied_index,

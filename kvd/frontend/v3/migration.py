@@ -7,7 +7,7 @@ import attrs
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import serve_write
-from kvd.frontend.v3.quota import Quota, put_list_cost
+from kvd.frontend.v3.quota_costs import put_list_cost
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.importing import KEYS_MAX, check_import
 from kvd.store.mvcc.rpc_errors import RequestRejected
@@ -18,7 +18,6 @@ class MigrationService:
     """Serves requests that import keys from etcd. Only the root user may make them."""
 
     _context: ServiceContext
-    _quota: Quota
 
     async def import_keys(
         self, caller: Caller, request: pb.ImportKeysRequest
@@ -33,4 +32,4 @@ class MigrationService:
         if rejection is not None:
             raise RequestRejected(rejection)
         cost = put_list_cost([(kv.key, kv.value, kv.lease) for kv in kvs])
-        return await serve_write(self._context, self._quota, caller, request, cost)
+        return await serve_write(self._context, caller, request, cost)

@@ -11,7 +11,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.config import DEFAULT_QUOTA_BYTES, Config
 from kvd.frontend.v3.long_responses import make_abortable
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import Rejection, Status
@@ -52,15 +51,13 @@ class RevisionPinningReads:
 
     The store keeps all history after such a revision, even if it is compacted, and the
     client controls how long the read lasts. A read whose revision was compacted is
-    therefore aborted after a grace period. It is aborted immediately if the history is
-    larger than the unused part of the quota.
+    therefore aborted after a grace period. It is aborted immediately if writes are
+    waiting for space.
     """
 
-    def __init__(self, store: V3, clock: IReactorTime, config: Config) -> None:
+    def __init__(self, store: V3, clock: IReactorTime) -> None:
         self._store = store
         self._clock = clock
-        # The storage quota in bytes, or a negative number if there is no quota.
-        self._quota_bytes = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
         # The reads in flight, keyed by their Deferred results.
         self._reads: dict[Deferred[Any], _RevisionPinningRead] = {}
         self._timer: IDelayedCall | None = None
@@ -98,7 +95,7 @@ class RevisionPinningReads:
         """
         Track a snapshot export of the whole store until ``finished`` fires.
 
-        It is aborted only if the history that it retains threatens the quota.
+        It is aborted only if writes need the space of the history that it retains.
         """
         return self.track(
             finished, self._store.compacted_revision, _SNAPSHOT_ABORTED, inf
@@ -113,15 +110,13 @@ class RevisionPinningReads:
     def _abort_overdue_reads(self) -> None:
         self._timer = None
         store, now = self._store, self._clock.seconds()
-        history_bytes = store.size - store.live_size
-        is_urgent = 0 <= self._quota_bytes <= store.size + history_bytes
         compacted = store.compacted_revision
         overdue = []
         for read in self._reads.values():
             if read.revision < compacted:
                 if read.compacted_at is None:
                     read.compacted_at = now
-                if is_urgent or now - read.compacted_at >= read.grace_seconds:
+                if store.needs_space or now - read.compacted_at >= read.grace_seconds:
                     overdue.append(read)
         for read in overdue[:_ABORTS_MAX]:
             read.abort()

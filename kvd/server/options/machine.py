@@ -7,7 +7,7 @@ import socket
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kvd.base.process.cgroup import memory_limit_bytes
+from kvd.base.process.cgroup import usable_memory_bytes
 from kvd.errors import StorageError
 from kvd.replica.storage.disk import RealDisk
 from kvd.replica.storage.etcd_files import reject_etcd_files
@@ -35,7 +35,7 @@ def load_on_this_machine(
         is_proxy=_is_proxy,
         default_host=_default_route_address,
         expand_path=_expand_home,
-        memory_limit_bytes=memory_limit_bytes(),
+        memory_limit_bytes=usable_memory_bytes(),
         is_embedded=is_embedded,
     )
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
@@ -179,6 +181,9 @@ class ChangeLog:
         # One flag per revision, set if it created or deleted keys. Counting the keys at
         # a past revision needs to look only at those revisions.
         self._key_set_changed = bytearray()
+        # For each revision, the total size of the history that it and all earlier ones
+        # have created. That is what compacting up to the revision frees.
+        self._history_ends = array("q")
         self._discarded = 0
 
     @property
@@ -186,14 +191,32 @@ class ChangeLog:
         """The revision after the newest one in the change log."""
         return self.first + len(self._changes) - self._discarded
 
-    def append(self, changes: Changes, *, key_set_changed: bool) -> None:
+    def append(
+        self, changes: Changes, *, key_set_changed: bool, history_end: int
+    ) -> None:
         """
         Append the changes of the next revision.
 
         :param key_set_changed: True if the revision created or deleted keys.
+        :param history_end: the bytes of history that all revisions so far have created.
         """
         self._changes.append(changes)
         self._key_set_changed.append(key_set_changed)
+        self._history_ends.append(history_end)
+
+    def history_bytes_after(self, revision: int) -> int:
+        """Return the size of the history that a compaction to ``revision`` keeps."""
+        ends = self._history_ends
+        if not ends:
+            return 0
+        at = revision - self.first + self._discarded
+        return ends[-1] - (ends[at] if at >= 0 else 0)
+
+    def oldest_revision_within(self, history_bytes: int) -> int:
+        """Return the lowest revision after which there is at most this much history."""
+        ends = self._history_ends
+        at = bisect_left(ends, ends[-1] - history_bytes, self._discarded)
+        return self.first + at - self._discarded
 
     def at(self, revision: int) -> Changes:
         """
@@ -229,6 +252,7 @@ class ChangeLog:
         ):
             del self._changes[: self._discarded]
             del self._key_set_changed[: self._discarded]
+            del self._history_ends[: self._discarded]
             self._discarded = 0
 
     def free_one_batch(self) -> bool:

@@ -150,6 +150,8 @@ class V3:
         proposer's time, and the revision that deleted its keys (0 if it had none).
     :ivar leases_granted: the number of lease grants that this member has applied.
     :ivar leases_revoked: the number of lease revocations that this member has applied.
+    :ivar needs_space: whether writes are waiting for compacted history to be freed. It
+        is then no longer kept for slow readers and watchers.
     :ivar lease_changes: IDs of granted and revoked leases, collected for the leader's
         expiry timer. None disables the collection.
     """
@@ -167,6 +169,7 @@ class V3:
         self._undelivered_bytes_max = undelivered_bytes_max
         self.feature_level = 0  # The cluster's feature level.
         self._store = Store()
+        self.needs_space = False
         self.leases: dict[int, Lease] = {}
         self.lease_changes: list[int] | None = None
         self.leases_granted = self.leases_revoked = 0
@@ -739,6 +742,20 @@ class V3:
         return self._store.live_size + self.lease_size
 
     @property
+    def readable_size(self) -> int:
+        """The part of :attr:`size` that remains once compacted history is freed."""
+        store = self._store
+        return self.live_size + store.log.history_bytes_after(store.compacted_revision)
+
+    def oldest_revision_within(self, history_bytes: int) -> int:
+        """
+        Return the lowest revision to compact to that keeps at most this much history.
+
+        :param history_bytes: from 0 to less than the size of the uncompacted history.
+        """
+        return self._store.log.oldest_revision_within(history_bytes)
+
+    @property
     def alarms(self) -> list[tuple[int, int]]:
         """The active alarms as sorted (member ID, alarm type) pairs."""
         return sorted(self._alarms)
@@ -978,6 +995,8 @@ class V3:
 
     def _catch_up_watchers(self, backlog: UnsyncedWatchers) -> None:
         unsynced, live = backlog.catch_up_group(), self._live
+        if self.needs_space:
+            unsynced.cancel_compacted_watchers(self._store.compacted_revision)
         self._deliver_to_watchers(unsynced)
         if (
             unsynced.position >= live.position
@@ -1045,9 +1064,8 @@ class V3:
             if backlog.group is not None:
                 first_unsent = min(first_unsent, backlog.group.first_unsent_revision)
         first_undelivered = min(self._undelivered, self._undelivered_before)
-        return WatcherRetention(
-            first_unsent, first_undelivered, self._undelivered_bytes_max
-        )
+        bytes_max = 0 if self.needs_space else self._undelivered_bytes_max
+        return WatcherRetention(first_unsent, first_undelivered, bytes_max)
 
     def release_stalled_watcher_history(self) -> None:
         """

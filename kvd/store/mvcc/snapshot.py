@@ -173,7 +173,7 @@ def _encode_items(
     header: list[bytes],
     leases: dict[int, Lease],
     accounts: list[tuple[int, Iterator[bytes]]],
-    pin: RevisionPin,  # noqa: ARG001 -- lives as long as the generator
+    pin: RevisionPin,
 ) -> Iterator[list[bytes]]:
     yield header
     remaining_leases = iter(leases.items())
@@ -214,6 +214,8 @@ def _encode_items(
             length = len(change)
             size += _ITEM_BYTES + length
             if count and (count >= 2 * _STEP_ITEMS or size > CHUNK_BYTES):
+                # Let compaction free the history that has been encoded.
+                pin = store.pin(logged - 1)  # noqa: F841
                 yield parts
                 parts = [b""] * _PARTS_MAX
                 count, size = 0, _ITEM_BYTES + length

@@ -127,6 +127,7 @@ class Store:
         self.sub_revisions: SortedMap[bytes, int] = SortedMap()
         self.size = 0
         self.live_size = 0
+        self._history_end = 0  # the bytes that have ever become history
         self.time_ns = 0
         self.observer: Callable[[RevisionSummary | MissedChanges], object] | None = None
         self._pins = RevisionPins()
@@ -196,6 +197,7 @@ class Store:
         if before is not None:
             self.add_to_key_history(key, before)
             self.live_size -= len(before) + KEY_BYTES
+            self._history_end += len(before) + KEY_BYTES
         self.live.put(key, record)
         self.live_size += cost
         self.size += cost
@@ -231,6 +233,7 @@ class Store:
         revisions.extend(_REVISION.pack(self.revision + 1))
         self.live_size -= len(record) + KEY_BYTES
         self.size += len(change) + KEY_BYTES
+        self._history_end += len(record) + len(change) + 2 * KEY_BYTES
 
     def finish_revision(self, changes: Changes, *, key_set_changed: bool) -> None:
         """
@@ -238,7 +241,9 @@ class Store:
 
         :param key_set_changed: True if the write created or deleted keys.
         """
-        self.log.append(changes, key_set_changed=key_set_changed)
+        self.log.append(
+            changes, key_set_changed=key_set_changed, history_end=self._history_end
+        )
         self.revision += 1
 
     # -- Garbage collection ------------------------------------------------------------

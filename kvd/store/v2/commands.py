@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 from kvd.base.value_class import ValueClass
 from kvd.errors import ErrorCode, RequestError
 from kvd.store.v2.text import LONG_BYTES, Value, as_bytes, encode_text, slice_value
+from kvd.store.v2.tree import DIRECTORY_BYTES
 
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">BBBQqIIII")
@@ -265,3 +266,18 @@ def _undecodable_command_error(why: str) -> RequestError:
     return RequestError(
         ErrorCode.RAFT_INTERNAL_ERROR, f"cannot decode a v2 command: {why}"
     )
+
+
+def quota_cost(command: Command, encoded_bytes: int) -> int:
+    """
+    Estimate by how many bytes a command can grow the store.
+
+    Deletions cost nothing, and neither does renewing a TTL, so that clients of a full
+    store can free space and keep their locks.
+    """
+    op = command.op
+    if command.refresh or op is Op.DELETE or op is Op.COMPARE_AND_DELETE:
+        return 0
+    if op is Op.COMPARE_AND_SWAP and command.value == command.prev_value:
+        return 0
+    return encoded_bytes + (1 + command.path.count("/")) * DIRECTORY_BYTES

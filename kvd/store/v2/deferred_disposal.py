@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any, TypeAlias
 
 from kvd.base.sorted_map import SortedMap
-from kvd.store.v2.tree import Directory, DirectoryChain, StoredNode
+from kvd.store.v2.tree import Directory, DirectoryChain, StoredNode, node_bytes
 
 # The kinds of garbage that a DisposalQueue frees: a removed directory, a dict of a
 # directory's children, and the sorted maps that indexed their TTLs.
@@ -44,9 +44,13 @@ class DisposalQueue:
         """
         self._waiting.append(garbage)
 
-    def free(self, count: int = FREED_PER_STEP) -> None:
-        """Free the memory of about ``count`` removed keys and directories."""
-        waiting = self._waiting
+    def free(self, count: int = FREED_PER_STEP) -> int:
+        """
+        Free the memory of about ``count`` removed keys and directories.
+
+        :returns: the bytes that the freed nodes counted against the storage quota.
+        """
+        waiting, freed_bytes = self._waiting, 0
         while waiting and count > 0:
             garbage = waiting.pop()
             count -= 1
@@ -58,6 +62,8 @@ class DisposalQueue:
                     for node in garbage.values()
                     if not isinstance(node, bytes)
                 )
+                for name, node in garbage.items():
+                    freed_bytes += node_bytes(name, node)
                 count -= len(garbage)
             elif isinstance(garbage, SortedMap):
                 size = len(garbage)
@@ -68,3 +74,4 @@ class DisposalQueue:
                 part = next(garbage, None)
                 if part is not None:
                     waiting += (garbage, part)
+        return freed_bytes

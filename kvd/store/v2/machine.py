@@ -35,7 +35,7 @@ from kvd.store.v2.watchers import Callback, Watcher, WatchResult
 EXPIRE_MAX = 500
 SYNCS_MAX = 8
 # The number of nodes of removed directories to free after each batch of Raft entries.
-# Freeing this many takes about 0.1 ms.
+# Freeing this many takes about 0.5 ms.
 FREED_AT_PUBLISH = 1000
 UNAUTHORIZED = 110
 _UNCHECKED = V2Identity()
@@ -87,6 +87,11 @@ class V2:
         return self._store.index
 
     @property
+    def size(self) -> int:
+        """Approximate size in bytes of the keys, including any that await freeing."""
+        return self._store.size
+
+    @property
     def stats(self) -> StoreStats:
         return self._store.stats
 
@@ -118,7 +123,7 @@ class V2:
             return error
         store = self._store
         if store.disposal:
-            store.disposal.free()
+            store.size -= store.disposal.free()
         if self._auth.enabled and not self._is_command_allowed(command):
             return RequestError(UNAUTHORIZED, INSUFFICIENT)
         return _OPERATIONS[command.op](store, command, time_ns)
@@ -173,8 +178,18 @@ class V2:
         # ``is_paused`` is ignored, because holding back v2 events has no benefit: they
         # cannot be merged into one response, and their queue has a size limit.
         del is_paused
-        self._store.disposal.free(FREED_AT_PUBLISH)
+        if self.has_garbage:
+            self.collect_garbage()
         return self._store.hub.publish()
+
+    @property
+    def has_garbage(self) -> bool:
+        """True if removed directories have yet to be freed."""
+        return len(self._store.disposal) > 0
+
+    def collect_garbage(self) -> None:
+        """Free a batch of the nodes of removed directories."""
+        self._store.size -= self._store.disposal.free(FREED_AT_PUBLISH)
 
     def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
         """

@@ -40,6 +40,7 @@ from kvd.store.v2.tree import (
     expand_directory_chain,
     file_expiration,
     file_modified_index,
+    node_bytes,
 )
 
 VERSION = 1
@@ -235,7 +236,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
             if budget < 0:
                 budget = _NODES_MAX
                 yield
-        root, expiries = yield from _read_tree(source, shared, store.epoch + 1)
+        root, expiries, size = yield from _read_tree(source, shared, store.epoch + 1)
     except struct.error:
         raise StorageError("corrupt v2 snapshot: a node has an invalid size") from None
     if source.take(1) != _END or source.has_remaining():
@@ -252,6 +253,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
         store.index = index
         store.epoch = max(store.epoch, root.epoch)
         store.root = root
+        store.size += size
         store.expiries = expiries
         store.stats.restore_replicated_counters(tuple(counters))
         store.history = history
@@ -342,9 +344,9 @@ class _NodeReader(ChunkReader):
 
 def _read_tree(
     source: _NodeReader, shared: _ValueDeduplicator, epoch: int
-) -> Generator[None, None, tuple[Directory, ExpiryIndex]]:
+) -> Generator[None, None, tuple[Directory, ExpiryIndex, int]]:
     expiries = ExpiryIndex()
-    budget = _NODES_MAX
+    budget, size = _NODES_MAX, 0
     flags, name, body = source.read_node()
     if name or not flags & _DIR:
         raise StorageError(
@@ -366,7 +368,7 @@ def _read_tree(
                     "corrupt v2 snapshot: a directory contains a duplicate key"
                 )
             if not ancestors:
-                return root, expiries
+                return root, expiries, size
             complete, chained = directory, links
             directory, length, left, count, links = ancestors.pop()
             if chained:
@@ -391,6 +393,7 @@ def _read_tree(
         if flags & _DIR:
             below = _decode_directory(body, epoch)
             directory.put(name, below)
+            size += node_bytes(name, below)
             ancestors.append((directory, len(path), left, count, links))
             left = count = _DIRECTORY.unpack(body)[_CHILD_COUNT]
             if count != 1 or below.created != below.modified or flags & _EXPIRES:
@@ -402,6 +405,7 @@ def _read_tree(
             directory, path = below, f"{path}/{name}"
         else:
             directory.put(name, shared.deduplicate(body))
+            size += node_bytes(name, body)
 
 
 def _decode_directory(body: bytes, epoch: int) -> Directory:

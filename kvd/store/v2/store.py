@@ -22,6 +22,7 @@ from kvd.store.v2.tree import (
     Node,
     StoredNode,
     decode_file_node,
+    directories_bytes,
     expand_directory_chain,
     file_expiration,
 )
@@ -42,6 +43,8 @@ class Store:
     :ivar index: the etcd index, which counts both client and emulated writes.
     :ivar epoch: the copy-on-write generation. Nodes of older epochs may be shared with
         a snapshot or reader, and are copied before they are changed.
+    :ivar size: what the nodes count against the storage quota, in bytes. That includes
+        the contents of removed directories until they are freed.
     :ivar expiries: the index of nodes that have a TTL.
     :ivar disposal: removed directories that have yet to be freed.
     :ivar on_expired: an optional callback for the event of each expired node.
@@ -51,6 +54,7 @@ class Store:
         self.index = 0
         self.root = Directory(created=0, modified=0, epoch=0)
         self.epoch = 0
+        self.size = 0
         self.expiries = ExpiryIndex()
         self.disposal = DisposalQueue()
         self.stats = StoreStats()
@@ -167,6 +171,7 @@ class Store:
             if child is None:
                 missing = names[at:last] if last - at >= CHAIN_MIN else [name]
                 child = directory.make_directories(missing, index or self.index + 1)
+                self.size += directories_bytes(missing)
                 at += len(missing) - 1
             elif not isinstance(child, Directory):
                 cause = "/".join(names[: at + 1])

@@ -46,6 +46,10 @@ CHAIN_MIN: Final = 8
 # Marks a temporary, read-only Directory that stands for one level of a DirectoryChain.
 # Real directories have a copy-on-write generation (epoch) of 0 or more.
 TRANSIENT_EPOCH: Final = -1
+# The approximate memory of a node besides its name and value, and of a file's TTL.
+DIRECTORY_BYTES: Final = 300
+_FILE_BYTES: Final = 130
+_TTL_BYTES: Final = 170
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
 
@@ -360,6 +364,34 @@ class DirectoryChain(NamedTuple):
 
 
 StoredNode: TypeAlias = File | Directory | DirectoryChain
+
+
+def name_bytes(name: str) -> int:
+    """Return the most memory that the characters of a name or path can take."""
+    return len(name) if name.isascii() else 4 * len(name)
+
+
+def node_bytes(name: str, node: StoredNode | None) -> int:
+    """
+    Return what a node counts against the storage quota, without its children.
+
+    A :class:`DirectoryChain` counts like the directories that it stands for, because
+    any write can split it.
+    """
+    if node is None:
+        return 0
+    size = name_bytes(name)
+    if isinstance(node, bytes):
+        ttl_bytes = 0 if file_expiration(node) is None else size + _TTL_BYTES
+        return size + len(node) + _FILE_BYTES + ttl_bytes
+    if isinstance(node, DirectoryChain):
+        size += directories_bytes(node.nested_names())
+    return size + DIRECTORY_BYTES
+
+
+def directories_bytes(names: list[str]) -> int:
+    """Return what directories with the given names count against the storage quota."""
+    return sum(map(name_bytes, names)) + len(names) * DIRECTORY_BYTES
 
 
 class PathLookup:

@@ -132,7 +132,9 @@ def test_health_endpoint_accepts_several_exclude_parameters(port, query):
 # -- probes ---------------------------------------------------------------------------
 
 ALIVE = "[+]loop ok\n[+]disk ok\n[+]serializable_read ok\nlivez check passed\n"
-OTHERS = "[+]data_corruption ok\n[+]non_learner ok\n[+]serializable_read ok\n"
+OTHERS = (
+    "[+]memory ok\n[+]data_corruption ok\n[+]non_learner ok\n[+]serializable_read ok\n"
+)
 READY = (
     f"[+]leader ok\n[+]published ok\n[+]disk_space ok\n{OTHERS}"
     "[+]linearizable_read ok\n"
@@ -468,3 +470,10 @@ def test_debug_vars_hides_credentials_on_the_command_line(port, flags):
     body = port.request("GET", "/debug/vars").body
     assert b"hidden" not in body
     assert json.loads(body)["cmdline"][-2:] == ["--name", "a"]
+
+
+def test_member_whose_memory_is_too_small_for_the_data_is_not_ready(port):
+    port.member.leader = 0  # The probe then responds at once.
+    assert port.request("GET", "/readyz/memory").status == 200
+    port.quota.limit.problem = "the data exceeds"
+    assert b"memory failed: the data" in port.request("GET", "/readyz/memory").body

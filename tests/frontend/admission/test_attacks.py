@@ -219,7 +219,7 @@ def test_unread_range_streams_share_their_records_with_the_store(
     assert heap_bytes() - before < 2 * member.peak_bytes < 16 * MIB
 
 
-def test_stalled_backup_is_aborted_before_retained_history_fills_the_quota(
+def test_stalled_backup_is_aborted_when_a_write_needs_the_history_that_it_retains(
     start_member,
 ):
     """A4."""
@@ -236,14 +236,16 @@ def test_stalled_backup_is_aborted_before_retained_history_fills_the_quota(
     attacker.send("GET /backup/snapshot HTTP/1.1\r\nHost: k\r\n\r\n")
     member.settle(until=lambda: attacker.output)
     attacker.protocol.pauseProducing()
-    overwrite_and_compact()
-    assert attacker.end == "open"
-    for _ in range(5):
+    for _ in range(8):
         overwrite_and_compact()
+    assert attacker.end == "open"
+    waiting = member.connect("writer").start("Put", put)
+    member.wait(0.3)
     assert attacker.end != "open"
     attacker.lose()
     member.wait(1)
-    assert member.v3.size < 2 * MIB
+    assert waiting.status == 0
+    assert member.v3.size < 3 * MIB
 
 
 @pytest.mark.parametrize(

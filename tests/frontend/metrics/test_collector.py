@@ -44,7 +44,6 @@ def test_certificate_and_gc_metrics_are_exported_only_if_available():
             MemberCollector(
                 node=parts.node,
                 lease_clock=parts.v3_api.leases.clock,
-                quota=parts.v3_api.quota,
                 watches=parts.v3_api.watches,
                 checks=[],
                 transport=parts.transport,

@@ -45,6 +45,7 @@ class UiCluster:
             node=one.node,
             v2=one.v2,
             v3=V3(),
+            quota=None,
             auth=None,
             cluster=one.cluster,
             diagnostics=None,

@@ -309,3 +309,34 @@ def test_unexpectedly_canceled_proposal_returns_500(port, logged_failures):
     waiting.errback(Failure(CancelledError()))
     assert client.output.startswith(b"HTTP/1.1 500 ")
     logged_failures.clear()
+
+
+def test_full_store_accepts_only_deletions_and_renewals(make_port):
+    port = make_port(quota_backend_bytes=10_000)
+
+    def send(method, target):
+        client = port.connect().send(f"{method} {target} HTTP/1.1\r\nHost: k\r\n\r\n")
+        port.member.iterate()
+        return client.output
+
+    send("PUT", "/v2/keys/lock?value=me&ttl=60")
+    responses = [send("PUT", f"/v2/keys/dir/{n}?value={'v' * 900}") for n in range(12)]
+    assert b" 201 " in responses[6]
+    assert b"etcdserver: mvcc: database space exceeded" in responses[-1]
+    assert b" 200 " in send("PUT", "/v2/keys/lock?refresh=true&ttl=60")
+    assert b" 200 " in send("PUT", "/v2/keys/lock?value=me&prevValue=me&ttl=60")
+    assert b" 200 " in send("DELETE", "/v2/keys/dir?recursive=true")
+    assert b" 201 " in send("PUT", f"/v2/keys/other?value={'v' * 5000}")
+
+
+def test_write_waits_for_the_space_that_an_abandoned_write_has_reserved(make_port):
+    port = make_port(quota_backend_bytes=10_000)
+    request = f"PUT /v2/keys/a?value={'v' * 5000} HTTP/1.1\r\nHost: k\r\n\r\n"
+    first, second = port.connect().send(request), port.connect().send(request)
+    assert len(port.member.proposals) == 1
+    first.lose()
+    port.member.proposals.clear()
+    port.clock.advance(0.1)
+    port.member.iterate()
+    assert b" 201 " in second.output
+    assert port.quota.free_bytes == 10_000 - port.v2.size

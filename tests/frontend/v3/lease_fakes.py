@@ -20,6 +20,7 @@ class FakeMachine:
         self.leases = {}
         self.lease_changes = None
         self.revision = 1
+        self.size = self.live_size = self.readable_size = self.lease_size = 0
 
     def apply(self, body):
         request = Request.FromString(body)

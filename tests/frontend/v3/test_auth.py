@@ -16,7 +16,6 @@ from kvd.frontend.v3.coroutine_calls import coroutine_rpcs, with_default_handler
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.locks import Locks
 from kvd.frontend.v3.maintenance import Maintenance
-from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.watches import Watches
 from kvd.net.http.exchange import ClientIdentity
@@ -51,8 +50,7 @@ class Cluster(ServiceHarness):
         super().__init__(bcrypt_cost=4)
         self.threads = Threads()
         self.catches_up = False
-        self.quota = Quota(self.context)
-        keys = Keys(self.context, self.quota, self.authorization)
+        keys = Keys(self.context, self.authorization)
         watches = Watches(self.context, self.authorization)
         maintenance = Maintenance(self.context, lambda: None)
         self.auth = AuthService(
@@ -77,7 +75,7 @@ class Cluster(ServiceHarness):
         )
         self.rpcs = protect(
             {
-                **with_default_handlers({}, self.context, self.quota),
+                **with_default_handlers({}, self.context),
                 **stored,
                 **coroutine_rpcs("etcdserverpb.Maintenance", maintenance),
                 **coroutine_rpcs("etcdserverpb.Auth", self.auth),
@@ -334,7 +332,7 @@ def test_only_methods_exempt_from_auth_can_be_called_without_credentials(cluster
 def test_denied_put_is_not_proposed_and_uses_no_quota(cluster):
     """A denied put does not raise the NOSPACE alarm either."""
     cluster.become("ann")
-    cluster.quota.bytes_max = cluster.v3.size + 1000
+    cluster.context.quota.limit.enforced_bytes = cluster.v3.size + 1000
     outcome = cluster.start("Put", pb.PutRequest(key=b"/x", value=b"x" * 9000))
     cluster.member.iterate()
     assert outcome == [rpc_errors.PERMISSION_DENIED]

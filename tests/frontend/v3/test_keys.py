@@ -20,7 +20,6 @@ from kvd.frontend.v3 import (
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, build_rpc_table
 from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.keys import Keys
-from kvd.frontend.v3.quota import Quota
 from kvd.net.admission import scheduler
 from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS
 from kvd.store.mvcc import messages as pb
@@ -33,7 +32,7 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 def make_harness(operations_max=9):
     harness = ServiceHarness(max_txn_ops=operations_max, max_request_bytes=1000)
-    service = Keys(harness.context, Quota(harness.context), harness.authorization)
+    service = Keys(harness.context, harness.authorization)
     harness.rpcs = build_rpc_table("etcdserverpb.KV", service)
     return harness
 

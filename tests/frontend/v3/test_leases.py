@@ -1,7 +1,5 @@
 """The Lease service: its rules and limits."""
 
-from types import SimpleNamespace
-
 import pytest
 from twisted.internet.defer import fail, succeed
 
@@ -45,7 +43,6 @@ class LeaseHarness:
         self.ids = iter([4, 4, 5])
         self.caller = Caller()
         self.rejection = None
-        self.is_full = False
         self.context = service_context(
             self.member,
             self.machine,
@@ -54,8 +51,7 @@ class LeaseHarness:
             **options,
         )
         self.after_reading = self.context.after_reading
-        quota = SimpleNamespace(check_lease=self.check_lease)
-        self.leases = Leases(self.context, quota, self.authorize)
+        self.leases = Leases(self.context, self.authorize)
         self.leases.start()
         self.member.lead()
         self.rpcs = coroutine_rpcs("etcdserverpb.Lease", self.leases)
@@ -63,11 +59,6 @@ class LeaseHarness:
     def begin(self, method, request):
         rpc = self.rpcs[f"/etcdserverpb.Lease/{method}"]
         return rpc, rpc.invoke(self.caller, request)
-
-    def check_lease(self):
-        if self.is_full:
-            return fail(RequestRejected(rpc_errors.NO_SPACE))
-        return None
 
     def authorize(self, caller, _request):
         if self.rejection is not None:
@@ -116,9 +107,9 @@ def service():
 
 def test_grant_is_rejected_when_the_quota_is_full():
     service = LeaseHarness()
-    service.is_full = True
+    service.context.quota.limit.enforced_bytes = 100
     assert service.grant(60) == rpc_errors.NO_SPACE
-    service.is_full = False
+    service.context.quota.limit.enforced_bytes = 1 << 20
     assert service.grant(60).TTL == 60
 
 

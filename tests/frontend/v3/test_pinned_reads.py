@@ -11,7 +11,6 @@ from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.frontend.v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
-from kvd.frontend.v3.quota import Quota
 from kvd.net.admission import memory_ledger
 from kvd.net.admission.memory_ledger import Stage
 from kvd.store.bbolt.export import export_database
@@ -32,7 +31,7 @@ class Store(ServiceHarness):
 
     def __init__(self):
         super().__init__(quota_backend_bytes=QUOTA_BYTES)
-        service = Keys(self.context, Quota(self.context), self.authorization)
+        service = Keys(self.context, self.authorization)
         self.rpcs = build_rpc_table("etcdserverpb.KV", service)
         for key in (b"a", b"b"):
             self.call("Put", pb.PutRequest(key=key))
@@ -56,9 +55,11 @@ class Store(ServiceHarness):
         return queued
 
     def overwrite_and_compact(self, megabytes):
+        """Make garbage. With half of the quota, writes are said to wait for it."""
         for _ in range(megabytes + 1):
             self.apply(put=pb.PutRequest(key=b"a", value=bytes(1 << 20)))
         self.apply(compaction=pb.CompactionRequest(revision=self.v3.revision))
+        self.v3.needs_space = megabytes << 21 >= QUOTA_BYTES
 
     def apply(self, **request):
         self.v3.apply(
@@ -87,7 +88,7 @@ def store(monkeypatch):
     gc.enable()
 
 
-def test_read_that_retains_compacted_history_is_aborted_before_the_quota_fills(
+def test_read_that_retains_compacted_history_is_aborted_when_writes_need_space(
     store,
 ):
     queued = store.hold_steps()
@@ -197,7 +198,7 @@ def test_read_waiting_for_memory_does_not_block_compaction_and_is_not_aborted(
         assert outcome[0].header.revision == store.v3.revision
 
 
-def test_unread_snapshot_download_is_aborted_only_if_the_quota_is_nearly_full(store):
+def test_unread_snapshot_download_is_aborted_only_if_writes_need_space(store):
     outcome = []
     outlet = Outlet(outcome)
     outlet.is_blocked = True
@@ -209,7 +210,7 @@ def test_unread_snapshot_download_is_aborted_only_if_the_quota_is_nearly_full(st
     store.overwrite_and_compact(1)
     store.clock.pump([0, CHECK_SECONDS, 10 * GRACE_SECONDS])
     assert not outcome
-    store.overwrite_and_compact(4)
+    store.overwrite_and_compact(5)
     assert store.history_bytes() > 4 << 20
     store.clock.advance(CHECK_SECONDS)
     assert [error.status for error in outcome] == [Status.RESOURCE_EXHAUSTED]

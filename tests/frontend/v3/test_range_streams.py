@@ -4,7 +4,6 @@ import pytest
 
 from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
-from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected
@@ -17,7 +16,7 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 @pytest.fixture
 def harness():
     harness = ServiceHarness(max_request_bytes=4000)
-    service = Keys(harness.context, Quota(harness.context), harness.authorization)
+    service = Keys(harness.context, harness.authorization)
     harness.rpcs = build_rpc_table("etcdserverpb.KV", service)
     for number in range(100):
         harness.call("Put", pb.PutRequest(key=b"%03d" % number, value=b"v" * 100))

@@ -8,7 +8,6 @@ import pytest
 
 from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
-from kvd.frontend.v3.quota import Quota
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
@@ -32,7 +31,7 @@ def apply(harness, **request):
 def make_harness(cost_seconds=None):
     """A store with 200 keys under the prefix, and 200 other keys that came later."""
     harness = ServiceHarness(cost_seconds)
-    service = Keys(harness.context, Quota(harness.context), harness.authorization)
+    service = Keys(harness.context, harness.authorization)
     harness.rpcs = build_rpc_table("etcdserverpb.KV", service)
     for prefix in (b"a", b"x"):
         puts = [pb.PutRequest(key=b"%b%d" % (prefix, number)) for number in range(200)]

@@ -752,6 +752,7 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         "heartbeat-interval": "50",
         "pre-vote": "false",
         "enable-grpc-gateway": "false",
+        "compact-near-quota": "false",
         "enable-v2": "false",
         "feature-gates": "LeaseCheckpoint=true",
         "grpc-keepalive-interval": "1h",

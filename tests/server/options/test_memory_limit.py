@@ -21,14 +21,14 @@ def load_within(limit_mib, *flags):
 @pytest.mark.parametrize("flags", [(), [("quota-backend-bytes", "0")]])
 def test_memory_limit_lowers_the_default_quota_and_client_budget(flags):
     loaded = load_within(512, *flags)
-    assert loaded.config.quota_backend_bytes == 96 * MIB
+    assert loaded.config.storage_quota_bytes == 96 * MIB
     assert loaded.config.client_memory_bytes == 48 * MIB
     assert "(96 MiB) to fit the memory limit of 512 MiB" in loaded.warnings[0]
 
 
 def test_large_memory_limit_changes_no_default():
     loaded = load_within(64 << 10)
-    assert (loaded.config, loaded.warnings) == (Config(), ())
+    assert (loaded.config, loaded.warnings) == (Config(memory_limit_bytes=64 << 30), ())
 
 
 @pytest.mark.parametrize("quota", [-1, 400 * MIB])
@@ -53,3 +53,8 @@ def test_memory_limit_lowers_the_default_connection_and_handshake_limits():
 
 def test_explicit_connection_limit_beyond_the_memory_limit_is_kept():
     assert load_within(256, ("connections-max", "5000")).config.connections_max == 5000
+
+
+def test_explicit_memory_limit_replaces_the_detected_one():
+    explicit = load_within(64 << 10, ("memory-limit-bytes", str(512 * MIB)))
+    assert explicit.config == load_within(512).config

@@ -6,7 +6,6 @@ from random import Random
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.leases import Leases
-from kvd.frontend.v3.quota import Quota
 from kvd.raft.messages import EntryKind
 from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.request import decode_request
@@ -137,8 +136,7 @@ class LeaseWorld(World):
             election_timeout=500,
             experimental_enable_lease_checkpoint=self._checkpoints,
         )
-        quota = Quota(of_services)
-        service = self._service(of_services, quota, lambda _caller, _request: None)
+        service = self._service(of_services, lambda _caller, _request: None)
         service.start()
         self.services[node.member_id] = service
         self.stores[node.member_id] = self._store

@@ -328,3 +328,15 @@ def test_pinned_prev_kv_survives_compaction_until_it_is_unpinned():
     del hold
     subject.collect_all_garbage()
     assert subject.v3.previous_record(change) is None
+
+
+def test_snapshot_releases_the_history_that_it_has_encoded(subject):
+    for _ in range(20):
+        subject.put(b"a", bytes(50_000))
+    subject.v3.publish()
+    chunks = iter(subject.v3.snapshot().chunks)
+    subject.compact(subject.v3.revision)
+    for _ in range(15):
+        next(chunks)
+    subject.collect_all_garbage()
+    assert 200_000 < subject.v3.size < 500_000

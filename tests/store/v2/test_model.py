@@ -365,6 +365,13 @@ def test_directory_removal_notifies_only_watchers_of_existing_descendants(
 
 def check_tree(model, subject):
     assert subject.v2.index == model.index
+    while subject.v2.has_garbage:
+        subject.v2.collect_garbage()
+    assert subject.v2.size == sum(
+        tree.node_bytes(path.rpartition("/")[2], subject.v2.find(path))
+        for path in model.nodes
+        if path != "/"
+    )
     for path in model.nodes:
         event = subject.get(path)
         shown = flat(event.node)

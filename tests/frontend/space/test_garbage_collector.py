@@ -2,11 +2,7 @@
 
 import pytest
 
-from kvd.frontend.v3.garbage_collector import (
-    POLL_SECONDS,
-    STALLED_WATCHER_POLLS,
-    GarbageCollector,
-)
+from kvd.frontend.space.garbage_collector import POLL_SECONDS, STALLED_WATCHER_POLLS
 from kvd.store.mvcc import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 
@@ -22,7 +18,7 @@ def apply(harness, **request):
 
 
 def test_compacted_history_is_freed_without_any_writes(harness):
-    collection = GarbageCollector(harness.context)
+    collection = harness.context.quota.collector
     collection.start()
     for _ in range(2000):
         apply(harness, put=pb.PutRequest(key=b"a", value=b"x" * 100))
@@ -40,7 +36,7 @@ def test_compacted_history_is_freed_without_any_writes(harness):
 
 
 def test_stalled_watcher_delays_freeing_compacted_history_only_briefly(harness):
-    collection = GarbageCollector(harness.context)
+    collection = harness.context.quota.collector
     collection.start()
     harness.v3.watch((b"a", b"b"), position=2, callback=lambda *_: False)
     for _ in range(3):

@@ -1,0 +1,83 @@
+"""Frees the memory of obsolete data in the background, even without writes."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from kvd.base.timers import Timers
+from kvd.net.admission.scheduler import Scheduler
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.store import GC_STEP_CHANGES
+from kvd.store.v2.machine import V2
+
+_log: Final = Logger(__name__)
+POLL_SECONDS: Final = 1.0
+STALLED_WATCHER_POLLS: Final = 30
+"""
+Number of polls (one per second) for which compacted history is kept for a watcher that
+makes no progress.
+"""
+
+
+@attrs.define(eq=False, slots=False)
+class GarbageCollector:
+    """
+    Frees compacted history and deleted v2 directories in small batches.
+
+    The stores free some garbage with each write. A store that has reached its quota
+    accepts no writes, however, and can regain space only through this collector.
+
+    :ivar stalled_watcher_polls: see :data:`STALLED_WATCHER_POLLS`.
+    """
+
+    _v2: V2
+    _v3: V3
+    _clock: IReactorTime
+    _scheduler: Scheduler
+    stalled_watcher_polls: int = STALLED_WATCHER_POLLS
+
+    def __attrs_post_init__(self) -> None:
+        self._is_collecting = False
+        self._polls = 0
+        failed = partial(_log.failure, "internal error while freeing compacted history")
+        self._timers = Timers(self._clock, failed)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the collector has been started, and not stopped."""
+        return self._timers.running
+
+    def start(self) -> None:
+        """Start polling the stores for garbage."""
+        self._timers.every(POLL_SECONDS, self._poll)
+
+    def stop(self) -> None:
+        """Stop collecting garbage."""
+        self._timers.stop()
+
+    def collect(self) -> None:
+        """Start freeing any garbage now, instead of at the next poll."""
+        if not self._is_collecting:
+            self._schedule_batch()
+
+    def _poll(self) -> None:
+        self._polls += 1
+        if not self._polls % self.stalled_watcher_polls:
+            self._v3.release_stalled_watcher_history()
+        self.collect()
+
+    def _schedule_batch(self) -> None:
+        has_garbage = self._v2.has_garbage or self._v3.has_garbage
+        self._is_collecting = has_garbage and self.is_running
+        if self._is_collecting:
+            self._scheduler.queue_task(self._collect_batch, self._scheduler.background)
+
+    def _collect_batch(self) -> None:
+        self._v2.collect_garbage()
+        self._v3.collect_garbage(GC_STEP_CHANGES)
+        self._schedule_batch()

@@ -1,0 +1,291 @@
+"""
+Enforces ``quota-backend-bytes``, so that only live data can fill the store. ::
+
+    0              live                                               quota
+    |  v2 and v3 keys, |  history that is kept      |     |     |     |
+    |  leases          |                           5/8   6/8   7/8
+                                                    ^     ^     ^
+                              a compaction keeps ---'     |     '-- a follower compacts
+                                                          '-- the leader compacts
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+
+from kvd.base.timers import Timers
+from kvd.config import Config
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.space.alarm import NoSpaceAlarm, is_nearly_full, propose_internal
+from kvd.frontend.space.garbage_collector import GarbageCollector
+from kvd.frontend.space.limit import UNLIMITED, QuotaLimit, with_headroom
+from kvd.net.admission.principals import Flow
+from kvd.net.admission.scheduler import Scheduler
+from kvd.replica.node.node import Node
+from kvd.store.mvcc.leases import LEASE_BYTES
+from kvd.store.mvcc.machine import UNDELIVERED_BYTES_MAX, V3
+from kvd.store.mvcc.messages import CompactionRequest, Request
+from kvd.store.v2.machine import V2
+
+_log: Final = Logger(__name__)
+
+POLL_SECONDS: Final = 1.0
+RETRY_SECONDS: Final = 0.01
+"""The interval at which writes that wait for space are checked."""
+
+_RETRIES_MAX: Final = 256  # waiting writes that are checked in one reactor iteration
+_LOG_SECONDS: Final = 60.0  # minimum time between log messages about compactions
+_LEASES_SHARE: Final = 4  # leases may use at most a quarter of the quota
+_CHECKS_PER_QUOTA: Final = 64  # checks of the history while one quota is written
+# Eighths of the space that the live data leaves. See the diagram above.
+_KEPT, _LEADER_COMPACTS, _FOLLOWER_COMPACTS = 5, 6, 7
+
+
+def watcher_history_bytes_max(quota_bytes: int) -> int:
+    """
+    Return how much compacted history may be retained for slow watchers, in bytes.
+
+    The limit is at most an eighth of the quota, which is negative if there is none.
+    """
+    eighth = quota_bytes // 8
+    return UNDELIVERED_BYTES_MAX if eighth < 0 else min(eighth, UNDELIVERED_BYTES_MAX)
+
+
+class _WaitingWrite(NamedTuple):
+    cost: int
+    flow: Flow | None
+    deadline: float
+
+
+class Quota:
+    """
+    Admits the writes of both APIs, and compacts the oldest history to make space.
+
+    A write waits if it will fit once history has been freed. It is rejected only if the
+    live data leaves no space for it. As in etcd, it then fails only after the NOSPACE
+    alarm has been raised, so that its client can list the alarm.
+
+    :ivar limit: the size of the quota.
+    :ivar collector: frees the memory of compacted history and deleted v2 directories.
+    :ivar compactions: how many compactions this member has made to stay in the quota.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        member: Node,
+        *,
+        v2: V2,
+        v3: V3,
+        clock: IReactorTime,
+        scheduler: Scheduler,
+    ) -> None:
+        self._member: Final = member
+        self._v2: Final = v2
+        self._v3: Final = v3
+        self._clock: Final = clock
+        self._scheduler: Final = scheduler
+        self._may_compact: Final = config.compact_near_quota
+        self.limit: Final = QuotaLimit(config, member)
+        self.collector: Final = GarbageCollector(v2, v3, clock, scheduler)
+        self._alarm: Final = NoSpaceAlarm(member, v3, self.limit, clock.seconds)
+        self._timers: Final = Timers(
+            clock, lambda failure: _log.failure("internal error in the quota", failure)
+        )
+        self._reserved = 0  # bytes of proposed requests that are not applied yet
+        self._bytes_until_check = 0
+        self._waiting: Final[dict[Deferred[None], _WaitingWrite]] = {}
+        self._retry: IDelayedCall | None = None
+        self._is_compacting = False
+        self._log_not_before = 0.0
+        self.compactions = 0
+
+    def start(self) -> None:
+        """Start the background work, most of it once the member has caught up."""
+        self.limit.start()
+        self.collector.start()
+        self._member.when_ready().addCallback(self._on_ready)
+
+    def _on_ready(self, _: None) -> None:
+        if self.collector.is_running:
+            if not self._alarm.raised_by:
+                self.limit.inherit(self.live_bytes)
+            self._timers.every(POLL_SECONDS, self._poll, now=True)
+
+    def stop(self) -> None:
+        """Stop the background work, and fail the writes that wait for space."""
+        self._timers.stop()
+        self.collector.stop()
+        for admitted in list(self._waiting):
+            self._finish_waiting(admitted, UnavailableReason.STOPPED)
+        if self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
+
+    # -- Sizes -------------------------------------------------------------------------
+
+    @property
+    def bytes_max(self) -> int:
+        """The quota in force in bytes, or -1 if there is none."""
+        enforced = self.limit.enforced_bytes
+        return -1 if enforced == UNLIMITED else enforced
+
+    @property
+    def live_bytes(self) -> int:
+        """The bytes that only a client can free. The store is full at the quota."""
+        v3 = self._v3
+        return self._v2.size + (v3.live_size if self._may_compact else v3.readable_size)
+
+    @property
+    def free_bytes(self) -> int:
+        """The part of the quota that is neither used nor reserved."""
+        used = self._v2.size + self._v3.size + self._reserved
+        return self.limit.enforced_bytes - used
+
+    # -- Admitting writes --------------------------------------------------------------
+
+    def admit(self, cost: int) -> Deferred[None] | None:
+        """
+        Check that a write of ``cost`` bytes fits in the quota.
+
+        :returns: None if it fits now. Otherwise, a Deferred that fires when it does, or
+            fails with ``Unavailable``. Its callback must :meth:`reserve` at once.
+        :raises Unavailable: the store is full, and there is no alarm to wait for.
+        """
+        if not cost:
+            return None
+        self._bytes_until_check -= cost
+        if self._bytes_until_check < 0:
+            self._compact_if_due()
+        if cost < self.free_bytes:
+            return None
+        if self._is_full(cost):
+            self._raise_alarm()
+            if not self._alarm.is_raising:
+                raise Unavailable(UnavailableReason.QUOTA, may_take_effect=False)
+        admitted: Deferred[None] = Deferred(self._waiting.__delitem__)
+        deadline = self._clock.seconds() + self._member.request_timeout_seconds
+        self._waiting[admitted] = _WaitingWrite(cost, self._scheduler.current, deadline)
+        self._schedule_retry()
+        return admitted
+
+    def admit_lease(self) -> Deferred[None] | None:
+        """
+        Check that the quota allows another lease, like :meth:`admit`.
+
+        Any user may grant leases, so they have their own share of the quota. Exceeding
+        that share raises no alarm, which would block everyone's puts.
+        """
+        leases = self._v3.lease_size + LEASE_BYTES
+        if leases * _LEASES_SHARE > self.limit.enforced_bytes:
+            raise Unavailable(UnavailableReason.QUOTA, may_take_effect=False)
+        return self.admit(LEASE_BYTES)
+
+    def reserve(self, cost: int) -> None:
+        """Count a proposed request's bytes against the quota until :meth:`release`."""
+        self._reserved += cost
+
+    def release(self, cost: int) -> None:
+        """Stop counting the bytes of a request that was applied, or has failed."""
+        self._reserved -= cost
+
+    def _is_full(self, cost: int) -> bool:
+        """Return whether waiting cannot help. Writes in flight do not count."""
+        is_over = self.live_bytes + cost >= self.limit.enforced_bytes
+        return is_over and not self._v2.has_garbage
+
+    def _raise_alarm(self) -> None:
+        """Raise the alarm, unless just one oversized write is the cause."""
+        if is_nearly_full(self.live_bytes, self.limit.enforced_bytes):
+            self._alarm.raise_alarm(self.live_bytes, self._reject_if_full)
+
+    def _reject_if_full(self) -> None:
+        for admitted, write in list(self._waiting.items()):
+            if self._is_full(write.cost):
+                self._finish_waiting(admitted, UnavailableReason.QUOTA)
+
+    def _schedule_retry(self) -> None:
+        self._v3.needs_space = bool(self._waiting)
+        if self._waiting and self._retry is None:
+            self._retry = self._clock.callLater(RETRY_SECONDS, self._retry_waiting)
+
+    def _retry_waiting(self) -> None:
+        self._retry = None
+        now = self._clock.seconds()
+        for admitted, write in list(islice(self._waiting.items(), _RETRIES_MAX)):
+            if write.cost < self.free_bytes:
+                self._finish_waiting(admitted, None)
+            elif self._is_full(write.cost):
+                self._raise_alarm()
+                if not self._alarm.is_raising:
+                    self._finish_waiting(admitted, UnavailableReason.QUOTA)
+            elif now >= write.deadline:
+                self._finish_waiting(admitted, UnavailableReason.TIMED_OUT)
+        self._schedule_retry()
+        self._compact_if_due()
+        self.collector.collect()
+
+    def _finish_waiting(
+        self, admitted: Deferred[None], reason: UnavailableReason | None
+    ) -> None:
+        write = self._waiting.pop(admitted, None)
+        if write is None:  # The callback of an earlier write has canceled this one.
+            return
+        previous = self._scheduler.switch_flow(write.flow)
+        if reason is None:
+            admitted.callback(None)
+        else:
+            admitted.errback(Unavailable(reason, may_take_effect=False))
+        self._scheduler.switch_flow(previous)
+
+    # -- Making space ------------------------------------------------------------------
+
+    def _poll(self) -> None:
+        if self.limit.is_derived or self._alarm.raised_by:
+            self.limit.query_peers()
+        self.limit.update(self.live_bytes)
+        self._compact_if_due()
+        self._alarm.clear_if_resolved(self.live_bytes)
+
+    def _compact_if_due(self) -> None:
+        limit, store, live = self.limit, self._v3, self.live_bytes
+        self._bytes_until_check = limit.own_bytes // _CHECKS_PER_QUOTA
+        # A member that is still freeing a replaced v2 tree overestimates the live data.
+        if not self._may_compact or self._is_compacting or self._v2.has_garbage:
+            return
+        # A member with too little memory must not leave the others without history.
+        size = min(limit.enforced_bytes, max(limit.own_bytes, with_headroom(live)))
+        costs = [write.cost for write in islice(self._waiting.values(), _RETRIES_MAX)]
+        needed = max([cost for cost in costs if live + cost < size], default=0)
+        eighth = (size - live - needed) // 8
+        due = _LEADER_COMPACTS if self._member.is_leader else _FOLLOWER_COMPACTS
+        # Compaction cannot help a member whose live data alone exceeds its quota.
+        if eighth < 0 or store.readable_size - store.live_size <= due * eighth:
+            return
+        revision = store.oldest_revision_within(_KEPT * eighth)
+        self._is_compacting = True
+        request = Request(compaction=CompactionRequest(revision=revision))
+        propose_internal(self._member, request).addCallback(
+            self._on_compacted, revision
+        )
+
+    def _on_compacted(self, is_compacted: bool, revision: int) -> None:
+        self._is_compacting = False
+        if not is_compacted:
+            return
+        self.compactions += 1
+        self.collector.collect()
+        if (now := self._clock.seconds()) >= self._log_not_before:
+            self._log_not_before = now + _LOG_SECONDS
+            _log.info(
+                "compacted the v3 history up to revision {revision} to stay within "
+                "quota-backend-bytes, keeping {kept} revisions; to keep all history, "
+                "set compact-near-quota to false",
+                revision=revision,
+                kept=self._v3.revision - revision,
+            )

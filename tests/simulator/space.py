@@ -1,0 +1,128 @@
+"""A client that writes many times the storage quota, and kvd 2.0's handling of it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import cycle
+from typing import TYPE_CHECKING
+
+from twisted.python.failure import Failure
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.space.alarm import propose_internal
+from kvd.frontend.space.quota import Quota
+from kvd.frontend.v3.calls import Caller
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.machine import NO_SPACE
+from kvd.store.mvcc.rpc_errors import RequestRejected
+from tests.simulator.invariants import Violated
+from tests.simulator.random_client import RandomClient
+
+if TYPE_CHECKING:
+    from tests.simulator.member import CheckedRun
+
+QUOTA_BYTES = 48 << 10
+VALUE = bytes(3 << 10)
+OVERWRITE = pb.PutRequest(key=b"status", value=VALUE)
+DELETE = pb.DeleteRangeRequest(key=b"big/", range_end=b"big0")
+WAIT_SECONDS = 15.0
+
+
+class SecondReleaseQuota(Quota):
+    """Counts history against the quota, and never compacts or clears an alarm."""
+
+    def start(self) -> None:
+        self.collector.start()
+
+    def admit(self, cost: int) -> None:
+        if cost and self._v3.size + cost >= self.bytes_max:
+            alarm = pb.AlarmRequest(
+                action=pb.AlarmRequest.ACTIVATE,
+                memberID=self._member.member_id,
+                alarm=NO_SPACE,
+            )
+            propose_internal(self._member, pb.Request(alarm=alarm))
+            raise Unavailable(UnavailableReason.QUOTA, may_take_effect=False)
+
+
+class SpaceClient(RandomClient):
+    """Overwrites one key, and now and then fills the store and empties it again."""
+
+    think_seconds = 0.06
+
+    def _send_request(self, run: CheckedRun) -> None:
+        self._count += 1
+        phase = self._count % 60
+        if phase < 30:
+            self._call(run, "Put", OVERWRITE)
+        elif phase < 55:
+            self._call(run, "Put", self._new_key())
+        else:
+            self._call(run, "DeleteRange", DELETE)
+
+    def _new_key(self) -> pb.PutRequest:
+        return pb.PutRequest(key=b"big/%x" % self._random.getrandbits(32), value=VALUE)
+
+    def _call(self, run: CheckedRun, name: str, request: pb.Message) -> list[object]:
+        """Start a call, and return a list that receives None or the call's error."""
+        outcome: list[object] = []
+
+        def failed(failure: Failure) -> None:
+            if not isinstance(failure.value, RequestRejected):
+                self._cluster.report_problem(failure.value)
+            elif failure.value.rejection == rpc_errors.NO_SPACE:
+                self._cluster.counts["v3_no_space"] += 1
+            outcome.append(getattr(failure.value, "rejection", failure.value))
+
+        def send() -> None:
+            rpc = run.rpcs[f"/etcdserverpb.KV/{name}"]
+            rpc.invoke(Caller(), request).addCallbacks(
+                lambda _: outcome.append(None), failed
+            )
+
+        run.process.after(0, send)
+        return outcome
+
+    # -- The final check, on a healed cluster ------------------------------------------
+
+    def check(self) -> None:
+        """Check that only live data fills the store, and that it recovers by itself."""
+        leader = self._cluster.leader()
+        assert leader is not None
+        ids = self._cluster.members(leader)
+        runs = [run for run in self._cluster.serving() if run.member_id in ids]
+        members = cycle(runs)
+
+        def is_rejected(name: str, request: pb.Message) -> bool:
+            outcome = self._call(next(members), name, request)
+            self._wait("a response", lambda: bool(outcome))
+            return outcome == [rpc_errors.NO_SPACE]
+
+        def check_recovery() -> None:
+            if is_rejected("DeleteRange", DELETE):
+                raise Violated("quota: a full store has rejected a deletion")
+            self._wait("alarms to clear", lambda: not any(r.v3.alarms for r in runs))
+            for _ in range(2 * QUOTA_BYTES // len(VALUE)):
+                if is_rejected("Put", OVERWRITE):
+                    raise Violated("quota: history has filled the store")
+            self._cluster.run(0.3)
+            for run in runs:
+                used = run.v2.size + run.v3.readable_size
+                if not QUOTA_BYTES // 2 - len(VALUE) < used <= QUOTA_BYTES + len(VALUE):
+                    raise Violated(f"quota: member {run.member_id} keeps {used} bytes")
+
+        check_recovery()
+        puts = range(2 * QUOTA_BYTES // len(VALUE))
+        if not any(is_rejected("Put", self._new_key()) for _ in puts):
+            raise Violated("quota: live data has exceeded the quota")
+        self._cluster.run(5.0)
+        if not all(run.v3.alarms for run in runs):
+            raise Violated("quota: a full store has no alarm")
+        check_recovery()
+        self._cluster.counts["quota_checked"] += 1
+
+    def _wait(self, what: str, is_done: Callable[[], bool]) -> None:
+        self._cluster.run_while(lambda: not is_done(), WAIT_SECONDS)
+        if not is_done():
+            raise Violated(f"quota: waited {WAIT_SECONDS} s for {what}")
