@@ -228,8 +228,8 @@ class FrameLayer(FrameSender):
             raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "DATA frame on an idle stream"
             )
-        self._rate_limit_frame(1)
         if stream_id not in self._abandoned:
+            self._rate_limit_frame(1)
             self._reject_frame(stream_id, frames.STREAM_CLOSED)
 
     def _read_headers(self, stream_id: int, flags: int, block: bytes) -> None:
@@ -406,8 +406,11 @@ class FrameLayer(FrameSender):
             raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "RST_STREAM frame on an idle stream"
             )
-        self._rate_limit_frame(_RESET_COST)
         stream = self.streams.get(stream_id)
+        # A client may cancel any number of waiting calls, but not each call as soon as
+        # it has opened it (CVE-2023-44487).
+        if stream_id == self._last_id:
+            self._rate_limit_frame(_RESET_COST)
         if stream is not None:
             self.drop_stream(stream)
 
@@ -424,6 +427,7 @@ class FrameLayer(FrameSender):
             self._rate_limit_frame(1)
             return
         self._has_settings = True
+        window = self._stream_window
         for name, value in frames.SETTING.iter_unpack(content):
             if name == frames.INITIAL_WINDOW_SIZE:
                 if value > WINDOW_MAX:
@@ -431,8 +435,7 @@ class FrameLayer(FrameSender):
                         frames.FLOW_CONTROL_ERROR,
                         "SETTINGS_INITIAL_WINDOW_SIZE is too large",
                     )
-                self._resize_send_windows(value - self._stream_window)
-                self._stream_window = value
+                window = value
             elif name == frames.MAX_FRAME_SIZE:
                 if not FRAME_BYTES_MAX <= value < 1 << 24:
                     raise Http2ConnectionError(
@@ -442,13 +445,15 @@ class FrameLayer(FrameSender):
                 raise Http2ConnectionError(
                     frames.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1"
                 )
+        # Visit the streams once per frame, which takes no longer than a time slice.
+        self._resize_send_windows(window - self._stream_window)
+        self._stream_window = window
         self._rate_limit_frame(_SETTINGS_COST)
         self._output.append(frames.SETTINGS_ACK)
 
     def _resize_send_windows(self, increment: int) -> None:
         if not increment:
             return
-        self._rate_limit_frame(len(self.streams))
         for stream in list(self.streams.values()):
             if stream.send_window + increment > WINDOW_MAX:
                 raise Http2ConnectionError(

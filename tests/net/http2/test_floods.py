@@ -257,17 +257,20 @@ def test_tiny_window_updates_do_not_produce_tiny_frames():
     assert len(output) == 1
 
 
-def test_flood_of_initial_window_size_changes_closes_the_connection():
+def test_client_with_many_streams_may_change_its_window_and_cancel_them():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
-    head = [headers(2 * item + 1, watch, flags=END_HEADERS) for item in range(1000)]
+    head = [headers(2 * item + 1, watch, flags=END_HEADERS) for item in range(4000)]
     client.send(b"".join(head))
     change = [
         frame(frames.SETTINGS, 0, 0, SETTING.pack(frames.INITIAL_WINDOW_SIZE, size))
         for size in (1000, 2000)
     ]
-    assert is_enhance_your_calm(client.send(b"".join(change) * 10))
+    client.send(b"".join(change) * 10)
+    resets = [frames.rst_stream(2 * item + 1, frames.CANCEL) for item in range(4000)]
+    client.send(b"".join(resets) * 2)
+    assert client.end == "open"
     assert all(item.notified == ["stop"] for item in port.watches)
 
 
