@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 import attrs
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
@@ -44,6 +45,7 @@ class GarbageCollector:
     def __attrs_post_init__(self) -> None:
         self._is_collecting = False
         self._polls = 0
+        self._awaited: dict[Deferred[None], int] = {}  # revisions that should be freed
         failed = partial(_log.failure, "internal error while freeing compacted history")
         self._timers = Timers(self._clock, failed)
 
@@ -65,17 +67,34 @@ class GarbageCollector:
         if not self._is_collecting:
             self._schedule_batch()
 
+    def when_freed(self, revision: int) -> Deferred[None]:
+        """
+        Return a Deferred that fires once a compaction to ``revision`` has freed memory.
+
+        It waits for reads and snapshots that need the history, but hardly for watchers
+        whose clients are not reading.
+        """
+        freed: Deferred[None] = Deferred(self._awaited.__delitem__)
+        self._awaited[freed] = revision
+        self.collect()
+        return freed
+
     def _poll(self) -> None:
         self._polls += 1
-        if not self._polls % self.stalled_watcher_polls:
+        if self._awaited or not self._polls % self.stalled_watcher_polls:
             self._v3.release_stalled_watcher_history()
         self.collect()
 
     def _schedule_batch(self) -> None:
         has_garbage = self._v2.has_garbage or self._v3.has_garbage
-        self._is_collecting = has_garbage and self.is_running
+        self._is_collecting = has_garbage and (self.is_running or bool(self._awaited))
         if self._is_collecting:
             self._scheduler.queue_task(self._collect_batch, self._scheduler.background)
+        for freed, revision in list(self._awaited.items()):
+            # An earlier callback may have canceled this Deferred.
+            if freed in self._awaited and self._v3.is_freed_up_to(revision):
+                del self._awaited[freed]
+                freed.callback(None)
 
     def _collect_batch(self) -> None:
         self._v2.collect_garbage()

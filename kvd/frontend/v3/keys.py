@@ -11,14 +11,12 @@ Every step of a unary call returns a ``UnaryResult``, or raises ``RequestRejecte
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from functools import partial
 from typing import Final, cast
 
 from kvd.frontend.v3.authorization import Authorization
 from kvd.frontend.v3.calls import (
     Caller,
-    Encoded,
     ResponseOutlet,
     UnaryResult,
 )
@@ -46,7 +44,6 @@ from kvd.store.mvcc.results import (
     DeleteResult,
     PutResult,
 )
-from kvd.store.mvcc.store import GC_STEP_CHANGES
 
 _PUT: Final = pb.field_tag(pb.Request, "put")
 _DELETE: Final = pb.field_tag(pb.Request, "delete_range")
@@ -66,6 +63,7 @@ class Keys:
         self._store = context.store
         self._headers = context.headers
         self._scheduler = context.scheduler
+        self._collector = context.quota.collector
         self._operations_max = context.config.max_txn_ops
         self._request_bytes_max = context.config.max_request_bytes
         self._authorization = authorization
@@ -200,21 +198,18 @@ class Keys:
         There is nothing to validate, so the interceptor has already authorized it.
         """
         entry = encode_entry(_COMPACTION, request)
-        respond = partial(self._compaction_response, request.physical)
+        respond = partial(self._compaction_response, request)
         return self._proposer.propose(caller, entry, respond)
 
-    def _compaction_response(self, physical: bool, result: ApplyResult) -> UnaryResult:
-        if physical:
-            return self._scheduler.queue_generator(self._free_compacted_history(result))
-        return self._headers.encode_header_field(result.revision)
-
-    def _free_compacted_history(
-        self, result: ApplyResult
-    ) -> Generator[None, None, Encoded]:
-        while self._store.has_garbage:
-            self._store.collect_garbage(GC_STEP_CHANGES)
-            yield
-        return self._headers.encode_header_field(result.revision)
+    def _compaction_response(
+        self, request: pb.CompactionRequest, result: ApplyResult
+    ) -> UnaryResult:
+        header = self._headers.encode_header_field(result.revision)
+        if not request.physical:
+            return header
+        return self._collector.when_freed(request.revision).addCallback(
+            lambda _: header
+        )
 
 
 def _ranges_if_read_only(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from functools import partial
 from typing import Final, cast
 from weakref import WeakValueDictionary
 
@@ -18,14 +17,10 @@ from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.pinned_reads import RevisionPinningReads
 from kvd.frontend.v3.snapshot_stream import SnapshotStream
 from kvd.net.admission.principals import Principal
-from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
-
-SNAPSHOTS_MAX: Final = 4
-"""Maximum number of concurrent snapshots. Each one pins history against compaction."""
 
 _UNKNOWN_ALARM: Final = Rejection(
     Status.INVALID_ARGUMENT, "etcdserver: unknown alarm type"
@@ -52,7 +47,6 @@ class Maintenance:
         self._hashes_of: WeakValueDictionary[Principal, DeferredLock] = (
             WeakValueDictionary()
         )
-        self._snapshots = SharedLimit(SNAPSHOTS_MAX)
         context = self._context
         self._pinned = RevisionPinningReads(context.store, context.clock)
 
@@ -158,16 +152,7 @@ class Maintenance:
         raise RequestRejected(rpc_errors.UNKNOWN_METHOD)
 
     def snapshot(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
-        address = caller.client.address
-
         def start_export() -> BoltFile:
-            """
-            Start exporting the database for a snapshot call.
-
-            :raises RequestRejected: too many snapshots are in progress.
-            """
-            if not self._snapshots.acquire(address, 1):
-                raise RequestRejected(rpc_errors.TOO_MANY_REQUESTS)
             if caller.audit_record is not None:
                 caller.audit_record.record_download()
             return self._database()
@@ -176,7 +161,6 @@ class Maintenance:
             outlet,
             database=start_export,
             scheduler=self._context.scheduler,
-            clock=self._context.clock,
-            ended=partial(self._snapshots.release, address, 1),
+            context=self._context,
             track=self._pinned.track_export,
         )

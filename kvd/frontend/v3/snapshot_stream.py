@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import Final
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 
+from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.incremental_stream import IncrementalResponseStream
+from kvd.frontend.v3.long_responses import AutoReleasedMemory
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc.messages import SnapshotRequest, SnapshotResponse
 from kvd.store.mvcc.rpc_errors import Rejection, Status
@@ -22,21 +24,25 @@ BLOB_BYTES: Final = 32 << 10
 SECONDS_MAX: Final = 3600
 """Timeout for a snapshot, which keeps compacted history in memory while it runs."""
 
+# An export holds a batch of pages, and an index entry for each page of the file.
+_BATCH_BYTES: Final = 2 << 20
+_INDEX_DIVISOR: Final = 32
+
 
 @attrs.define(eq=False, slots=False)
 class SnapshotStream(IncrementalResponseStream):
     """
     Streams a database file in chunks, followed by its SHA-256 checksum.
 
-    :param database: starts the copy, or raises ``RequestRejected``.
-    :param ended: called once when a copy that was started finishes or is aborted.
+    It waits for its memory like any large response.
+
+    :param database: starts the copy.
     :param track: receives a Deferred that fires when the call ends. If the Deferred
         that it returns fails, the call is aborted.
     """
 
     _database: Callable[[], BoltFile]
-    _clock: IReactorTime
-    _ended: Callable[[], None]
+    _context: ServiceContext
     _track: Callable[[Deferred[None]], Deferred[None]]
     _finished: Deferred[None] = attrs.field(factory=Deferred, init=False)
     # The timer that aborts a slow snapshot, or None if none is in progress.
@@ -44,25 +50,31 @@ class SnapshotStream(IncrementalResponseStream):
 
     # The request is ignored, because SnapshotRequest has no fields.
     def prepare_responses(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002
-        """Start the export and its timeout, and return a generator that sends it."""
+        """Start the export, and fire with a generator that sends it."""
+        size = _BATCH_BYTES + self._context.store.size // _INDEX_DIVISOR
+        measured = self._context.long_responses.evaluate_within_budget(
+            size, self._start
+        )
+        return measured.addCallback(lambda result: self._send_file(*result))
+
+    def _start(self) -> Generator[None, None, BoltFile]:
         file = self._database()
-        self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
+        clock = self._context.clock
+        self._time_limit = clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
         self._track(self._finished).addErrback(self._on_failure)
-        measured = self._scheduler.queue_generator(file.compute_layout())
-        return measured.addCallback(lambda _: self._send_file(file))
+        yield from file.compute_layout()
+        return file
 
     def stop(self) -> None:
         """Stop the export and cancel its timeout, because the call has ended."""
         super().stop()
         limit, self._time_limit = self._time_limit, None
-        if limit is not None:
-            if limit.active():
-                limit.cancel()
-            self._ended()
+        if limit is not None and limit.active():
+            limit.cancel()
         if not self._finished.called:
             self._finished.callback(None)
 
-    def _send_file(self, file: BoltFile) -> Iterator[None]:
+    def _send_file(self, file: BoltFile, _memory: AutoReleasedMemory) -> Iterator[None]:
         """
         Send the database file in equal-sized messages, yielding after each batch of
         pages.

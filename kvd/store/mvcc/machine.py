@@ -1058,6 +1058,10 @@ class V3:
             not store.is_pinned for store in self._replaced_stores
         ) or self._store.has_garbage(self._watcher_retention())
 
+    def is_freed_up_to(self, revision: int) -> bool:
+        """True once the history that a compaction to ``revision`` discards is freed."""
+        return self._store.is_freed_up_to(revision)
+
     def _watcher_retention(self) -> WatcherRetention:
         first_unsent = self._live.first_unsent_revision
         for backlog in self._backlogs:

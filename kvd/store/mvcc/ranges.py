@@ -60,6 +60,8 @@ _STEP_CHANGES: Final = 8192
 # The memory needed to sort one key-value record, as a multiple of ITEM_BYTES. It covers
 # a (sort key, record) tuple, the sort key, and the pointers to them.
 _SORTED_RECORD_UNITS: Final = 7
+# Reading a key at a past revision costs about as much as undoing this many changes.
+_UNDOS_PER_READ: Final = 2
 _UNCHANGED: Final = ChangeMap()
 # The approximate size of the largest value that the max-request-bytes option allows.
 _VALUE_BYTES_MAX: Final = 2 << 20
@@ -220,15 +222,24 @@ def _count_keys_at(
 
     This starts from the current count and undoes the later creations and deletions.
     Revisions that only changed values are skipped, which keeps the later pages of a
-    paginated list cheap.
+    paginated list cheap. If there are too many changes to undo, it reads the interval
+    instead, so a small interval is cheap at any revision.
     """
     start, end = key_range
     count = store.live.count(start, end)
     newest = store.revision
     examined = 0
+    examined_max = _UNDOS_PER_READ * (count + store.histories.count(start, end))
     revision = store.log.next_create_or_delete(view.revision + 1)
     while 0 < revision <= newest:
         for change in iter_changes(store.log.at(revision)):
+            if examined >= examined_max:
+                count = 0
+                batches = iter_record_batches(store, view.revision, key_range, overlay)
+                for batch in batches:
+                    count += len(batch)
+                    yield
+                return count
             count -= _key_count_delta(change, key_range)
             examined += 1
             if not examined % STEP_KEYS:

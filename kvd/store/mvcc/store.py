@@ -262,6 +262,10 @@ class Store:
             )
         )
 
+    def is_freed_up_to(self, revision: int) -> bool:
+        """True once the history that a compaction to ``revision`` discards is freed."""
+        return self.log.first > revision or self._superseded_freed_at >= revision
+
     def _first_retained_revision(self) -> int:
         """
         Return the oldest revision whose changes garbage collection must keep.

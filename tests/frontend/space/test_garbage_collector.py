@@ -50,3 +50,23 @@ def test_stalled_watcher_delays_freeing_compacted_history_only_briefly(harness):
         seconds += POLL_SECONDS
     assert STALLED_WATCHER_POLLS < seconds / POLL_SECONDS <= 2 * STALLED_WATCHER_POLLS
     collection.stop()
+
+
+@pytest.mark.parametrize("holder", ["snapshot", "stalled watcher", "new events"])
+def test_physical_compaction_waits_until_the_history_is_freed(harness, holder):
+    collector, v3 = harness.context.quota.collector, harness.v3
+    collector.start()
+    snapshot = v3.snapshot() if holder == "snapshot" else None
+    v3.watch((b"a", b"b"), position=2, callback=lambda *_: holder != "stalled watcher")
+    for _ in range(3):
+        apply(harness, put=pb.PutRequest(key=b"a", value=b"x" * 100))
+    v3.publish(is_paused=holder == "new events")
+    apply(harness, compaction=pb.CompactionRequest(revision=v3.revision))
+    freed = collector.when_freed(v3.revision)
+    harness.clock.advance(0)
+    assert not freed.called
+    del snapshot
+    v3.publish()
+    harness.clock.pump([POLL_SECONDS] * 2)
+    assert freed.called
+    assert v3.size == v3.live_size

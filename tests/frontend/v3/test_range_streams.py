@@ -81,6 +81,7 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
     run(harness)
     sent = len(chunks_of(outlet))
     harness.call("DeleteRange", pb.DeleteRangeRequest(**EVERYTHING))
+    harness.v3.publish()
     harness.call("Compact", pb.CompactionRequest(revision=102, physical=True))
     run(harness)
     assert len(chunks_of(outlet)) == sent, "the client is not reading"

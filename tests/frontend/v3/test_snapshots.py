@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvd.frontend.v3 import maintenance, snapshot_stream
+from kvd.frontend.v3 import snapshot_stream
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.maintenance import Maintenance
@@ -18,7 +18,6 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.bolt_reader import PAGE, BoltReader
 from tests.frontend.v3.harness import ServiceHarness
 from tests.frontend.v3.outlet import Outlet
@@ -190,16 +189,14 @@ def test_snapshot_is_sent_with_backpressure(harness):
     assert len(finish_snapshot(harness, outlet)[b"key"]) == 100
 
 
-def test_concurrent_snapshots_are_limited(harness):
-    for _ in range(9):  # a call without a request does not count
-        harness.rpcs[SNAPSHOT].open(Caller(), Outlet(pb.SnapshotResponse))
-    calls = [start_snapshot(harness)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
-    with pytest.raises(RequestRejected) as rejected:
-        start_snapshot(harness)
-    assert rejected.value.rejection == rpc_errors.TOO_MANY_REQUESTS
-    calls[0].stop()
-    calls[0].stop()
-    finish_snapshot(harness, start_snapshot(harness)[0])
+def test_concurrent_snapshots_wait_for_memory_instead_of_failing(harness):
+    put(harness, b"a", b"x" * 100_000)
+    with harness.client("10.0.0.1"):
+        outlets = [start_snapshot(harness)[0] for _ in range(20)]
+    ledger = harness.context.admission.ledger
+    assert 2 << 20 < ledger.used_bytes < 20 << 20
+    for outlet in outlets:
+        finish_snapshot(harness, outlet)
 
 
 def test_slow_snapshot_times_out(harness):

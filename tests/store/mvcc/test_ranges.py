@@ -247,3 +247,12 @@ def test_key_filtered_out_by_min_mod_revision_is_still_counted(
     for minimum, kept in ((2, 1), (3, 0)):
         records, found = subject.range(b"a", min_mod_revision=minimum)
         assert (len(records), found.count) == (kept, 1)
+
+
+def test_cost_of_a_small_range_does_not_grow_with_later_creations(subject):
+    subject.put(b"a")
+    revision = subject.v3.revision
+    for number in range(3000):
+        subject.put(b"b%d" % number)
+    request = pb.RangeRequest(key=b"a", range_end=b"b", revision=revision)
+    assert len(list(subject.v3.evaluate_range(request))) <= 4
