@@ -8,6 +8,7 @@ catches up by reading the history from its position.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Generator
 from functools import partial
 from itertools import islice
@@ -31,6 +32,7 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
 from kvd.frontend.v3.watch_responses import encode_event, split_into_responses
+from kvd.net.admission.principals import Flow, Principal
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
@@ -85,6 +87,13 @@ FEW_WATCHERS: Final = 16
 A progress request is handled immediately if its call has at most this many watchers.
 """
 
+SHARING_WATCHERS_MAX: Final = 16
+"""
+A client with at most this many watchers catches up together with other such clients,
+which reads the history only once after a mass reconnect. Any other client catches up
+with its own share of CPU time.
+"""
+
 _TOO_MANY: Final = "etcdserver: too many watchers"
 
 
@@ -122,8 +131,9 @@ class Watches:
         self.watcher_limit = SharedLimit(config.watchers_max)
         self.ledger = context.admission.ledger
         self.events_sent = 0
-        # Whether a task is scheduled to let lagging watchers catch up.
-        self._is_catching_up = False
+        self.watchers_by_principal: Counter[Principal] = Counter()
+        # The owners of lagging watchers for which a catch-up task is scheduled.
+        self._catching_up: set[Principal | None] = set()
         # Calls that have a pending progress request.
         self._progress_requests: dict[WatchCall, None] = {}
         self._progress_timer: IDelayedCall | None = None
@@ -151,30 +161,35 @@ class Watches:
         """Stop counting a watcher against ``watchers-max``."""
         self.watcher_limit.release(address, 1)
         self._last_sent.pop(watcher, None)
+        self.watchers_by_principal[watcher.principal] -= 1
+        if not self.watchers_by_principal[watcher.principal]:
+            del self.watchers_by_principal[watcher.principal]
 
-    def schedule_catch_up(self) -> None:
-        """Schedule unsynced watchers to catch up from the history incrementally."""
-        if not self._is_catching_up:
-            self._is_catching_up = True
+    def catch_up_owner(self, principal: Principal) -> Principal | None:
+        """Return whose CPU time a client's watchers catch up with; None if shared."""
+        is_heavy = self.watchers_by_principal[principal] > SHARING_WATCHERS_MAX
+        return principal if is_heavy else None
+
+    def schedule_catch_up(self, owner: Principal | None, flow: Flow) -> None:
+        """Schedule an owner's unsynced watchers to catch up from the history."""
+        if owner not in self._catching_up and self.store.is_catching_up(owner):
+            self._catching_up.add(owner)
             self.scheduler.queue_task(
-                self._sync_lagging_watchers, self.scheduler.background
+                partial(self._sync_lagging_watchers, owner, flow),
+                self.scheduler.background if owner is None else flow,
             )
 
-    def _sync_lagging_watchers(self) -> None:
-        self._is_catching_up = False
+    def _sync_lagging_watchers(self, owner: Principal | None, flow: Flow) -> None:
+        self._catching_up.remove(owner)
         try:
-            has_more = self.store.notify_unsynced()
+            self.store.notify_unsynced(owner)
         except WatchersFailed:
             _log.failure(
                 "internal error while sending events to watchers; their watches were "
                 "canceled",
                 level=LogLevel.error,
             )
-            # Continue despite the error, because other watchers may still need to catch
-            # up.
-            has_more = True
-        if has_more:
-            self.schedule_catch_up()
+        self.schedule_catch_up(owner, flow)
 
     def encode_events(self, changes: list[bytes], *, previous: bool) -> bytes | None:
         """
@@ -411,6 +426,7 @@ class WatchCall:
         watcher = _OpenWatcher(self, watch_id, request, key_range)
         self._watchers[watch_id] = watcher
         self.flow.watchers += 1
+        self.service.watchers_by_principal[watcher.principal] += 1
         self._memory.resize(self._memory.size + _estimate_watcher_bytes(key_range))
         if self._unconfirmed:
             self._unconfirmed.append(watcher)
@@ -546,6 +562,7 @@ class _OpenWatcher:
         self.watch_id: Final = watch_id
         self._id_field = _WATCH_ID + varint(watch_id) if watch_id else b""
         self.key_range: Final = key_range
+        self.principal: Final = call.flow.principal
         self._call = call
         self._service = call.service
         self._previous = request.prev_kv
@@ -561,12 +578,13 @@ class _OpenWatcher:
     def start(self, position: int) -> None:
         """Start receiving changes from the revision ``position``."""
         service = self._service
+        owner = service.catch_up_owner(self.principal)
         self._watcher = service.store.watch(
-            self.key_range, position=position, callback=self._on_changes
+            self.key_range, position=position, callback=self._on_changes, owner=owner
         )
         if self._wants_progress:
             service.enable_progress_notify(self)
-        service.schedule_catch_up()
+        service.schedule_catch_up(owner, self._call.flow)
 
     def resume(self) -> None:
         """Resume receiving changes, now that the client is reading responses again."""
@@ -575,8 +593,9 @@ class _OpenWatcher:
         if self._encoding is not None:
             self._call.waiting[self] = None
             return
+        self._watcher.owner = owner = self._service.catch_up_owner(self.principal)
         self._service.store.resume(self._watcher)
-        self._service.schedule_catch_up()
+        self._service.schedule_catch_up(owner, self._call.flow)
 
     def end(self) -> None:
         """Cancel the watcher and release its resources."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -119,9 +119,10 @@ etcd buffers about as much for a single watcher.
 
 NEAR_REVISIONS: Final = 1000
 """
-Watchers more than this many revisions behind catch up separately from the others.
+Watchers that are fewer than this many revisions behind catch up together.
 
-This keeps them from delaying watchers that are only slightly behind.
+The others are grouped by powers of four of that distance, so none waits for a group
+that has more than four times as much history to read.
 """
 
 _COMPARED_BYTES_PER_STEP: Final = 8 << 20
@@ -184,11 +185,10 @@ class V3:
         self.lease_expired: Callable[[int, int, int], object] | None = None
         self._live = WatcherGroup(FIRST_REVISION + 1, matches_max=matches_max)
         self._delivery_callbacks: list[Callable[[], None]] = []
-        # Unsynced watchers, split into those slightly behind and those far behind.
-        self._slightly_behind = UnsyncedWatchers(matches_max=matches_max)
-        self._far_behind = UnsyncedWatchers(matches_max=matches_max)
-        # The two sets of lagging watchers take turns at catching up.
-        self._backlogs = [self._slightly_behind, self._far_behind]
+        self._matches_max = matches_max
+        # The unsynced watchers by owner and by how far behind they are. An owner's
+        # backlogs take turns in this order. Empty ones are removed.
+        self._backlogs: dict[Hashable, dict[int, UnsyncedWatchers]] = {}
         # The oldest revision that a slow watcher has yet to accept. Garbage collection
         # keeps the history from that revision on. It is tracked separately for the
         # current and the previous interval between release_stalled_watcher_history()
@@ -613,9 +613,8 @@ class V3:
 
     def _replace_state(self, state: SnapshotState) -> None:
         self._live.copy_unprocessed_changes()
-        for backlog in self._backlogs:
-            if backlog.group is not None:
-                backlog.group.copy_unprocessed_changes()
+        for group in self._catch_up_groups():
+            group.copy_unprocessed_changes()
         seen, observer = self._store.revision, self._store.observer
         self._replaced_stores.append(self._store)
         self._store = state.store
@@ -935,17 +934,23 @@ class V3:
             callback()
 
     def watch(
-        self, key_range: Interval, *, position: int, callback: Callback
+        self,
+        key_range: Interval,
+        *,
+        position: int,
+        callback: Callback,
+        owner: Hashable = None,
     ) -> Watcher:
         """
         Register a watcher for a key interval.
 
         :param position: the start revision, at least :attr:`oldest_watchable_revision`.
         :param callback: see :data:`kvd.store.mvcc.watchers.Callback`.
+        :param owner: see :class:`~kvd.store.mvcc.watchers.Watcher`.
         """
         # Revision 1 is the empty store, so the first event is at revision 2.
         position = max(position, FIRST_REVISION + 1)
-        watcher = Watcher(key_range, position=position, callback=callback)
+        watcher = Watcher(key_range, position=position, callback=callback, owner=owner)
         self.resume(watcher)
         return watcher
 
@@ -957,17 +962,19 @@ class V3:
             self._live.add(watcher)
         else:
             self._undelivered = min(self._undelivered, watcher.position)
-            is_near = watcher.position >= self._store.revision - NEAR_REVISIONS
-            (self._slightly_behind if is_near else self._far_behind).waiting[
-                watcher
-            ] = None
+            distance = max(self._store.revision - watcher.position, 0) // NEAR_REVISIONS
+            level = (distance.bit_length() + 1) // 2
+            backlogs = self._backlogs.setdefault(watcher.owner, {})
+            if level not in backlogs:
+                backlogs[level] = UnsyncedWatchers(matches_max=self._matches_max)
+            backlogs[level].waiting[watcher] = None
 
     def cancel(self, watcher: Watcher) -> None:
         """Cancel a watcher, so that it receives no further changes."""
         watcher.callback = None
         if not self._live.remove(watcher):
-            self._slightly_behind.remove(watcher)
-            self._far_behind.remove(watcher)
+            for backlog in self._backlogs.get(watcher.owner, {}).values():
+                backlog.remove(watcher)
 
     @property
     def synced_watcher_count(self) -> int:
@@ -978,20 +985,37 @@ class V3:
         """True if a watcher has received every applied change."""
         return not self._has_undelivered_changes() and self._live.has(watcher)
 
-    def notify_unsynced(self) -> bool:
-        """
-        Deliver one batch of past changes to the watchers that are behind.
+    def is_catching_up(self, owner: Hashable) -> bool:
+        """True if :meth:`notify_unsynced` has work to do for an owner's watchers."""
+        return owner in self._backlogs
 
-        :returns: True if any watchers are still behind, not counting paused ones.
+    def notify_unsynced(self, owner: Hashable = None) -> bool:
+        """
+        Deliver one batch of past changes to an owner's watchers that are behind.
+
+        :returns: True if any of them are still behind, not counting paused ones.
         :raises WatchersFailed: see :meth:`_deliver_to_watchers`.
         """
-        # Alternate between the watchers that are slightly behind and those far behind.
-        self._backlogs.reverse()
-        for backlog in self._backlogs:
-            if not backlog.is_empty:
-                self._catch_up_watchers(backlog)
-                break
-        return not (self._slightly_behind.is_empty and self._far_behind.is_empty)
+        backlogs = self._backlogs.get(owner)
+        if backlogs is None:
+            return False
+        level = next(iter(backlogs))
+        backlog = backlogs[level] = backlogs.pop(level)
+        if not backlog.is_empty:
+            self._catch_up_watchers(backlog)
+        if backlog.is_empty:
+            del backlogs[level]
+        if not backlogs:
+            del self._backlogs[owner]
+        return bool(backlogs)
+
+    def _catch_up_groups(self) -> list[WatcherGroup]:
+        return [
+            backlog.group
+            for backlogs in self._backlogs.values()
+            for backlog in backlogs.values()
+            if backlog.group is not None
+        ]
 
     def _catch_up_watchers(self, backlog: UnsyncedWatchers) -> None:
         unsynced, live = backlog.catch_up_group(), self._live
@@ -1064,9 +1088,8 @@ class V3:
 
     def _watcher_retention(self) -> WatcherRetention:
         first_unsent = self._live.first_unsent_revision
-        for backlog in self._backlogs:
-            if backlog.group is not None:
-                first_unsent = min(first_unsent, backlog.group.first_unsent_revision)
+        for group in self._catch_up_groups():
+            first_unsent = min(first_unsent, group.first_unsent_revision)
         first_undelivered = min(self._undelivered, self._undelivered_before)
         bytes_max = 0 if self.needs_space else self._undelivered_bytes_max
         return WatcherRetention(first_unsent, first_undelivered, bytes_max)

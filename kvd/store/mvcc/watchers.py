@@ -3,9 +3,10 @@ The v3 watchers, and the groups in which they read the change log.
 
 A watcher has no event queue, only a position: the next revision that it needs. Synced
 watchers receive new changes together in the *live* group. Unsynced watchers read the
-change log in a catch-up group until they can join the live group. There are two
-catch-up groups, so that a client that was briefly away does not wait for others that
-replay a long history::
+change log in a catch-up group until they can join the live group. Watchers share a
+catch-up group only if they have the same owner and are about equally far behind. A
+client that was briefly away therefore does not wait for others that replay a long
+history::
 
     change log   ... 41 42 43 44 ... 95 96 97 98 99
                         ^               ^        ^
@@ -15,7 +16,7 @@ replay a long history::
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from itertools import islice
 from typing import Final, TypeAlias
 
@@ -91,13 +92,17 @@ class Watcher:
         to a :class:`WatcherGroup`, only the group's position advances, and the higher
         of the two applies.
     :ivar callback: receives the events. It is None once the watcher is canceled.
+    :ivar owner: identifies whose CPU time the watcher catches up with, or is None to
+        share that work with all clients. It must not change while the watcher is behind
+        and not paused.
     """
 
-    __slots__ = ("callback", "key_range", "position")
+    __slots__ = ("callback", "key_range", "owner", "position")
 
     def __init__(
-        self, key_range: Interval, *, position: int, callback: Callback
+        self, key_range: Interval, *, position: int, callback: Callback, owner: Hashable
     ) -> None:
+        self.owner = owner
         self.key_range: Final = key_range
         self.position = position
         self.callback: Callback | None = callback

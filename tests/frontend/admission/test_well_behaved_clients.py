@@ -9,7 +9,13 @@ import pytest
 from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.store.mvcc import messages as pb
 from tests.client_port import Client
-from tests.frontend.admission.member import EVERYTHING, KIB, MIB, response_of
+from tests.frontend.admission.member import (
+    EVERYTHING,
+    KIB,
+    MIB,
+    GrpcConnection,
+    response_of,
+)
 from tests.frontend.v3.test_gateway import chunks
 from tests.fuzzer.runner import heap_bytes
 
@@ -168,3 +174,30 @@ def test_large_headers_stay_charged_but_do_not_delay_other_requests(
     call = member.connect("client").start("Put", PUT)
     member.settle()
     assert call.status == 0
+
+
+@pytest.mark.parametrize("distance", [100, 1200])
+def test_resumed_watch_does_not_wait_for_the_replay_of_another_client(
+    start_member, distance
+):
+    member = start_member()
+    member.fill(6400)
+    put = pb.Request(put=pb.PutRequest(key=b"mine")).SerializeToString()
+    for _ in range(distance):
+        member.v3.apply(index=1, time_ns=0, body=put)
+    while member.v3.publish():
+        pass
+    replay = pb.WatchCreateRequest(
+        key=b"k", range_end=b"l", start_revision=1, filters=["NOPUT"]
+    )
+    heavy = member.connect("heavy")
+    heavy.start("Watch", *[pb.WatchRequest(create_request=replay)] * 300)
+    watches = member.components.v3_api.watches
+    member.settle(until=lambda: watches.watcher_count == 300)
+    light = GrpcConnection(member, "light")
+    member.clients.append(light)
+    resume = {"key": b"mine", "start_revision": 52}
+    call = light.start("Watch", pb.WatchRequest(create_request=resume))
+    member.settle(until=lambda: b"mine" in call.data)
+    assert b"mine" in call.data
+    assert member.v3.synced_watcher_count < 100
