@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from kvd.base.after_reading import AfterReading
+from kvd.base.process.allocator import resident_bytes
 from kvd.base.process.host import Process, StallWatchdog
 from kvd.base.reactor import Reactor
 from kvd.config import Config
@@ -48,6 +49,7 @@ from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
 from kvd.server.bootstrap.forced_log import committed_removals
 from kvd.server.bootstrap.identity import CLUSTER_VERSION, InitialLog
+from kvd.server.memory_backstop import MemoryBackstop
 from kvd.server.v3_api import V3Api
 from kvd.server.web_ui import EARLY_REQUEST_PREFIXES, WebUi
 from kvd.store.membership.cluster_info import ClusterInfo
@@ -213,6 +215,19 @@ class Components:
         return AdmissionControl(
             environment.reactor, environment.after_reading, self.config
         )
+
+    def start_memory_backstop(self) -> None:
+        """Let the ledger measure the process, unless it has no known memory limit."""
+        if self.config.memory_limit_bytes:
+            backstop = MemoryBackstop(
+                config=self.config,
+                resident_bytes=resident_bytes,
+                store_bytes=lambda: self.v2.size + self.v3.size,
+                connections=lambda: len(self.site.connections),
+                trim=self.process.on_memory_freed,
+            )
+            self.admission.ledger.idle_seconds_max = backstop.idle_seconds_max
+            self.node.on_log_compacted(backstop.record_usage)
 
     # -- State machines -------------------------------------------------------------
 

@@ -6,7 +6,8 @@ Two rules keep the total within the ``client-memory-bytes`` budget:
 **Queuing.** Work that needs much memory waits for a *grant*, and principals (users or
 client addresses) take turns.
 
-**Shedding.** Requests are canceled only while the budget is exceeded.
+**Shedding.** Requests are canceled only while the budget is exceeded, or while the
+measured memory of the process shows that idle transfers retain more than is known.
 
 See ``docs/design/admission.rst``.
 """
@@ -19,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from enum import Enum, auto
 from functools import partial
+from math import inf
 from typing import Final, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -450,6 +452,8 @@ class MemoryLedger:
 
     :param progress_seconds: how long a client may stall before it times out.
     :param report: called with a principal and ``throttled``, ``stalled`` or ``shed``.
+    :ivar idle_seconds_max: returns how long a transfer may be idle, given the measured
+        memory of the process. By default, memory is not measured.
     """
 
     def __init__(
@@ -466,6 +470,7 @@ class MemoryLedger:
         self.budget_bytes: Final = budget_bytes
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
+        self.idle_seconds_max: Callable[[], float] = lambda: inf
         self._by_flow: dict[Flow, dict[MemoryReservation, None]] = {}
         # The other half of the budget is for memory that cannot wait.
         bodies = _size_classes(scheduler, min(budget_bytes // 4, BODIES_BYTES_MAX))
@@ -616,9 +621,11 @@ class MemoryLedger:
             spare_bytes = pool.lapse_grants(elapsed_seconds, spare_bytes)
         while self._watched:
             oldest = next(iter(self._watched))
-            if now - (oldest.progress_at or 0.0) < self._progress_seconds:
+            idle_seconds = now - (oldest.progress_at or 0.0)
+            is_stalled = idle_seconds >= self._progress_seconds
+            if not is_stalled and idle_seconds < self.idle_seconds_max():
                 break
-            self._cancel_reservation(oldest, is_shed=False)
+            self._cancel_reservation(oldest, is_shed=not is_stalled)
             if self._clock.seconds() >= now + _CANCEL_SECONDS:
                 self._schedule_stall_check(0.0)
                 break

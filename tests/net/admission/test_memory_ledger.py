@@ -450,3 +450,13 @@ def test_grants_that_exceed_the_budget_do_not_get_small_clients_shed(member):
         member.reserve(member.flow(address), "huge", stage=stage).take(40 * MIB)
     member.iterate()
     assert member.canceled == [("huge", True)]
+
+
+def test_measured_memory_cancels_the_longest_idle_transfers_until_it_is_fine(member):
+    for label in "abc":
+        member.reserve(member.flow(label), label, 100).start_stall_timer()
+        member.clock.advance(1)
+    assert not member.canceled
+    member.ledger.idle_seconds_max = lambda: 1e9 if len(member.canceled) > 1 else 2.0
+    member.clock.pump([1, 1])
+    assert member.canceled == [("a", True), ("b", True)]
