@@ -69,6 +69,8 @@ class StreamingMethod(StreamReceiver):
         Start a streaming call on a new HTTP/2 stream, and make it the stream's
         receiver.
         """
+        if self.rpc.method.path.endswith("/LeaseKeepAlive"):
+            stream.layer.renews_leases = True
         call = StreamingCall(self, stream)
         stream.receiver = call
         call.start()

@@ -39,17 +39,20 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.long_responses import SHED_ERROR
+from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.timing import RequestTiming
 from kvd.net.http.base_port import BasePort
 from kvd.net.http2 import frames
 from kvd.net.http2.request_bodies import END_STREAM_BYTES
-from kvd.net.http2.stream import STREAM_BYTES, Http2Stream, StreamReceiver
+from kvd.net.http2.stream import Http2Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _log: Final = Logger(__name__)
 
+# The part of a stream's usual memory that belongs to its call.
+_CALL_BYTES: Final = 2 << 10
 # A coroutine that proposes its request also keeps its log entry, parsed and encoded.
 _EXTRA_COPIES: Final = 2
 # The memory of a paused coroutine, and of the traceback that canceling it leaves.
@@ -76,10 +79,10 @@ class UnaryMethod(StreamReceiver):
         self.seconds = port.clock.seconds
         self.counts = counts
 
-    # The ``stream`` argument is unused, because this only updates a counter.
-    def on_open(self, stream: Http2Stream) -> None:  # noqa: ARG002
-        """Count a new call."""
+    def on_open(self, stream: Http2Stream) -> None:
+        """Count a new call, which takes little memory until its request arrives."""
         self.counts.started += 1
+        stream.layer.count_stream_memory(stream, -_CALL_BYTES)
 
     def on_data(self, stream: Http2Stream, data: bytes, ended: bool) -> None:
         """Handle request data. A request in a single frame takes a fast path."""
@@ -90,9 +93,10 @@ class UnaryMethod(StreamReceiver):
             and size <= self.bytes_max
             and data.startswith(encode_length_prefix(size))
         ):
-            stream.layer.count_stream_memory(stream, size)
+            stream.layer.count_stream_memory(stream, _CALL_BYTES + size)
             self.call(stream, data[PREFIX_BYTES:])
         else:
+            stream.layer.count_stream_memory(stream, _CALL_BYTES)
             stream.receiver = _MultiFrameRequest(self, stream)
             stream.receiver.on_data(stream, data, ended)
 
@@ -154,7 +158,7 @@ class UnaryMethod(StreamReceiver):
         # indefinitely. A small request takes less memory raw. A large one is kept
         # parsed, because its handler may keep that form anyway.
         if not self.counts.may_wait_indefinitely:
-            timing.request = body if len(body) <= STREAM_BYTES else request
+            timing.request = body if len(body) <= SMALL_BYTES else request
         scheduler.timing = timing
         try:
             return self._handler(caller, request)

@@ -107,7 +107,6 @@ class KeyProposer:
         cost: Callable[[], int],
         *,
         seconds: float,
-        size: int = 0,
     ) -> UnaryResult:
         """
         Propose a write that may be slow to apply, once ``ApplyTimeBudget`` admits it.
@@ -116,7 +115,6 @@ class KeyProposer:
         and ``cost`` are evaluated after the wait.
 
         :param seconds: a lower bound for the request's apply time.
-        :param size: the memory that the request takes while it waits.
         """
         context = self._context
         scheduler = context.scheduler
@@ -133,9 +131,7 @@ class KeyProposer:
                 scheduler.timing = previous
             return pending.as_deferred() if isinstance(pending, PendingRpc) else pending
 
-        acquiring = context.long_responses.reserve_memory_until(
-            size, context.admission.apply_budget.acquire(seconds)
-        )
+        acquiring = context.admission.apply_budget.acquire(seconds)
         _StallTimeout(context, acquiring).start()
         return acquiring.addCallback(propose_with_permit)
 

@@ -196,12 +196,7 @@ class KeyReader:
         :param size: the memory that the parsed request takes.
         """
         read = partial(self._serve_read_only_txn, size, caller, request, ranges)
-        result: Encoded | Deferred[Encoded] = (
-            read() if serializable else self._read_linearizably(read)
-        )
-        if isinstance(result, Deferred):
-            return self._responses.reserve_memory_until(size, result)
-        return result
+        return read() if serializable else self._read_linearizably(read)
 
     def _serve_read_only_txn(
         self,

@@ -19,6 +19,7 @@ from kvd.frontend.v3.calls import (
     Caller,
     ResponseOutlet,
     UnaryResult,
+    as_value_or_deferred,
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.key_proposals import KeyProposer, encode_entry, nested_txns
@@ -34,8 +35,10 @@ from kvd.frontend.v3.key_validation import (
     check_range,
     check_txn,
 )
+from kvd.frontend.v3.long_responses import SHED_ERROR, SHED_WRITE_ERROR
 from kvd.frontend.v3.quota_costs import put_cost, put_list_cost, txn_cost
 from kvd.frontend.v3.range_streams import RangeStream
+from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import txn_operations
 from kvd.store.mvcc.put_fast_path import parse_put_txn
@@ -64,6 +67,7 @@ class Keys:
         self._headers = context.headers
         self._scheduler = context.scheduler
         self._collector = context.quota.collector
+        self._responses = context.long_responses
         self._operations_max = context.config.max_txn_ops
         self._request_bytes_max = context.config.max_request_bytes
         self._authorization = authorization
@@ -145,7 +149,7 @@ class Keys:
             put_all = partial(self._put_only_txn, encoded, put_list_cost(puts))
             return self._authorization.call_if_permitted(caller, request, put_all)
         operations = check_txn(request, operations_max=self._operations_max)
-        txn = partial(self._txn, operations * OPERATION_BYTES)
+        txn = partial(self._txn_within_budget, encoded, operations * OPERATION_BYTES)
         return self._authorization.call_if_permitted(caller, request, txn)
 
     def _put_only_txn(
@@ -154,15 +158,30 @@ class Keys:
         entry = encode_message_field(_TXN, encoded)
         return self._proposer.propose(caller, entry, self._reader.txn_response, cost)
 
-    def _txn(self, size: int, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
+    def _txn_within_budget(
+        self, encoded: bytes, size: int, caller: Caller, request: pb.TxnRequest
+    ) -> UnaryResult:
         """
-        Execute a validated transaction: locally if it is read-only, else through Raft.
+        Execute a validated transaction. A large one waits for memory in encoded form.
 
-        :param size: the memory that the parsed request takes.
+        :param size: the memory that the parsed request and its results take.
         """
+        if size <= SMALL_BYTES:
+            return self._txn(size, caller, request)
+        is_read_only = _ranges_if_read_only(request) is not None
+        return self._responses.execute_within_budget(
+            size + len(encoded),
+            lambda: as_value_or_deferred(
+                self._txn(size, caller, pb.TxnRequest.FromString(encoded))
+            ),
+            SHED_ERROR if is_read_only else SHED_WRITE_ERROR,
+        )
+
+    def _txn(self, size: int, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
+        """Execute a transaction: locally if it is read-only, else through Raft."""
         ranges = _ranges_if_read_only(request)
         if ranges is None:
-            return self._writing_txn(size, caller, request)
+            return self._writing_txn(caller, request)
         # etcd sends nested transactions through Raft, so they are always linearizable.
         is_local = all(item.serializable for item in ranges) and not nested_txns(
             request
@@ -171,9 +190,7 @@ class Keys:
             caller, request, ranges, size, serializable=is_local
         )
 
-    def _writing_txn(
-        self, size: int, caller: Caller, request: pb.TxnRequest
-    ) -> UnaryResult:
+    def _writing_txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
         respond = self._reader.txn_response
         cost = txn_cost(request, self._store)
         seconds = self._proposer.txn_seconds(request, cost)
@@ -184,7 +201,6 @@ class Keys:
                 respond,
                 partial(txn_cost, request, self._store),
                 seconds=seconds,
-                size=size,
             )
         entry = encode_entry(_TXN, request)
         return self._proposer.propose(caller, entry, respond, cost)

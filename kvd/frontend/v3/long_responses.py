@@ -30,6 +30,9 @@ SHED_ERROR: Final = Rejection(Status.RESOURCE_EXHAUSTED, SHED)
 SHED_STREAM_ERROR: Final = Rejection(Status.UNAVAILABLE, SHED)
 """The same for a watch or lease renewal, which etcd's clients resume on this status."""
 
+SHED_WRITE_ERROR: Final = Rejection(Status.INTERNAL, SHED)
+"""The same for a write that may still take effect."""
+
 # The memory of the Deferreds and callbacks of a computation that waits for its budget.
 _WAITING_BYTES: Final = 4 << 10
 
@@ -131,21 +134,39 @@ class LongResponses:
             memory.close_and_return,
         )
 
-    def reserve_memory_until(self, size: int, result: Deferred[T]) -> Deferred[T]:
+    def execute_within_budget(
+        self, size: int, execute: Callable[[], T | Deferred[T]], error: Rejection
+    ) -> Deferred[T]:
         """
-        Count ``size`` bytes against the client's memory budget until ``result`` fires.
+        Execute a request once its ``size`` bytes of working memory are granted.
 
-        If the memory must be freed earlier to stay within the budget, ``result`` is
-        canceled.
+        :param execute: must not hold that memory yet, for example as a parsed request.
+        :param error: the result if the request is canceled after it has started.
         """
-        if size <= SMALL_BYTES:
+        memory = self._ledger.reserve(
+            self._scheduler.current_flow, None, stage=Stage.EXECUTION
+        )
+        memory.resize(_WAITING_BYTES)
+        granted = memory.acquire(min(size, self._ledger.budget_bytes // 4))
+
+        def start(_: None) -> T | Deferred[T]:
+            result = execute()
+            if isinstance(result, Deferred):
+                _abort_on_memory_pressure(memory, result, error)
             return result
-        return self.reserve_or_abort(size, result, SHED_ERROR)
+
+        _abort_on_memory_pressure(memory, granted, SHED_ERROR)
+        executed: Deferred[T] = granted.addCallback(start)
+        return executed.addBoth(memory.close_and_return)
 
     def reserve_or_abort(
         self, size: int, result: Deferred[T], error: Rejection
     ) -> Deferred[T]:
-        """Like :meth:`reserve_memory_until`, for any size and with a given error."""
+        """
+        Count ``size`` bytes against the client's memory budget until ``result`` fires.
+
+        If the memory must be freed earlier, ``result`` fails with ``error``.
+        """
         memory = self._ledger.reserve(self._scheduler.current_flow, None)
         memory.resize(size)
         _abort_on_memory_pressure(memory, result, error)

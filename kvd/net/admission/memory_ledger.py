@@ -60,6 +60,7 @@ class Stage(Enum):
     """
 
     BODY = auto()
+    EXECUTION = auto()
     RESPONSE = auto()
 
 
@@ -472,11 +473,15 @@ class MemoryLedger:
         self._report: Final = report
         self.idle_seconds_max: Callable[[], float] = lambda: inf
         self._by_flow: dict[Flow, dict[MemoryReservation, None]] = {}
-        # The other half of the budget is for memory that cannot wait.
-        bodies = _size_classes(scheduler, min(budget_bytes // 4, BODIES_BYTES_MAX))
-        responses = _size_classes(scheduler, budget_bytes // 4)
-        self._by_stage: Final = {Stage.BODY: bodies, Stage.RESPONSE: responses}
-        self._pools: Final = bodies + responses
+        # The rest of the budget is for memory that cannot wait.
+        self._by_stage: Final = {
+            Stage.BODY: _size_classes(
+                scheduler, min(budget_bytes // 4, BODIES_BYTES_MAX)
+            ),
+            Stage.EXECUTION: _size_classes(scheduler, budget_bytes // 8),
+            Stage.RESPONSE: _size_classes(scheduler, budget_bytes // 4),
+        }
+        self._pools: Final = [it for pools in self._by_stage.values() for it in pools]
         # The size of each piece of shared memory, and the number of its holders.
         self._shared: Final[dict[Hashable, tuple[int, int]]] = {}
         # What the principals' totals count more than once.
@@ -494,6 +499,11 @@ class MemoryLedger:
     def used_bytes(self) -> int:
         """The total bytes of memory that are reserved for clients."""
         return self._root.reserved_bytes - self._duplicate_bytes
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether so much memory is in use that busy connections must slow down."""
+        return 2 * self.used_bytes > self.budget_bytes
 
     def reserve(
         self,
@@ -597,6 +607,7 @@ class MemoryLedger:
         """
         Start or restart the timeout for a client that must send or read more data.
         """
+        reservation.flow.transfers += reservation.progress_at is None
         self._watched.pop(reservation, None)
         self._watched[reservation] = None
         reservation.progress_at = self._clock.seconds()
@@ -610,6 +621,7 @@ class MemoryLedger:
 
     def stop_stall_timer(self, reservation: MemoryReservation) -> None:
         """Cancel the timeout for a client that had to send or read more data."""
+        reservation.flow.transfers -= 1
         del self._watched[reservation]
         reservation.progress_at = None
 

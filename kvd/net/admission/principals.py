@@ -132,6 +132,7 @@ class Flow(FairShareNode):
     :ivar tasks: work that waits for CPU time, oldest first.
     :ivar ready_at: while it has tasks, the time since which it has waited for its turn.
     :ivar held: requests that wait for CPU time to start, oldest first.
+    :ivar transfers: how many requests and responses are waiting for its client.
     :ivar transferred_bytes: the data of large requests and responses that its client
         has sent or accepted.
     :ivar apply_seconds: the time it took to apply the flow's latest write.
@@ -146,6 +147,7 @@ class Flow(FairShareNode):
         self.ready_at = 0.0
         self.tasks: Final[deque[Task]] = deque()
         self.held: Final[dict[Task, None]] = {}
+        self.transfers = 0
         self.transferred_bytes = 0
         self.cpu_seconds = 0.0
         self.apply_seconds = 0.0

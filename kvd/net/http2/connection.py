@@ -37,6 +37,9 @@ if TYPE_CHECKING:
 WAITING_FRAMES_MAX: Final = 10_000
 """Maximum number of control frames to queue for a client that is not reading."""
 
+DOOR_SECONDS: Final = 0.05
+"""The interval at which a connection checks whether it may read its next call."""
+
 _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
 # Stream memory is reported to the client's memory budget in steps of this size, so that
 # a connection with few streams rarely has to update it.
@@ -115,6 +118,7 @@ class Http2Connection:
         self._clock = clock
         self._last_received_at = clock.seconds()
         self._keepalive_call: IDelayedCall | None = None
+        self._door_call: IDelayedCall | None = None
         self._closing = False
         self._draining = False
         self._written_bytes = 0  # bytes in the most recent write to the transport
@@ -167,7 +171,9 @@ class Http2Connection:
         layer = self._layer
         layer.receive(data)
         self.flush()
-        if layer.has_backlog:
+        if layer.is_at_door:
+            self._door_call = self._clock.callLater(DOOR_SECONDS, self._retry_at_door)
+        elif layer.has_backlog:
             self._scheduler.queue_task(self._process_buffered_input, self._flow)
         elif self._is_paused:
             self._is_paused = False
@@ -209,6 +215,14 @@ class Http2Connection:
     def _process_buffered_input(self) -> None:
         if not self._closing:
             self._receive(b"")
+
+    def _retry_at_door(self) -> None:
+        """Check again whether the next call may be read, if it is waiting for that."""
+        call, self._door_call = self._door_call, None
+        if call is not None:
+            if call.active():
+                call.cancel()
+            self._scheduler.queue_task(self._process_buffered_input, self._flow)
 
     def _resume_sending(self) -> None:
         self._is_resuming = False
@@ -282,10 +296,7 @@ class Http2Connection:
     @property
     def has_request_in_progress(self) -> bool:
         """Whether a request is being served, excluding ones that wait for an event."""
-        streams = self._layer.streams.values()
-        return any(
-            stream.has_ended and not stream.receiver.is_idle for stream in streams
-        )
+        return self._layer.has_request_in_progress
 
     @property
     def is_idle(self) -> bool:
@@ -334,6 +345,7 @@ class Http2Connection:
     def _drop_streams(self) -> None:
         layer = self._layer
         layer.close()
+        self._retry_at_door()  # This cancels the timer.
         # The streams stay counted against the memory budget until they are dropped.
         self._stream_memory.cancel = None
         self._for_each_stream(list(layer.streams.values()), layer.drop_stream)
@@ -379,6 +391,8 @@ class Http2Connection:
         Deferring the flush combines many small writes when one event notifies thousands
         of watchers on a stream.
         """
+        if self._door_call is not None:
+            self._retry_at_door()
         if not self._layer.streams:
             self.flush()
         elif not self._is_flush_due:

@@ -28,7 +28,13 @@ OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 """Rate limit for frames that carry no request data, such as PING and SETTINGS."""
 
 _HEADER_BLOCK_BYTES_MAX: Final = 32 << 10
-_RECEIVE_WINDOW: Final = 4 << 20  # the connection-level flow-control window
+# The connection-level flow-control window is this part of ``client-memory-bytes``,
+# within bounds. A client can send that much before it learns that memory is short.
+_WINDOW_DIVISOR: Final = 384
+_WINDOW_MIN: Final = 2 * WINDOW_BYTES
+_WINDOW_MAX: Final = 4 << 20
+# A connection is busy if it holds this part of ``client-memory-bytes``.
+_BUSY_DIVISOR: Final = 1024
 # Resetting or rejecting a stream counts as this many frames against the control frame
 # rate limit.
 _RESET_COST: Final = 2
@@ -54,6 +60,7 @@ class FrameLayer(FrameSender):
     :param streams_max: the maximum number of concurrent streams.
     :param seconds: returns the current time.
     :ivar has_backlog: true if buffered frames need another call to :meth:`receive`.
+    :ivar is_at_door: true if that backlog starts with a call that must wait for memory.
     :ivar fault: the message of a connection error, or "" if there was none.
     :ivar completed: a counter that changes whenever a frame or a multi-frame header
         block is completed.
@@ -81,7 +88,15 @@ class FrameLayer(FrameSender):
         # frames.
         self._open_block: tuple[int, int, bytes] | None = None
         self._stream_window = WINDOW_BYTES  # the send window for new streams
-        self._receive_window = _RECEIVE_WINDOW
+        budget_bytes = admission.ledger.budget_bytes
+        self._full_window: Final = min(
+            max(budget_bytes // _WINDOW_DIVISOR, _WINDOW_MIN), _WINDOW_MAX
+        )
+        self._receive_window = self._full_window
+        # How far a client may exceed a stream's window, which has been reduced.
+        self._tolerated_bytes = 0
+        self._busy_bytes: Final = budget_bytes // _BUSY_DIVISOR
+        self.is_at_door = False
         self._allowance = OVERHEAD_FRAMES_PER_SECOND
         self._allowed_since = seconds()
         self.has_backlog = False
@@ -96,7 +111,7 @@ class FrameLayer(FrameSender):
                     frames.MAX_HEADER_LIST_SIZE: HEADER_LIST_BYTES_MAX,
                 }
             )
-            + frames.window_update(0, _RECEIVE_WINDOW - WINDOW_BYTES)
+            + frames.window_update(0, self._full_window - WINDOW_BYTES)
         )
 
     # -- Input -------------------------------------------------------------------------
@@ -136,7 +151,7 @@ class FrameLayer(FrameSender):
     def _read_frames(self, data: bytes) -> None:
         at = 0
         end = len(data)
-        self.has_backlog = False
+        self.has_backlog = self.is_at_door = False
         if not self._has_preface:
             if not data.startswith(frames.PREFACE[:end]):
                 raise Http2ConnectionError(
@@ -157,6 +172,9 @@ class FrameLayer(FrameSender):
             if begin + size > end:
                 break
             kind = data[at + 3]
+            if kind <= frames.HEADERS and self.streams and self._must_wait_at_door():
+                self.has_backlog = self.is_at_door = True
+                break
             flags = data[at + 4]
             stream_id = _uint31_at(data, at + 5)
             at = begin + size
@@ -185,17 +203,55 @@ class FrameLayer(FrameSender):
             self.completed += 1
         self._unread = data[at:] if at else data
 
+    @property
+    def has_request_in_progress(self) -> bool:
+        """Whether a request is being served, excluding ones that wait for an event."""
+        return any(
+            stream.has_ended and not stream.receiver.is_idle
+            for stream in self.streams.values()
+        )
+
+    def _must_wait_at_door(self) -> bool:
+        """
+        Return whether request frames, and all input behind them, must stay unread.
+
+        That applies to a busy connection while memory is short, but only if one of its
+        calls will finish without further input. Flow control and lease renewals
+        therefore never wait.
+        """
+        flow = self.flow
+        return (
+            max(self.stream_bytes, flow.reserved_bytes) > self._busy_bytes
+            and self._ledger.is_crowded
+            and not (flow.transfers or self.renews_leases)
+            and self.has_request_in_progress
+        )
+
+    def _update_stream_windows(self) -> None:
+        """Change the initial receive window if necessary (RFC 9113 6.9.2)."""
+        bodies = self.bodies
+        increment = bodies.fitting_window_bytes() - bodies.window_bytes
+        if increment:
+            bodies.window_bytes += increment
+            self._tolerated_bytes = abs(increment)
+            setting = {frames.INITIAL_WINDOW_SIZE: bodies.window_bytes}
+            self._output.append(frames.settings(setting))
+            for stream in list(self.streams.values()):
+                if not stream.has_ended:
+                    bodies.resize_window(stream, increment)
+
     def _read_data(self, stream_id: int, flags: int, content: bytes) -> None:
         size = len(content)
         self._receive_window -= size
-        if self._receive_window < _RECEIVE_WINDOW >> 1:
+        if self._receive_window < self._full_window >> 1:
             if self._receive_window < 0:
                 raise Http2ConnectionError(
                     frames.FLOW_CONTROL_ERROR, "DATA exceeds the flow-control window"
                 )
-            credit = _RECEIVE_WINDOW - self._receive_window
+            self._update_stream_windows()
+            credit = self._full_window - self._receive_window
             self._output.append(frames.window_update(0, credit))
-            self._receive_window = _RECEIVE_WINDOW
+            self._receive_window = self._full_window
         stream = self.streams.get(stream_id)
         if flags & frames.PADDED:
             content = _without_padding(content)
@@ -203,7 +259,7 @@ class FrameLayer(FrameSender):
             self._read_data_on_closed_stream(stream_id)
             return
         stream.receive_window -= size
-        if stream.receive_window < 0:
+        if stream.receive_window < -self._tolerated_bytes:
             self.reset(stream, frames.FLOW_CONTROL_ERROR)
             return
         if stream.left >= 0:
@@ -293,7 +349,7 @@ class FrameLayer(FrameSender):
             self._reject_stream(stream_id, frames.REFUSED_STREAM)
             return
         stream = Http2Stream(
-            self, stream_id, headers, self._stream_window, STREAM_WINDOW_BYTES
+            self, stream_id, headers, self._stream_window, self.bodies.window_bytes
         )
         stream.timeout = self._header_reader.timeout
         self.streams[stream_id] = stream

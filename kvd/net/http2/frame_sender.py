@@ -52,6 +52,7 @@ class FrameSender:
     :ivar streams: the open streams, by ID.
     :ivar bodies: tracks requests whose bodies span several frames.
     :ivar is_blocked: true while the transport accepts no data.
+    :ivar renews_leases: true once the client has renewed a lease on this connection.
     :ivar stream_bytes: the sum of ``Http2Stream.size`` over the open streams.
     :ivar responses_sent: the number of completed responses.
     """
@@ -87,6 +88,7 @@ class FrameSender:
         # afterward.
         self._is_busy = False
         self.is_blocked = False
+        self.renews_leases = False
         self.stream_bytes = 0
         self.responses_sent = 0
 

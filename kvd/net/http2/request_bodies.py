@@ -25,6 +25,9 @@ Anything below the protocol's default makes the window negative for a client tha
 before it has read the server's settings (RFC 9113 6.9.2), which breaks httpx.
 """
 
+CROWDED_WINDOW_BYTES: Final = 2 << 10
+"""The initial window of a connection with several uploads while memory is short."""
+
 END_STREAM_BYTES: Final = 1
 """
 The window that a client needs to end its request after the body.
@@ -39,12 +42,14 @@ class RequestBodies:
     Tracks the memory of one connection's request bodies until they have been handled.
 
     :ivar incomplete: the streams whose bodies are still arriving, oldest first.
+    :ivar window_bytes: the initial receive window that the client was last told.
     """
 
     def __init__(self, admission: AdmissionControl, flow: Flow) -> None:
         self._ledger: Final = admission.ledger
         self._admission: Final = admission
         self._flow: Final = flow
+        self.window_bytes = STREAM_WINDOW_BYTES
         # The number of body bytes that each incomplete request still has to send.
         self.incomplete: Final[dict[Http2Stream, int]] = {}
 
@@ -80,11 +85,38 @@ class RequestBodies:
         memory.record_bytes_transferred(size)
         memory.resize(max(memory.size, buffered))
         window = stream.receive_window + stream.credit
-        if missing > window > STREAM_WINDOW_BYTES // 2:
+        if missing > window > self.window_bytes // 2:
             self._wait_for_data(stream, window)
         elif missing <= max(window, 0) or memory.request(
             max(buffered + missing, decoded), partial(self._on_granted, stream)
         ):
+            self._wait_for_data(stream, missing)
+        elif len(self.incomplete) == 1 and buffered <= STREAM_WINDOW_BYTES:
+            # As with HTTP/1, one waiting body is part of the connection's fixed cost.
+            memory.resize(0)
+
+    def fitting_window_bytes(self) -> int:
+        """
+        Return the initial receive window that the connection should have now.
+
+        With a small one, uploads wait in the client instead of in this member's memory.
+        Smaller requests and flow control pass as before.
+        """
+        if len(self.incomplete) <= 1:
+            return STREAM_WINDOW_BYTES
+        return CROWDED_WINDOW_BYTES if self._ledger.is_crowded else self.window_bytes
+
+    def resize_window(self, stream: Http2Stream, increment: int) -> None:
+        """Apply a change of ``window_bytes`` to a stream, so that it can continue."""
+        stream.receive_window += increment
+        memory, missing = stream.request_memory, self.incomplete.get(stream, 0)
+        if memory is None or not missing:
+            if stream.receive_window < self.window_bytes:
+                size = self.window_bytes - stream.receive_window
+                stream.layer.grow_receive_window(stream, size, now=True)
+        elif memory.grant is None:
+            self.on_data(stream, size=0, buffered=memory.size, missing=missing)
+        elif not memory.is_waiting:
             self._wait_for_data(stream, missing)
 
     def _on_granted(self, stream: Http2Stream) -> None:

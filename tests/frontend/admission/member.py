@@ -189,6 +189,7 @@ class GrpcConnection:
         self._token = token
         self._keeps_data = keeps_data
         self._window = WINDOW_BYTES
+        self._stream_window = STREAM_WINDOW_BYTES
         self._decoder = Decoder()
         self._blocks: dict[str, bytes] = {}
         self._output = bytearray(frames.PREFACE)
@@ -223,6 +224,7 @@ class GrpcConnection:
             unsent=memoryview(data)[: len(data) - withheld],
             is_last=not (withheld or pb.METHODS[path].client_streams),
             is_reading=is_reading,
+            window=self._stream_window,
         )
         self.calls[call.id], self._sending[call] = call, None
         self._send(frames.HEADERS, END_HEADERS, call.id, self._blocks[path])
@@ -272,7 +274,7 @@ class GrpcConnection:
             if len(self._output) >= 256 * KIB or not self._window:
                 return
             del self._sending[call]  # A window update puts it back.
-            if size:
+            if size > 0:
                 content, call.unsent = call.unsent[:size], call.unsent[size:]
                 flags = END_STREAM if call.is_last and not call.unsent else 0
                 self._send(frames.DATA, flags, call.id, content)
@@ -280,6 +282,14 @@ class GrpcConnection:
                 self._window -= size
                 if call.unsent:
                     self._sending[call] = None
+
+    def _resize_windows(self, settings: dict[int, int]) -> None:
+        window = settings.get(frames.INITIAL_WINDOW_SIZE, self._stream_window)
+        for call in self.calls.values():
+            call.window += window - self._stream_window
+            if call.unsent and call.reset is None:
+                self._sending[call] = None
+        self._stream_window = window
 
     def _receive(self, data: bytes) -> None:
         at = 0
@@ -293,6 +303,8 @@ class GrpcConnection:
             elif kind == frames.WINDOW_UPDATE:
                 call.window += int.from_bytes(content)
                 self._sending[call] = None
+            elif kind == frames.SETTINGS:
+                self._resize_windows(dict(frames.SETTING.iter_unpack(content)))
             elif kind == frames.HEADERS:
                 call.fields.update(self._decoder.decode(content))
             elif kind == frames.RST_STREAM:

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from kvd.net.admission import scheduler
 from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.store.mvcc import messages as pb
 from tests.client_port import Client
@@ -178,10 +179,11 @@ def test_large_headers_stay_charged_but_do_not_delay_other_requests(
 
 @pytest.mark.parametrize("distance", [100, 1200])
 def test_resumed_watch_does_not_wait_for_the_replay_of_another_client(
-    start_member, distance
+    start_member, monkeypatch, distance
 ):
     member = start_member()
     member.fill(6400)
+    monkeypatch.setattr(scheduler, "_TASK_SECONDS_MIN", 0.001)
     put = pb.Request(put=pb.PutRequest(key=b"mine")).SerializeToString()
     for _ in range(distance):
         member.v3.apply(index=1, time_ns=0, body=put)
@@ -191,13 +193,57 @@ def test_resumed_watch_does_not_wait_for_the_replay_of_another_client(
         key=b"k", range_end=b"l", start_revision=1, filters=["NOPUT"]
     )
     heavy = member.connect("heavy")
-    heavy.start("Watch", *[pb.WatchRequest(create_request=replay)] * 300)
+    heavy.start("Watch", *[pb.WatchRequest(create_request=replay)] * 100)
     watches = member.components.v3_api.watches
-    member.settle(until=lambda: watches.watcher_count == 300)
+    member.settle(until=lambda: watches.watcher_count == 100)
     light = GrpcConnection(member, "light")
     member.clients.append(light)
     resume = {"key": b"mine", "start_revision": 52}
     call = light.start("Watch", pb.WatchRequest(create_request=resume))
     member.settle(until=lambda: b"mine" in call.data)
     assert b"mine" in call.data
-    assert member.v3.synced_watcher_count < 100
+    assert member.v3.synced_watcher_count < 20
+
+
+GETS = [pb.RequestOp(request_range={"key": b"k%05d" % n}) for n in range(127)]
+BURSTS = {
+    "batch reads": (40, 1, "Txn", pb.TxnRequest(success=GETS)),
+    "batch writes": (
+        40,
+        1,
+        "Txn",
+        pb.TxnRequest(success=[*GETS, pb.RequestOp(request_put={"key": b"a"})]),
+    ),
+    "small puts": (8, 150, "Put", pb.PutRequest(key=b"a", value=bytes(2000))),
+    "uploads on one connection": (1, 100, "Put", {"key": b"a", "value": bytes(70_000)}),
+    "uploads on some": (8, 12, "Put", {"key": b"a", "value": bytes(70_000)}),
+    "one upload on each": (100, 1, "Put", {"key": b"a", "value": bytes(70_000)}),
+}
+
+
+@pytest.mark.parametrize("burst", BURSTS)
+def test_burst_that_exceeds_the_budget_is_delayed_without_an_error(start_member, burst):
+    connections, count, method, request = BURSTS[burst]
+    request = pb.PutRequest(**request) if isinstance(request, dict) else request
+    member = start_member(client_memory_bytes=4 * MIB)
+    clients = [member.connect(f"10.0.0.{number}") for number in range(connections)]
+    calls = [client.start(method, request) for client in clients * count]
+    member.wait(3)
+    assert {call.status for call in calls} == {0}
+
+
+@pytest.mark.parametrize("renews", [False, True])
+def test_busy_connection_waits_at_the_door_unless_it_renews_leases(
+    start_member, renews
+):
+    member = start_member(client_memory_bytes=4 * MIB)
+    held = member.hoard("other", 2 * MIB + 1)
+    client = member.connect("client")
+    if renews:
+        client.start("LeaseKeepAlive")
+    calls = [client.start("Put", pb.PutRequest(key=b"a")) for _ in range(20)]
+    member.iterate()
+    assert (len(member.components.node.proposals) <= 2) != renews
+    member.settle()
+    assert all(call.status == 0 for call in calls)
+    held.close()

@@ -177,7 +177,7 @@ def test_slow_client_is_not_shed_as_stalled(member):
     assert member.canceled == [("hoarder", True)]
 
 
-@pytest.mark.parametrize("stage", Stage)
+@pytest.mark.parametrize("stage", [Stage.BODY, Stage.RESPONSE])
 @pytest.mark.parametrize(("queued", "size"), [(HUGE, MIB), (MIB, 50_000)])
 def test_request_does_not_wait_behind_much_larger_ones(member, stage, queued, size):
     for number in range(40):
@@ -446,7 +446,7 @@ def test_unused_part_of_a_huge_grant_gets_nobody_shed(member):
 
 def test_grants_that_exceed_the_budget_do_not_get_small_clients_shed(member):
     member.reserve(member.flow("watcher"), "watcher", 1000)
-    for address, stage in zip(("10.0.0.1", "10.0.0.2"), Stage, strict=True):
+    for address, stage in ("10.0.0.1", Stage.BODY), ("10.0.0.2", Stage.RESPONSE):
         member.reserve(member.flow(address), "huge", stage=stage).take(40 * MIB)
     member.iterate()
     assert member.canceled == [("huge", True)]
