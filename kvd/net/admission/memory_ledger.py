@@ -85,6 +85,7 @@ class MemoryReservation:
     :ivar closes_flow: whether canceling this reservation also ends the connection's
         other requests. It is then canceled after theirs, so that they get an error that
         explains why.
+    :ivar shares: the number of pieces of shared memory that it holds.
     :ivar progress_at: when the client last sent or read enough data, or None unless the
         owner is waiting for its client.
     :ivar grant: the pending or granted :meth:`request`, if there is one.
@@ -103,6 +104,7 @@ class MemoryReservation:
         self.stage: Final = stage
         self.size = 0
         self.closes_flow = False
+        self.shares = 0
         self.progress_at: float | None = None
         self.grant: _Grant | None = None
         self._progress_bytes = 0
@@ -118,10 +120,12 @@ class MemoryReservation:
 
         :param key: identifies the memory. Call :meth:`unshare` with it afterward.
         """
+        self.shares += 1
         self._ledger.share(self, key, size)
 
     def unshare(self, key: Hashable) -> None:
         """Undo one call of :meth:`share`."""
+        self.shares -= 1
         self._ledger.unshare(self, key)
 
     @property
@@ -704,8 +708,17 @@ class MemoryLedger:
             yield from [it for it in self._by_flow.get(flow, ()) if it in self._watched]
             yield from lapsed
         usage = partial(self._memory_usage, self._exempt_bytes())
+        by_principal: dict[Principal, list[Flow]] = {}
         for flow in sorted(self._by_flow, key=usage, reverse=True):
-            yield from sorted(self._by_flow.get(flow, ()), key=_cancellation_sort_key)
+            by_principal.setdefault(flow.principal, []).append(flow)
+        for flows in by_principal.values():
+            # Shared memory is freed only with its last holder, so all of a client's
+            # holders go before any of its other requests.
+            for flow in flows:
+                yield from [it for it in self._by_flow.get(flow, ()) if it.shares]
+            for flow in flows:
+                held = self._by_flow.get(flow, ())
+                yield from sorted(held, key=_cancellation_sort_key)
 
     def _exempt_bytes(self) -> dict[FairShareNode, int]:
         """
