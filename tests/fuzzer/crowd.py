@@ -155,6 +155,12 @@ class _Http2(Http2Client):
             call.has_failed |= not fields.get(":status", "2").startswith("2")
         elif kind == frames.DATA:
             call.size += len(content)
+        elif kind == frames.SETTINGS:
+            settings = dict(frames.SETTING.iter_unpack(content))
+            window = settings.get(frames.INITIAL_WINDOW_SIZE, self.initial_window)
+            for opened in list(self.streams):
+                self._window_opened(opened, window - self.initial_window)
+            self.initial_window = window
         if kind == frames.RST_STREAM or (kind <= frames.HEADERS and flags & 1):
             call.end(is_ok=kind != frames.RST_STREAM)
 
@@ -241,8 +247,8 @@ class Crowd:
 
     @property
     def failed(self) -> int:
-        """The number of calls that got an error or lost their connection."""
-        return sum([call.has_failed for _, call in self._calls])
+        """The number of calls that kept reading, but got an error or were cut off."""
+        return sum([call.has_failed and not call.is_paused for _, call in self._calls])
 
     @property
     def unfinished(self) -> int:

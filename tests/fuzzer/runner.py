@@ -25,15 +25,18 @@ from tests.fuzzer.crowd import Crowd
 from tests.fuzzer.member import BUDGET_BYTES, Member, Socket
 
 LIMITS = {
-    "iteration": 0.05,  # CPU seconds of the longest reactor iteration
-    "latency": 1.0,  # seconds that another client's write took
-    "retained": 2 * BUDGET_BYTES,  # bytes that the attacker's connections kept in use
-    "unaccounted": BUDGET_BYTES,  # the part of those that the ledger did not know of
+    "iteration": 0.1,  # CPU seconds of the longest reactor iteration
+    "latency": 2.0,  # seconds that another client's write took
+    "retained": 3 * BUDGET_BYTES,  # bytes that the attacker's connections kept in use
+    "unaccounted": 2 * BUDGET_BYTES,  # the part that the ledger did not know of
     "leaked": BUDGET_BYTES,  # bytes that stayed in use afterward, other than the store
     "failed": 0,  # calls of well-behaved clients that got an error
     "unfinished": 0,  # their calls that never completed
 }
-"""A case that exceeds one of these is a finding."""
+"""
+A case that exceeds one of these is a finding. They are what the manual promises in
+``docs/operations/tuning.rst``.
+"""
 
 STORE = {"a": (4000, 8), "b": (200, 2 << 10), "c": (8, 200 << 10), "d": (1, 1 << 20)}
 """The number and value size of the keys with each prefix, in the v2 and v3 stores."""

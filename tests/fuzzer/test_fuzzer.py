@@ -55,14 +55,14 @@ def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
         return request_step("v3", message=message, **genes)
 
     ranges = [["failure", 100, [["request_range", 1, [["key", 1, text("a")]]]]]]
-    prepared = calls("KV/Txn", ranges, 700, until="body")
+    prepared = calls("KV/Txn", ranges, 1400, until="body")
     complete = {"do": "continue", "every": 1, "reverse": False, "until": "end"}
     padded = [["create_request", 1, [["key", 1, text("a")]]], [99, 1, text("", 10**6)]]
     large = [["key", 1, text("c")], ["range_end", 1, text("d")], ["limit", 1, 1]]
     opened = calls("KV/Range", large, 1500, until="headers")
     cases = {
         "iteration": [prepared, prepared | complete],
-        "unaccounted": [calls("Watch/Watch", padded, 25)],
+        "unaccounted": [calls("Watch/Watch", padded, 45)],
         "retained": [opened, opened | complete],
     }
     for limit, steps in cases.items():
@@ -99,6 +99,8 @@ def test_well_behaved_clients_of_every_kind_are_served(tmp_path):
         save_crowd(tmp_path / api, api=api, http2=True, connections=2, paused=12)
         for api in ("grpc", "gateway", "v2")
     ]
+    backlog = {"api": "v2", "http2": True, "action": "put", "addresses": 1}
+    paths.append(save_crowd(tmp_path / "backlog", connections=24, paused=2, **backlog))
     result = fuzz("--replay", *paths)
     assert result.returncode == 0, result.stdout + result.stderr
 
