@@ -51,10 +51,10 @@ PROCESS_BYTES: Final = 128 << 20
 MEMORY_LIMIT_BYTES_MIN: Final = 256 << 20
 """The lowest memory limit that the defaults can be made to fit."""
 
-STORE_DIVISOR: Final = 4
+STORE_DIVISOR: Final = 3
 """
 The memory to allow for each byte of the store. A member that installs a snapshot
-briefly holds two stores, and its Raft log can be as large as a third one.
+briefly holds two stores. The third part is for clients and the Raft log.
 """
 
 

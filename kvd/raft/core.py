@@ -250,7 +250,7 @@ class Raft(State):
         snapshots.on_snapshot_created(self, meta)
 
     def compact(self, index: int) -> None:
-        """Discard in-memory entries up to ``index``, if a snapshot covers them."""
+        """Discard in-memory entries up to ``index``, if applied and durable."""
         snapshots.compact(self, index)
 
     def report_unreachable(self, member_id: int) -> None:

@@ -9,7 +9,7 @@ checks of their own updates.
 from __future__ import annotations
 
 from kvd.errors import InvariantViolated
-from kvd.raft.messages import NOBODY, RaftRole, SnapshotMeta
+from kvd.raft.messages import NOBODY, RaftRole
 from kvd.raft.state import State
 
 
@@ -65,14 +65,3 @@ def check_index_order(state: State) -> None:
             f"Raft indexes are out of order: expected persisted ({log.stable}) <= "
             f"persisting ({log.submitted}) <= last ({log.last})"
         )
-
-
-def require_covering_snapshot(state: State) -> SnapshotMeta:
-    """Return the latest snapshot, checking that it covers all compacted entries."""
-    snapshot = state.snapshot
-    if snapshot is None or snapshot.index < state.log.offset:
-        raise InvariantViolated(
-            f"the Raft log is compacted up to index {state.log.offset}, but no "
-            "snapshot covers that index"
-        )
-    return snapshot

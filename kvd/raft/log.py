@@ -4,7 +4,7 @@ The in-memory Raft log, which tracks how much of itself is durable.
 ::
 
     compacted        durable                being         not yet sent
-    (snapshot)                              written       to the disk
+    (applied)                               written       to the disk
     ---------- | ------------------------ | ----------- | ---------- |
             offset                      stable      submitted      last
 """
@@ -115,7 +115,12 @@ class Log:
         self._cached_slice = (first, last, entries)
         return entries
 
-    def _bytes_up_to_index(self, index: int) -> int:
+    def bytes_up_to(self, index: int) -> int:
+        """
+        Return the size of all entries up to ``index`` since the last :meth:`reset`.
+
+        That includes compacted ones. An index before ``offset`` counts as ``offset``.
+        """
         position = index - self.offset - 1
         return self._ends[position] if position >= 0 else self._base
 
@@ -125,7 +130,7 @@ class Log:
 
         The size includes a fixed overhead per entry.
         """
-        return self._bytes_up_to_index(last) - self._bytes_up_to_index(after)
+        return self.bytes_up_to(last) - self.bytes_up_to(after)
 
     def last_index_within_bytes(self, first: int, last: int, bytes_max: int) -> int:
         """
@@ -136,7 +141,7 @@ class Log:
             least one entry.
         """
         start = first - self.offset - 1
-        limit = self._bytes_up_to_index(first - 1) + bytes_max
+        limit = self.bytes_up_to(first - 1) + bytes_max
         position = bisect_right(self._ends, limit, start, last - self.offset)
         return max(self.offset + position, first)
 
@@ -149,7 +154,7 @@ class Log:
 
         :returns: the index just before the first entry that is kept.
         """
-        threshold = self._bytes_up_to_index(last) - bytes_max
+        threshold = self.bytes_up_to(last) - bytes_max
         if self._base >= threshold:
             return self.offset
         return self.offset + bisect_left(self._ends, threshold) + 1
@@ -179,7 +184,7 @@ class Log:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries, which must directly follow the last entry."""
         check_append_is_contiguous(self, entries[0])
-        end, change = self._bytes_up_to_index(self.last), EntryKind.CHANGE
+        end, change = self.bytes_up_to(self.last), EntryKind.CHANGE
         for entry in entries:
             self.entries.append(entry)
             end += len(entry.data) + ENTRY_OVERHEAD_BYTES
@@ -201,7 +206,7 @@ class Log:
         self.stable = min(self.stable, index - 1)
 
     def compact(self, index: int) -> None:
-        """Discard the entries up to ``index``, which a snapshot must cover."""
+        """Discard the entries up to ``index``, which must be durable."""
         if index <= self.offset:
             return
         invariant(

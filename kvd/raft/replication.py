@@ -157,12 +157,12 @@ def _send_entries_then_empty_append(state: State, progress: Progress) -> None:
 
 
 def _send_snapshot(state: State, progress: Progress) -> None:
-    if not progress.recently_active:
-        # The follower seems to be down. Postpone the snapshot until it responds to a
-        # heartbeat.
+    meta = state.snapshot
+    if not progress.recently_active or meta is None or meta.index < state.log.offset:
+        # The follower seems to be down, or the driver has yet to take a snapshot that
+        # the log continues. Try again when the follower responds to a heartbeat.
         progress.paused = True
         return
-    meta = invariants.require_covering_snapshot(state)
     state.messages.append(
         InstallSnapshot(progress.member_id, state.me, state.term, meta)
     )

@@ -69,9 +69,14 @@ def on_snapshot_created(state: State, meta: SnapshotMeta) -> None:
 
 
 def compact(state: State, index: int) -> None:
-    """Discard log entries that are applied and covered by a durable snapshot."""
-    if state.snapshot is not None and not state.is_installing_snapshot:
-        state.log.compact(min(index, state.applied_index, state.snapshot.index))
+    """
+    Discard log entries that are applied and durable.
+
+    No snapshot has to cover them yet, because the WAL keeps them for a restart. A
+    follower that needs them waits for the next snapshot.
+    """
+    if not state.is_installing_snapshot:
+        state.log.compact(min(index, state.applied_index, state.log.stable))
 
 
 def on_transfer_finished(state: State, member_id: int, ok: bool) -> None:

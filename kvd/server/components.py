@@ -145,6 +145,9 @@ def node_settings(
         snapshot_log_bytes=min(
             max(_LOG_BYTES, config.snapshot_count * _SMALL_ENTRY_BYTES), _LOG_BYTES_MAX
         ),
+        memory_log_bytes=max(
+            _LOG_BYTES, 2 * config.snapshot_catchup_entries * _SMALL_ENTRY_BYTES
+        ),
         catchup_entries=config.snapshot_catchup_entries,
         catchup_bytes=max(
             _CATCHUP_BYTES, config.snapshot_catchup_entries * _SMALL_ENTRY_BYTES
@@ -203,7 +206,7 @@ class Components:
         _ = self.node, self.password_threads, self.metrics_port, self.uploader
         _ = self.site.routes
         # The recovered entries can be half the size of the store. Leave them to the
-        # Raft log, which frees them after the next snapshot.
+        # Raft log, which frees them as they are applied.
         self.log = attrs.evolve(self.log, entries=())
 
     @cached_property

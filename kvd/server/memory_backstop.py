@@ -19,7 +19,7 @@ from kvd.config.options import PROCESS_BYTES
 IDLE_SECONDS: Final = 2.0
 """How long a transfer may be idle while the member uses more memory than it should."""
 
-_STORES: Final = 3  # the store, a snapshot that replaces it, and the Raft log
+_STORES: Final = 3  # the store, a snapshot that replaces it, and unused heap
 _BUDGETS: Final = 2  # Requests can use more memory than they are charged.
 _CONNECTION_BYTES: Final = 64 << 10
 # The parts of the memory limit from which idle transfers, and all, are canceled.

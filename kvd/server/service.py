@@ -202,6 +202,7 @@ class KvdService(PortService):
         if components.uploader is not None:
             components.uploader.start()
         components.node.on_log_compacted(self._process.on_memory_freed)
+        components.quota.collector.on_shrunk = self._process.on_memory_freed
         components.start_memory_backstop()
         await components.node.start()
         self._process.waiting("a quorum of members")

@@ -778,26 +778,29 @@ def test_member_neither_applies_entries_nor_campaigns_while_restoring_a_snapshot
         raft.report_snapshot_restored(meta(9, 1))
 
 
-def test_log_is_not_compacted_beyond_the_index_of_the_newest_snapshot():
+def test_log_is_not_compacted_beyond_the_applied_index():
     member = start_lone_member((1, 1, 1, 1), commit=3)
-    member.raft.compact(2)
-    assert member.log.offset == 0
     member.raft.report_snapshot_saved(meta(2, 1))
     member.raft.report_snapshot_saved(meta(1, 1))
-    member.raft.compact(3)
-    assert (member.log.offset, member.log.offset_term) == (2, 1)
+    member.raft.compact(4)
+    assert (member.log.offset, member.log.offset_term) == (3, 1)
     member.raft.compact(1)
-    assert member.log.offset == 2
+    assert member.log.offset == 3
     with pytest.raises(InvariantViolated):
         member.raft.report_snapshot_saved(meta(4, 1))
 
 
-def test_member_stops_if_its_log_is_compacted_but_it_has_no_snapshot():
+@pytest.mark.parametrize("index", [0, 1, 2])
+def test_leader_sends_only_a_snapshot_that_its_log_continues(index):
     member = start_lone_member((1, 1, 1), commit=3)
     make_leader(member)
-    member.log.compact(2)
-    with pytest.raises(InvariantViolated, match="no snapshot"):
-        member.step(AppendResponse(1, 2, member.raft.term, 3, True, 0, 0))
+    if index:
+        member.raft.report_snapshot_saved(meta(index, 1))
+    member.raft.compact(2)
+    take_sent(member)
+    member.step(AppendResponse(1, 2, member.raft.term, 3, True, 0, 0))
+    sent = [type(message) for message in take_sent(member)]
+    assert sent == ([InstallSnapshot] if index == 2 else [])
 
 
 @pytest.mark.parametrize("window", [0, 64])
@@ -915,11 +918,11 @@ def test_vote_response_is_held_back_until_a_pending_disk_write_completes():
     assert take_sent(member) == []
 
 
-def test_nothing_is_compacted_without_a_snapshot():
-    member = Network([1])[1]
-    member.tick()
-    member.raft.compact(1)
-    assert member.log.offset == 0
+def test_nothing_is_compacted_while_a_snapshot_is_being_installed():
+    member = start_lone_member((1, 1, 1), commit=3)
+    member.raft.step(InstallSnapshot(1, 2, 1, meta(9, 1)))
+    member.raft.compact(10)
+    assert member.log.offset == 9
 
 
 def test_heartbeats_are_sent_at_the_configured_interval_in_ticks():

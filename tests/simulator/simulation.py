@@ -131,6 +131,7 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
             segment_bytes=random.choice((1024, 4096, 16384)),
             append_bytes_max=random.choice((1, 256, 4096)),
             ahead_bytes=(4096, 0, 200)[seed % 3],
+            memory_log_bytes=2048 if seed % 7 == 3 else 32 << 20,
             state_check_seconds=0.7,
             watch_matches_max=(3, 30)[seed // 2 % 2],
             quota_bytes=QUOTA_BYTES if seed % 16 in {9, 11} else 0,

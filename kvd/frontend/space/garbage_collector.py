@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -17,6 +18,7 @@ from kvd.store.mvcc.store import GC_STEP_CHANGES
 from kvd.store.v2.machine import V2
 
 _log: Final = Logger(__name__)
+_SHRUNK_BYTES: Final = 16 << 20
 POLL_SECONDS: Final = 1.0
 STALLED_WATCHER_POLLS: Final = 30
 """
@@ -34,6 +36,7 @@ class GarbageCollector:
     accepts no writes, however, and can regain space only through this collector.
 
     :ivar stalled_watcher_polls: see :data:`STALLED_WATCHER_POLLS`.
+    :ivar on_shrunk: called after the stores have shrunk by much.
     """
 
     _v2: V2
@@ -41,10 +44,11 @@ class GarbageCollector:
     _clock: IReactorTime
     _scheduler: Scheduler
     stalled_watcher_polls: int = STALLED_WATCHER_POLLS
+    on_shrunk: Callable[[], None] = lambda: None
 
     def __attrs_post_init__(self) -> None:
         self._is_collecting = False
-        self._polls = 0
+        self._polls = self._peak_bytes = 0
         self._awaited: dict[Deferred[None], int] = {}  # revisions that should be freed
         failed = partial(_log.failure, "internal error while freeing compacted history")
         self._timers = Timers(self._clock, failed)
@@ -84,6 +88,11 @@ class GarbageCollector:
         if self._awaited or not self._polls % self.stalled_watcher_polls:
             self._v3.release_stalled_watcher_history()
         self.collect()
+        size = self._v2.size + self._v3.size
+        self._peak_bytes = max(self._peak_bytes, size)
+        if self._peak_bytes - size >= _SHRUNK_BYTES and not self._is_collecting:
+            self._peak_bytes = size
+            self.on_shrunk()
 
     def _schedule_batch(self) -> None:
         has_garbage = self._v2.has_garbage or self._v3.has_garbage

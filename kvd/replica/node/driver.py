@@ -111,6 +111,9 @@ continuous backup has not uploaded them yet.
 If the backup is further behind, the Raft log is compacted regardless.
 """
 
+# Between snapshots, the archive may lag this many times as far.
+_UNARCHIVED_FACTOR: Final = 8
+
 RESTORE_CHUNK_BYTES: Final = 1 << 20
 
 # An entry that takes longer than this to apply is counted in the slow apply metric. The
@@ -155,6 +158,8 @@ class Driver:
         self._clock: Final = context.clock
         self._after_reading: Final = context.after_reading
         self._catchup_entries: Final = context.settings.catchup_entries
+        self._catchup_bytes: Final[int] = context.settings.catchup_bytes
+        self._memory_log_bytes: Final[int] = context.settings.memory_log_bytes
         self._traffic = traffic
         self._proposals = proposals
         self._reads = reads
@@ -310,6 +315,7 @@ class Driver:
                 self._reads.serve_confirmed_reads(self.raft.applied_index)
             if self._withheld_removals:
                 self.acknowledge_member_removals(self.raft.established)
+            self._limit_log_in_memory()
             if self._compact_to:
                 self._compact_log_batch()
             self._maybe_snapshot()
@@ -599,27 +605,37 @@ class Driver:
         # follower can catch up without a snapshot transfer.
         if len(members.voters) + len(members.learners) > 1:
             size_limit_index = self.raft.log.compaction_index_keeping_bytes(
-                meta.index, self._snapshots.catchup_log_bytes_max
+                meta.index, self._catchup_bytes
             )
             first = max(meta.index - self._catchup_entries, size_limit_index)
-        archived = self.archived_index
-        if (
-            archived is not None
-            and archived
-            >= self.raft.log.compaction_index_keeping_bytes(
-                meta.index, UNARCHIVED_BYTES_MAX
-            )
-        ):
-            first = min(first, archived)
+        first = self._keep_unarchived(first, meta.index, UNARCHIVED_BYTES_MAX)
         self._compact_to = first
         self._compact_log_batch()
         # Keep the WAL back to the previous snapshot, in case the newest one is corrupt.
         if before is not None:
             self._persistence.compact(before.index).addErrback(self.on_failure)
 
+    def _keep_unarchived(self, index: int, last: int, bytes_max: int) -> int:
+        """Lower a compaction index for the archive, unless that lags too far."""
+        archived = self.archived_index
+        oldest = self.raft.log.compaction_index_keeping_bytes(last, bytes_max)
+        return index if archived is None or archived < oldest else min(index, archived)
+
+    def _limit_log_in_memory(self) -> None:
+        """Compact applied entries beyond ``memory_log_bytes``, without a snapshot."""
+        log, limit = self.raft.log, self._memory_log_bytes
+        last = min(self.raft.applied_index, log.stable)
+        if log.bytes_between(log.offset, last) > limit:
+            index = log.compaction_index_keeping_bytes(last, limit - limit // 4)
+            self._compact_to = self._keep_unarchived(
+                index, last, _UNARCHIVED_FACTOR * UNARCHIVED_BYTES_MAX
+            )
+
     def _compact_log_batch(self) -> None:
         """Free one batch of in-memory log entries. Later iterations free the rest."""
         log, last = self.raft.log, self._compact_to
+        if (awaited := self._snapshots.awaited_index) is not None:
+            last = min(last, awaited)
         before = log.offset
         if before < last:
             index = log.last_index_within_bytes(before + 1, last, COMPACTED_BYTES_MAX)

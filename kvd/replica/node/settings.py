@@ -41,6 +41,7 @@ class NodeSettings:
     :ivar snapshot_count: the number of applied entries that triggers a snapshot.
     :ivar snapshot_log_bytes: the size of applied entries that triggers a snapshot. A
         large store raises this threshold.
+    :ivar memory_log_bytes: the size of the applied entries that are kept in memory.
     :ivar snapshot_write_bytes: the target size of one snapshot write. With 0, chunks
         are combined only as needed to keep up with the log.
     :ivar catchup_entries: the number of entries before a snapshot that stay in memory
@@ -68,6 +69,7 @@ class NodeSettings:
     request_timeout_seconds: float = 7.0
     snapshot_count: int = 100_000
     snapshot_log_bytes: int = 32 << 20
+    memory_log_bytes: int = 32 << 20
     snapshot_write_bytes: int = 256 << 10
     catchup_entries: int = 5_000
     catchup_bytes: int = 8 << 20

@@ -68,6 +68,7 @@ class Snapshotter:
     * Their size exceeds both ``snapshot_log_bytes`` and half of the previous snapshot.
     * Their size exceeds a quarter of that limit, and the member is nearly idle. Loading
       a snapshot is several times faster than replaying entries.
+    * A follower needs some of them, and they are no longer in memory.
 
     :param has_space: returns whether the given number of bytes may be written. If not,
         the snapshot is postponed. If the disk fills up during a snapshot, it is retried
@@ -112,16 +113,31 @@ class Snapshotter:
         # an idle member: (newest snapshot index, bytes applied since then, time).
         self._idle_since = 0, 0, 0.0
         self.newest = newest
+        # The size of the Raft log up to the newest snapshot's index.
+        self._newest_end = self._raft.log.bytes_up_to(newest.index if newest else 0)
         self.newest_bytes = 0
         self.newest_since: float | None = None
         self.save_seconds = Histogram(SAVE_SECONDS)
 
     @property
-    def catchup_log_bytes_max(self) -> int:
+    def awaited_index(self) -> int | None:
         """
-        The most bytes of entries kept in memory after a snapshot, for slow followers.
+        The index of the snapshot that a follower waits for, or None if none waits.
+
+        A follower waits if it needs entries that are no longer in memory. If the result
+        is below the log's offset, a newer snapshot must be taken for it.
         """
-        return max(self._settings.catchup_bytes, self.newest_bytes // 8)
+        offset = self._raft.log.offset
+        for progress in self._raft.progress.values():
+            if (
+                progress.next <= offset
+                and progress.recently_active
+                and progress.state is not ProgressState.SNAPSHOT
+            ):
+                if self._running is not None:
+                    return self._running_index
+                return self.newest.index if self.newest is not None else 0
+        return None
 
     def is_needed_for_catchup(self, index: int) -> bool:
         """
@@ -152,8 +168,10 @@ class Snapshotter:
         since = self.newest.index if self.newest is not None else 0
         if self._running is not None:
             return False
-        size = self._raft.applied_bytes_after(since)
-        if (
+        log = self._raft.log
+        size = log.bytes_up_to(self._raft.applied_index) - self._newest_end
+        is_awaited = since < log.offset and self.awaited_index is not None
+        if not is_awaited and (
             self._raft.applied_index - since <= self._entries_max
             or self.newest_bytes > SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
         ):
@@ -210,7 +228,7 @@ class Snapshotter:
     def on_leader_snapshot_installed(self, meta: SnapshotMeta) -> None:
         """Record that a leader's snapshot was installed; abort any local snapshot."""
         self._aborted = True
-        self.newest = meta
+        self.newest, self._newest_end = meta, 0
         self.newest_since = self._clock.seconds()
 
     def is_aborted(self) -> bool:
@@ -290,14 +308,14 @@ class Snapshotter:
         _log.info("saving a snapshot at index {index}", index=meta.index)
         started_at = self._clock.seconds()
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
-        size, applied_bytes = 0, self._raft.applied_bytes_after
+        raft, size = self._raft, 0
+        end = raft.log.bytes_up_to(meta.index)
         try:
-            # Entries applied while the snapshot is written stay in memory until it
-            # completes, so the snapshot must be written at least as fast as the Raft
-            # log grows. Each batch is therefore sized to catch up with the bytes
-            # applied since the snapshot started.
+            # A snapshot keeps the history and values that later writes replace, so it
+            # must be written at least as fast as the Raft log grows. Each batch is
+            # therefore sized to catch up with the bytes applied since it started.
             while batch := self._encode_next_batch(
-                chunks, applied_bytes(meta.index) - size
+                chunks, raft.log.bytes_up_to(raft.applied_index) - end - size
             ):
                 if self.is_aborted():
                     await writer.abort()
@@ -323,7 +341,7 @@ class Snapshotter:
             return
         self.is_out_of_space = False
         before, self.newest = self.newest, meta
-        self.newest_bytes = size
+        self.newest_bytes, self._newest_end = size, end
         self.newest_since = now = self._clock.seconds()
         self.save_seconds.observe(now - started_at)
         _log.info(

@@ -11,7 +11,7 @@ from kvd.config import DEFAULT_QUOTA_BYTES, Config
 from kvd.config.options import MEMORY_LIMIT_BYTES_MIN, STORE_DIVISOR
 
 _MIB: Final = 1 << 20
-# Requests can use more memory than they are charged, so clients get half of the rest.
+# Requests can use more memory than they are charged, so clients get less than the rest.
 _CLIENTS_DIVISOR: Final = 8
 # The client budget covers neither a connection (37 KiB with TLS) nor a TLS handshake in
 # progress (46 KiB). Both get the same limit, so that all clients can reconnect at once.
@@ -70,7 +70,7 @@ def fit_memory_limit(
     fitted = attrs.evolve(
         config,
         client_memory_bytes=fit_default("client-memory-bytes", clients),
-        outbox_bytes_max=fit_default("outbox-bytes-max", store),
+        outbox_bytes_max=fit_default("outbox-bytes-max", 2 * clients),
         connections_max=fit_default("connections-max", connections),
         tls_handshakes_max=fit_default("tls-handshakes-max", connections),
     )

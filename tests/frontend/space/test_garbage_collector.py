@@ -70,3 +70,16 @@ def test_physical_compaction_waits_until_the_history_is_freed(harness, holder):
     harness.clock.pump([POLL_SECONDS] * 2)
     assert freed.called
     assert v3.size == v3.live_size
+
+
+def test_memory_is_returned_once_after_the_store_has_shrunk(harness):
+    collector, calls = harness.context.quota.collector, []
+    collector.on_shrunk = lambda: calls.append(harness.v3.size)
+    collector.start()
+    for _ in range(20):
+        apply(harness, put=pb.PutRequest(key=b"a", value=bytes(1 << 20)))
+    harness.v3.publish()
+    harness.clock.advance(POLL_SECONDS)
+    apply(harness, compaction=pb.CompactionRequest(revision=harness.v3.revision))
+    harness.clock.pump([POLL_SECONDS] * 3)
+    assert calls == [harness.v3.live_size]

@@ -964,6 +964,34 @@ def test_follower_that_is_far_behind_catches_up_from_a_snapshot():
     assert follower.node.status().raft.configuration.voters == {1, 2, 3}
 
 
+def test_log_in_memory_is_bounded_without_a_snapshot():
+    world = World(3, memory_log_bytes=20_000).start()
+    for n in range(100):
+        world.result(put(world.leader, f"/k{n}", "v" * 1000))
+    world.run(1.0)
+    for member in (world.leader, *world.followers):
+        assert member.node.snapshots.newest is None
+        assert 10_000 < log_bytes_in_memory(member) <= 20_000
+    follower = world.followers[0]
+    follower.stop()
+    follower.start()
+    world.run_until(lambda: value_or_none(follower, "/k99"))
+    assert state_of(follower.v2) == state_of(world.leader.v2)
+
+
+def test_leader_takes_a_snapshot_for_a_follower_that_needs_discarded_entries():
+    world = World(3, memory_log_bytes=5000).start()
+    follower = world.followers[0]
+    follower.stop()
+    world.run(3.0)
+    for n in range(50):
+        world.result(put(world.leader, f"/k{n}", "v" * 1000))
+    assert world.leader.node.snapshots.newest is None
+    follower.start()
+    world.run_until(lambda: value_or_none(follower, "/k49"))
+    assert state_of(follower.v2) == state_of(world.leader.v2)
+
+
 def test_every_member_records_its_fsynced_wal_position_shortly_after_a_write():
     world = World(3).start()
     put(world.leader, "/k", "v")

@@ -21,9 +21,9 @@ def load_within(limit_mib, *flags):
 @pytest.mark.parametrize("flags", [(), [("quota-backend-bytes", "0")]])
 def test_memory_limit_lowers_the_default_quota_and_client_budget(flags):
     loaded = load_within(512, *flags)
-    assert loaded.config.storage_quota_bytes == 96 * MIB
+    assert loaded.config.storage_quota_bytes == 128 * MIB
     assert loaded.config.client_memory_bytes == 48 * MIB
-    assert "(96 MiB) to fit the memory limit of 512 MiB" in loaded.warnings[0]
+    assert "(128 MiB) to fit the memory limit of 512 MiB" in loaded.warnings[0]
 
 
 def test_large_memory_limit_changes_no_default():
