@@ -64,6 +64,9 @@ class SeedPlan:
     :ivar first_level: the feature level of the release that a rolling upgrade replaces.
     :ivar has_replica: whether a read replica joins at the start. Clients choose it as
         often as any other member.
+    :ivar has_quota: whether a client writes many times a small storage quota. In a
+        rolling upgrade, the old members handle it as kvd 2.0 does.
+    :ivar has_short_log: whether members keep only a few applied entries in memory.
     """
 
     seed: int
@@ -87,6 +90,8 @@ class SeedPlan:
     first_level: int = OLD
     cloned: bool = False
     has_replica: bool = False
+    has_quota: bool = False
+    has_short_log: bool = False
     forced: str = ""
 
 
@@ -131,11 +136,8 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
             segment_bytes=random.choice((1024, 4096, 16384)),
             append_bytes_max=random.choice((1, 256, 4096)),
             ahead_bytes=(4096, 0, 200)[seed % 3],
-            memory_log_bytes=2048 if seed % 7 == 3 else 32 << 20,
             state_check_seconds=0.7,
             watch_matches_max=(3, 30)[seed // 2 % 2],
-            quota_bytes=QUOTA_BYTES if seed % 16 in {9, 11} else 0,
-            has_old_quota=seed % 16 == 9,
         ),
         wire=seed % 16 == 0,
         grants=seed % 4 == 3,
@@ -146,6 +148,8 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         lasting=seed % 16 == 6 and not forced,
         cloned=seed % 5 == 4 and count > 1,
         has_replica=seed % 8 == 4,
+        has_quota=seed % 16 in {9, 11},
+        has_short_log=seed % 7 == 3,
     )
     return _with_final_checks(plan)
 
@@ -206,11 +210,17 @@ class Simulation:
         factories: Factories | None = None,
         trace: list[str] | None = None,
     ) -> None:
-        self.plan = plan
+        self.plan, tuning = plan, plan.tuning
+        if plan.has_quota:
+            tuning = attrs.evolve(
+                tuning, quota_bytes=QUOTA_BYTES, has_old_quota=plan.upgrades
+            )
+        if plan.has_short_log:
+            tuning = attrs.evolve(tuning, memory_log_bytes=2048)
         self.cluster = CheckedCluster(
             str(plan.seed),
             plan.members,
-            tuning=plan.tuning,
+            tuning=tuning,
             factories=factories,
             trace=trace,
         )

@@ -128,7 +128,7 @@ class Trial:
                 v3_watcher.start()
         if self._plan.v3_grants:
             self._v3_granting.start()
-        if self._plan.tuning.quota_bytes:
+        if self._plan.has_quota:
             self._space.start()
         if self._plan.grants:
             self._granting.start()
@@ -214,7 +214,7 @@ class Trial:
             v3_watcher.stop()
         self._wait("operators", lambda: bool(self.nemesis.operator.unfinished))
         self._wait("members to catch up", self._members_lag)
-        if self._plan.tuning.quota_bytes:
+        if self._plan.has_quota:
             if any(cluster.counts[name] for name in DELAYING):
                 cluster.run(DELAY_SECONDS_MAX)  # An alarm may still be in flight.
             self._space.check()

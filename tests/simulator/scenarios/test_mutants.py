@@ -109,6 +109,8 @@ def search(*, first=0, seeds=SEEDS_MAX, factories=None, members=3, faults, **pla
                 "failovers": False,
                 "single_faults": False,
                 "has_replica": False,
+                "has_quota": False,
+                "has_short_log": False,
                 **plan,
             },
         )

@@ -22,6 +22,6 @@ from tests.simulator.simulation import plan_of, simulate
 )
 def test_simulator_finds_quota_bug(monkeypatch, owner, name, mutant, problem):
     monkeypatch.setattr(owner, name, mutant)
-    seeds = islice((seed for seed in count() if plan_of(seed).tuning.quota_bytes), 6)
+    seeds = islice((seed for seed in count() if plan_of(seed).has_quota), 6)
     found = next(filter(None, (simulate(seed).problem for seed in seeds)), "")
     assert problem in found
