@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 QUOTA_BYTES = 48 << 10
 VALUE = bytes(3 << 10)
 OVERWRITE = pb.PutRequest(key=b"status", value=VALUE)
+BIG = (b"big/", b"big0")
 DELETE = pb.DeleteRangeRequest(key=b"big/", range_end=b"big0")
 WAIT_SECONDS = 15.0
 
@@ -93,6 +94,9 @@ class SpaceClient(RandomClient):
         ids = self._cluster.members(leader)
         runs = [run for run in self._cluster.serving() if run.member_id in ids]
         members = cycle(runs)
+        self._wait(
+            "free disks", lambda: not any(r.node.disk_space.is_low for r in runs)
+        )
 
         def is_rejected(name: str, request: pb.Message) -> bool:
             outcome = self._call(next(members), name, request)
@@ -102,6 +106,8 @@ class SpaceClient(RandomClient):
         def check_recovery() -> None:
             if is_rejected("DeleteRange", DELETE):
                 raise Violated("quota: a full store has rejected a deletion")
+            # A member that has not applied the deletion yet would still be full.
+            self._wait("the deletion", lambda: not any(r.v3.count(BIG) for r in runs))
             self._wait("alarms to clear", lambda: not any(r.v3.alarms for r in runs))
             for _ in range(2 * QUOTA_BYTES // len(VALUE)):
                 if is_rejected("Put", OVERWRITE):
@@ -113,11 +119,13 @@ class SpaceClient(RandomClient):
                     raise Violated(f"quota: member {run.member_id} keeps {used} bytes")
 
         check_recovery()
+        v2_index = leader.v2.index
         puts = range(2 * QUOTA_BYTES // len(VALUE))
         if not any(is_rejected("Put", self._new_key()) for _ in puts):
             raise Violated("quota: live data has exceeded the quota")
         self._cluster.run(5.0)
-        if not all(run.v3.alarms for run in runs):
+        # The expiry of a v2 key frees space, which rightly clears the alarm.
+        if leader.v2.index == v2_index and not all(run.v3.alarms for run in runs):
             raise Violated("quota: a full store has no alarm")
         check_recovery()
         self._cluster.counts["quota_checked"] += 1
