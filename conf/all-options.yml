@@ -188,8 +188,7 @@ quota-backend-bytes: 0
 compact-near-quota: true
 
 # memory in bytes that this member may use, which lowers the default quota and
-# client limits; 0 means the cgroup's limit or the physical memory, and no
-# limit for an embedded member
+# client limits; 0 means the cgroup's limit or the physical memory
 memory-limit-bytes: 0
 
 # how to interpret auto-compaction-retention: periodic for a duration, or

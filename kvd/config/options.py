@@ -410,8 +410,7 @@ class Config:
         0,
         Integer(0, 10**18 - 1),
         "memory in bytes that this member may use, which lowers the default quota and "
-        "client limits; 0 means the cgroup's limit or the physical memory, and no "
-        "limit for an embedded member",
+        "client limits; 0 means the cgroup's limit or the physical memory",
     )
     auto_compaction_mode: str = etcd_option(
         "periodic",

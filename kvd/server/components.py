@@ -10,7 +10,7 @@ import attrs
 
 from kvd.base.after_reading import AfterReading
 from kvd.base.process.allocator import resident_bytes
-from kvd.base.process.host import Process, StallWatchdog
+from kvd.base.process.host import Process, StallWatchdog, Standalone
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.config.options import WRITE_BYTES_MAX
@@ -220,8 +220,8 @@ class Components:
         )
 
     def start_memory_backstop(self) -> None:
-        """Let the ledger measure the process, unless it has no known memory limit."""
-        if self.config.memory_limit_bytes:
+        """Let the ledger measure the process, unless an application owns it."""
+        if self.config.memory_limit_bytes and isinstance(self.process, Standalone):
             backstop = MemoryBackstop(
                 config=self.config,
                 resident_bytes=resident_bytes,
