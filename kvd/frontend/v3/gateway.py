@@ -61,6 +61,7 @@ from kvd.net.http.port import HttpPort
 from kvd.net.http.websocket import WebSocket
 from kvd.store.mvcc.messages import METHODS, Message, Method
 from kvd.store.mvcc.rpc_errors import (
+    STOPPED,
     Rejection,
     RequestRejected,
     Status,
@@ -135,6 +136,11 @@ class Gateway:
             caller = Caller(self._client_identity(request), _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body_is_intact(request)
+            if self._port.is_draining and (
+                rpc.open is not None or self._counts[method.path].may_wait_indefinitely
+            ):
+                # The shutdown would cancel it at once, and clients do not retry that.
+                return error_response(STOPPED)
             if rpc.open is None:
                 return self._call_unary(rpc, caller, request, seconds)
             return self._open_stream(rpc, caller, request, seconds, more)

@@ -711,6 +711,20 @@ def test_shutdown_ends_gateway_streams(port, streams):
     assert [stream.events_seen[-1] for stream in streams.opened] == ["stop", "stop"]
 
 
+@pytest.mark.parametrize("path", ["/v3/lease/keepalive", "/v3/watch", "/v3/lock/lock"])
+def test_last_request_that_shutdown_would_cancel_is_sent_to_another_member(
+    port, service, streams, path
+):
+    """Clients treat status 408 as final, and fail over on 503."""
+    service.wait()
+    client = port.connect()
+    port.site.drain(10)
+    (response,) = port.read(client.send(post(path, "{}")).output)
+    assert (response.status, client.end) == (503, "closed")
+    assert not streams.opened
+    assert not service.cancelled
+
+
 def test_render_error_aborts_the_streams_connection(port, streams, logged_failures):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
