@@ -443,10 +443,8 @@ class KvdService(PortService):
             if components.uploader is not None:
                 await components.uploader.wait_for_timeline()
             await self._transfer_leadership(components)
-        if components is not None:
-            components.v3_api.stop()
-            if components.web_ui is not None:
-                components.web_ui.stop()
+        if components is not None and components.web_ui is not None:
+            components.web_ui.stop()
         self.calls.close()
         is_serving = components is not None and components.site.is_open
         await self._client_ports.close(accept_backlog=is_serving)
@@ -459,6 +457,8 @@ class KvdService(PortService):
                 # requests fail immediately.
                 node_stopped = components.node.stop()
             await components.site.drain(_DRAIN_SECONDS)
+            # A member that is still the leader needs its leases for the last requests.
+            components.v3_api.stop()
         await self._metrics_ports.close()
         if components is not None:
             await components.metrics_port.drain(_DRAIN_SECONDS)

@@ -1242,6 +1242,27 @@ def test_member_whose_state_diverged_exits_with_advice_and_refuses_to_restart(ha
     harness.stop()
 
 
+def connect_client(harness):
+    client = harness.service._components.site.buildProtocol(None)
+    wire = Transport(client, harness.reactor)
+    client.makeConnection(wire)
+    return client, wire
+
+
+def test_stopping_sole_member_serves_a_last_lease_query(harness):
+    service = harness.start()
+    harness.run()
+    request = b"POST /v3/lease/%b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b"
+    harness.fetch(request % (b"grant", 17, b'{"ID":7,"TTL":60}'))
+    client, wire = connect_client(harness)
+    service.stopService()
+    harness.run(0.1)
+    client.dataReceived(request % (b"timetolive", 8, b'{"ID":7}'))
+    harness.run(0.1)
+    assert b'"grantedTTL":"60"' in wire.value()
+    harness.stop()
+
+
 def test_member_that_lost_committed_entries_exits_and_refuses_to_restart(harness):
     harness.start()
     harness.run()
@@ -1459,10 +1480,10 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
         ("backup.wait_for_timeline",),
         ("node.best_leadership_successor",),
         ("node.transfer_leadership", 7),
-        ("v3 api.stop",),
         ("page.stop",),
         ("clients.close", ("accept_backlog", True)),
         ("site.drain", 5.0),
+        ("v3 api.stop",),
         ("metrics ports.close",),
         ("metrics.drain", 5.0),
         ("backup.stop", ("is_graceful", True)),
