@@ -427,6 +427,9 @@ class KvdService(PortService):
     def _exit_process(self, status: int = 1) -> None:
         self._failed = True
         self.calls.close(STOPPED)
+        if self._components is not None:
+            self._components.site.mark_failed()
+            self._components.metrics_port.mark_failed()
         super()._exit_process(status)
 
     async def _stop(self) -> None:

@@ -1249,6 +1249,23 @@ def connect_client(harness):
     return client, wire
 
 
+@pytest.mark.parametrize("is_stopping", [False, True])
+@pytest.mark.parametrize("sent", [0, 9])
+def test_member_whose_state_diverged_serves_no_last_request(harness, sent, is_stopping):
+    harness.start()
+    harness.run()
+    harness.fetch(PUT)
+    client, wire = connect_client(harness)
+    client.dataReceived(GET[:sent])
+    if is_stopping:
+        harness.service.stopService()
+    harness.service._components.node._on_corrupt_state("the state is wrong")
+    harness.run(0.1)
+    client.dataReceived(GET[sent:])
+    assert wire.value() == b""
+    harness.line(level="info", text="stopped")
+
+
 def test_stopping_sole_member_serves_a_last_lease_query(harness):
     service = harness.start()
     harness.run()

@@ -67,6 +67,8 @@ class BasePort(Factory):
         self.is_draining = False
         # Whether a shutdown still keeps idle HTTP/1 connections open.
         self.awaits_last_requests = False
+        # Whether the member's state may be corrupt, so that it must serve no more.
+        self.has_failed = False
         self.connections: set[PortConnection] = set()
         # Connections that were rejected or evicted because of ``connections-max``, but
         # have not closed yet.

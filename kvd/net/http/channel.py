@@ -233,7 +233,7 @@ class Http1Connection:
         the connection.
         """
         port = self._port
-        is_final = not port.awaits_last_requests
+        is_final = port.has_failed or not port.awaits_last_requests
         if self._stream is not None:
             self._close_after_response |= is_final
             self._stream.finish()
@@ -241,7 +241,9 @@ class Http1Connection:
             self._close_after_response = True
             if self._request.is_open_ended:
                 self._cancel_pending_response()
-        elif is_final and (self.is_idle or not (port.is_draining and port.is_open)):
+        elif port.has_failed or (
+            is_final and (self.is_idle or not (port.is_draining and port.is_open))
+        ):
             self._close()
 
     def abort(self) -> None:

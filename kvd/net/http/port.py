@@ -108,6 +108,13 @@ class HttpPort(BasePort):
         self._finish_drain_if_idle()
         return drained
 
+    def mark_failed(self) -> None:
+        """Make a shutdown, even one in progress, wait for no further request."""
+        self.has_failed = True
+        if self.is_draining:
+            for connection in list(self.connections):
+                connection.drain()
+
     def _close_idle_connections(self) -> None:
         self._last_requests_call = None
         self.awaits_last_requests = False
