@@ -63,7 +63,7 @@ class Endpoint(NamedTuple):
     @property
     def server_name(self) -> str:
         """The name for TLS and the Host header, without a zone or a trailing dot."""
-        return self.host.partition("%")[0].rstrip(".")
+        return self.host.partition("%")[0].rstrip(".") or "localhost"
 
     @property
     def socket_path(self) -> str:

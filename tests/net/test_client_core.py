@@ -42,6 +42,7 @@ def test_bare_port_is_not_taken_for_a_host():
 def test_unix_endpoint_names_a_file():
     assert parse_endpoint("unix://a:0").socket_path == "a:0"
     assert parse_endpoint("unixs:///run/v3").socket_path == "/run/v3"
+    assert parse_endpoint("unixs:///run/v3").server_name == "localhost"
 
 
 @pytest.mark.parametrize(

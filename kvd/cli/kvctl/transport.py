@@ -138,7 +138,7 @@ class BlockingConnection(HTTPConnection):
     def __init__(
         self, endpoint: Endpoint, secure: Callable[[_Dial], socket.socket] | None
     ) -> None:
-        super().__init__(endpoint.server_name or "localhost", endpoint.port)
+        super().__init__(endpoint.server_name, endpoint.port)
         self.default_port = 443 if endpoint.secure else 80
         self._endpoint = endpoint
         self._secure = secure

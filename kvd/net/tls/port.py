@@ -44,7 +44,12 @@ from kvd.net.tls.material import (
     read_material,
     utc_now,
 )
-from kvd.net.tls.rejections import VerifiedConnection, check_names, check_serial_numbers
+from kvd.net.tls.rejections import (
+    VerifiedConnection,
+    check_expiry,
+    check_names,
+    check_serial_numbers,
+)
 from kvd.net.tls.settings import TlsSettings
 from kvd.net.tls.sniffer import SnifferFactory
 from kvd.net.tls.transports import OutboundTransport, RecordTransport
@@ -266,6 +271,7 @@ class TlsPort:
         return connection
 
     def _check_client(self, connection: SSL.Connection) -> None:
+        check_expiry(connection, utc_now())
         check_serial_numbers(connection, self.material.revoked)
         check_names(
             connection,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
 from typing import Final
 
 from cryptography import x509
@@ -20,13 +21,14 @@ from kvd.net.certificate_names import (
 )
 
 REVOKED: Final = "it has been revoked"
+_EXPIRED: Final = "it has expired"
 
 # Descriptions of OpenSSL's X509_V_ERR_* codes, for which Python has no public table.
 _REASONS: Final = {
     2: "its issuer's certificate is missing",
     7: "its signature is invalid",
     9: "it is not yet valid",
-    10: "it has expired",
+    10: _EXPIRED,
     18: "it is self-signed",
     19: "it is signed by an untrusted CA",
     20: "it is signed by an untrusted CA",
@@ -51,7 +53,7 @@ class VerifiedConnection(SSL.Connection):
 
     :param speaks_http2: true to offer HTTP/2 through ALPN.
     :param host: the name or IP address for which the other side's certificate must be
-        valid, or "" for any.
+        valid, or None for any.
     :param on_rejected: called with ``rejection`` during the handshake.
     :ivar issuer: the certificate that was accepted last, while verification runs.
     :ivar leaf: the other side's certificate, once an outbound connection accepts it.
@@ -63,7 +65,7 @@ class VerifiedConnection(SSL.Connection):
         context: SSL.Context,
         *,
         speaks_http2: bool = False,
-        host: str = "",
+        host: str | None = None,
         on_rejected: Callable[[str], None] | None = None,
     ) -> None:
         super().__init__(context, None)
@@ -73,16 +75,16 @@ class VerifiedConnection(SSL.Connection):
         self.issuer: x509.Certificate | None = None
         self.leaf: x509.Certificate | None = None
         self.rejection = ""
-        if host:
+        if host is not None:
             self.set_connect_state()
             # SNI does not allow IP addresses.
-            if host == "localhost" or not normalize_ip(host):
+            if host == "localhost" or (host and not normalize_ip(host)):
                 self.set_tlsext_host_name(host.encode("idna"))
 
     def accept_leaf(self, leaf: x509.Certificate) -> bool:
         """Finish verification, and return whether a trusted leaf fits the host."""
         self.issuer = None
-        if not self._host:
+        if self._host is None:
             return True
         if is_valid_for_host(leaf, self._host):
             self.leaf = leaf
@@ -140,6 +142,19 @@ def check_names(
         raise CertificateNotAllowed(
             f"the certificate is not valid for {expected}; it is valid for: {names}"
         )
+
+
+def check_expiry(connection: SSL.Connection, now: datetime) -> None:
+    """
+    Check a client certificate's expiry, which OpenSSL skips for a resumed session.
+
+    Each TLS 1.3 resumption yields a new ticket, so the session timeout sets no limit.
+
+    :raises CertificateNotAllowed: the certificate has expired.
+    """
+    leaf = connection.get_peer_certificate(as_cryptography=True)
+    if leaf is not None and now > leaf.not_valid_after_utc:
+        raise CertificateNotAllowed(f"certificate of {display_name(leaf)}: {_EXPIRED}")
 
 
 def check_serial_numbers(

@@ -441,6 +441,50 @@ def test_invalid_reloaded_certificate_keeps_the_old_one_in_use(certificates):
     assert TlsSession(server_port, client_port).output
 
 
+def resume_next(client_port, tls_session):
+    """Make a port's later connections offer the session of an earlier one."""
+    session = tls_session.wire.ends[1][0].getHandle().get_session()
+    assert session is not None
+    original = client_port.outbound_connection
+
+    def resuming(host):
+        connection = original(host)
+        connection.set_session(session)
+        return connection
+
+    client_port.outbound_connection = resuming
+
+
+@pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
+def test_expired_client_cannot_resume_its_session(certificates, monkeypatch, version):
+    clock = Clock()
+    certificates.add("client", certificates.issue("anna", usage=CLIENT))
+    server_port, client_port = (
+        certificates.port(
+            certificates.settings(
+                name, trusted_ca_file="ca.pem", versions=(version, version)
+            ),
+            clock,
+        )
+        for name in ("server", "client")
+    )
+    resume_next(client_port, TlsSession(server_port, client_port))
+    assert TlsSession(server_port, client_port).output
+    monkeypatch.setattr("kvd.net.tls.port.utc_now", lambda: NOW + timedelta(days=6))
+    assert TlsSession(server_port, client_port).end().output == []
+    assert list(server_port._rejections_logged) == [
+        "certificate of anna: it has expired"
+    ]
+
+
+def test_no_server_certificate_is_valid_for_an_empty_host(certificates):
+    clock = Clock()
+    dialing = certificates.port(CA_ONLY, clock)
+    assert TlsSession(server(certificates, clock), dialing).output
+    tls_session = TlsSession(server(certificates, clock), dialing, host="")
+    assert "it is not valid for host" in handshake_error(tls_session)
+
+
 def test_revoked_client_cannot_resume_its_session(certificates):
     clock = Clock()
     client = certificates.add("client", certificates.issue("anna", usage=CLIENT))
@@ -452,17 +496,7 @@ def test_revoked_client_cannot_resume_its_session(certificates):
     client_port = certificates.port(
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
-    first = TlsSession(server_port, client_port)
-    session = first.wire.ends[1][0].getHandle().get_session()
-    assert session is not None
-
-    def resuming(host):
-        connection = original(host)
-        connection.set_session(session)
-        return connection
-
-    original = client_port.outbound_connection
-    client_port.outbound_connection = resuming
+    resume_next(client_port, TlsSession(server_port, client_port))
     again = TlsSession(server_port, client_port)
     assert again.output
     revoked = revoke(certificates.ca, [client.certificate], now=NOW)
