@@ -11,6 +11,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.x509.oid import NameOID
 from service_identity.hazmat import DNS_ID, DNSPattern, IPAddress_ID, IPAddressPattern
 
+from kvd.net.certificate_extensions import find_extension
+
 # What the cryptography package raises for a malformed certificate or CRL. OpenSSL
 # accepts some malformed certificates, and cryptography parses their fields lazily, so
 # any attribute access can raise these. It warns about minor defects, and an application
@@ -125,8 +127,7 @@ def certificate_hosts(certificate: x509.Certificate) -> list[str]:
 def _alternative_names(
     certificate: x509.Certificate,
 ) -> x509.SubjectAlternativeName | None:
-    kind = x509.SubjectAlternativeName
     try:
-        return certificate.extensions.get_extension_for_class(kind).value
-    except (x509.ExtensionNotFound, *PARSE_ERRORS):
+        return find_extension(certificate, x509.SubjectAlternativeName)
+    except PARSE_ERRORS:
         return None

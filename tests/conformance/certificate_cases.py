@@ -107,6 +107,11 @@ def key_usage(allowed):
     return x509.KeyUsage(**{name: name == allowed for name in names.split()})
 
 
+def encoded(kind, der_hex):
+    """Return an extension that cryptography would refuse to build."""
+    return x509.UnrecognizedExtension(kind.oid, bytes.fromhex(der_hex))
+
+
 def permits(name):
     return Critical(x509.NameConstraints([name], None))
 
@@ -287,6 +292,33 @@ def add_formats(table: Table) -> None:
     table.direct("encoding", False, issuer=printable, **for_clients)
 
 
+def add_encodings(table: Table) -> None:
+    """Add extensions that only some of Go, OpenSSL and cryptography can parse."""
+    for_clients = {"is_for_servers": False}
+    constraints, names = x509.BasicConstraints, x509.SubjectAlternativeName
+    table.direct("explicit CA:FALSE", True, encoded(constraints, "3003010100"))
+    table.direct("CA:FALSE,pathlen:0", True, encoded(constraints, "3003020100"))
+    lax_leaf = (encoded(constraints, "3006010100020100"),)
+    table.direct("signed by CA:FALSE,pathlen:0", False, ca=lax_leaf)
+    table.direct("encipherOnly", True, encoded(x509.KeyUsage, "03020081"))
+    table.direct("lax CA", True, ca=(CA, encoded(x509.KeyUsage, "0303070480")))
+    table.direct("lax CRL CA", False, ca=(CA, encoded(x509.KeyUsage, "0303070280")))
+    root, identifier = issue("names", None, CA), x509.RegisteredID(UNKNOWN.oid)
+    for name, extension, is_accepted in (
+        ("no names", encoded(names, "3000"), True),
+        ("empty DNS name", encoded(names, "30028200"), True),
+        ("DNS name in UTF-8", encoded(names, "30048202c3bc"), False),
+        ("network as a name", encoded(names, "300a87080a000000ff000000"), False),
+        ("unknown kind of name", names([identifier]), True),
+        ("critical unknown kind of name", Critical(names([identifier])), False),
+        ("critical names", Critical(names([identifier, LOOPBACK])), True),
+    ):
+        leaf = issue("app", root, extension)
+        table.add(name, [root], [leaf], is_accepted, **for_clients)
+    authority = (CA, permits(identifier))
+    table.direct("unknown kind of constraint", False, ca=authority, **for_clients)
+
+
 def add_revocations(table: Table) -> bytes:
     """Add the cases that depend on a revocation list, and return that list."""
     root, other = issue("revoking", None, CA), issue("not revoking", None, CA)
@@ -310,7 +342,7 @@ def add_revocations(table: Table) -> bytes:
 
 
 _table = Table()
-for _add in (add_chains, add_rotations, add_usages, add_formats):
+for _add in (add_chains, add_rotations, add_usages, add_formats, add_encodings):
     _add(_table)
 CRL = add_revocations(_table)
 CASES = _table.cases

@@ -12,7 +12,8 @@ import socket
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Final, TypeVar
+from ipaddress import IPv4Address, IPv6Address
+from typing import Final
 
 import attrs
 from cryptography import x509
@@ -24,10 +25,10 @@ from cryptography.x509.oid import PublicKeyAlgorithmOID as KeyAlgorithm
 from cryptography.x509.oid import SignatureAlgorithmOID as Signature
 from OpenSSL import SSL, crypto
 
+from kvd.net.certificate_extensions import find_extension, read_extensions
 from kvd.net.certificate_names import PARSE_ERRORS, NameKey, normalize_name
 from kvd.net.tls.rejections import REVOKED, VerifiedConnection, describe_verify_error
 
-_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 _Codes: Final = SSL.X509VerificationCodes
 # OpenSSL looks for an issuer by name, and tries only the first one that it finds. It
 # reports these errors if that is another CA of the same name, or the subject itself.
@@ -39,7 +40,8 @@ _USAGE_NAMES: Final = {Usage.CLIENT_AUTH: "clientAuth", Usage.SERVER_AUTH: "serv
 _READ_BYTES: Final = 1 << 16
 _RSA_BITS_MIN: Final = 2048
 _RSA_BITS_MAX: Final = 8192
-# What Go supports of the curves, signatures and critical extensions that OpenSSL does.
+# What Go supports of the curves, signatures, critical extensions and kinds of names
+# that OpenSSL does.
 _CURVES: Final = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 _HASHES: Final = ("sha256", "sha384", "sha512")
 _CRITICAL_EXTENSIONS: Final = (
@@ -50,7 +52,12 @@ _CRITICAL_EXTENSIONS: Final = (
     x509.InhibitAnyPolicy,
     x509.KeyUsage,
     x509.NameConstraints,
-    x509.SubjectAlternativeName,
+)
+_NAME_KINDS: Final = (
+    x509.DNSName,
+    x509.IPAddress,
+    x509.RFC822Name,
+    x509.UniformResourceIdentifier,
 )
 
 
@@ -141,13 +148,13 @@ class Trust:
 
     def _may_sign(self, anchor: x509.Certificate, depth: int) -> bool:
         """Check a CA that OpenSSL has passed over, at least as strictly as it would."""
-        constraints = _extension(anchor, x509.BasicConstraints)
+        constraints = find_extension(anchor, x509.BasicConstraints)
         path_length = None if constraints is None else constraints.path_length
         key, now = anchor.public_key(), datetime.now(UTC)
         return (
             anchor.not_valid_before_utc <= now <= anchor.not_valid_after_utc
             and (path_length is None or depth <= path_length)
-            and _extension(anchor, x509.NameConstraints) is None
+            and find_extension(anchor, x509.NameConstraints) is None
             and not (isinstance(key, rsa.RSAPublicKey) and key.key_size < _RSA_BITS_MIN)
             and not _unsupported_feature(anchor)
             and _is_ca(anchor)
@@ -193,19 +200,10 @@ def usage_problem(certificate: x509.Certificate, usage: x509.ObjectIdentifier) -
 
     :raises PARSE_ERRORS: an extension is malformed.
     """
-    usages = _extension(certificate, x509.ExtendedKeyUsage)
+    usages = find_extension(certificate, x509.ExtendedKeyUsage)
     if usages is None or usage in usages or Usage.ANY_EXTENDED_KEY_USAGE in usages:
         return ""
     return f"its extended key usage lacks {_USAGE_NAMES[usage]}"
-
-
-def _extension(
-    certificate: x509.Certificate, kind: type[_Extension]
-) -> _Extension | None:
-    try:
-        return certificate.extensions.get_extension_for_class(kind).value
-    except x509.ExtensionNotFound:
-        return None
 
 
 def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
@@ -218,11 +216,11 @@ def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> b
 
 def _is_ca(certificate: x509.Certificate) -> bool:
     """Return whether a trusted certificate may sign others (RFC 5280 4.2.1.9)."""
-    constraints = _extension(certificate, x509.BasicConstraints)
+    constraints = find_extension(certificate, x509.BasicConstraints)
     if constraints is None:
         is_root = certificate.issuer == certificate.subject
         return is_root and certificate.version is x509.Version.v1
-    usage = _extension(certificate, x509.KeyUsage)
+    usage = find_extension(certificate, x509.KeyUsage)
     return constraints.ca and (usage is None or usage.key_cert_sign)
 
 
@@ -251,7 +249,7 @@ def _unsupported_feature(certificate: x509.Certificate) -> str:
         return "its key is not RSA, P-256, P-384, P-521 or Ed25519"
     if certificate.serial_number < 0:
         return "its serial number is negative"
-    for extension in certificate.extensions:
+    for extension in read_extensions(certificate):
         if not _is_supported_extension(extension):
             return f"its extension {extension.oid.dotted_string} is not supported"
     return ""
@@ -264,7 +262,14 @@ def _is_supported_extension(extension: x509.Extension[x509.ExtensionType]) -> bo
         return value.require_explicit_policy is None
     if isinstance(value, x509.NameConstraints) and extension.critical:
         names = (*(value.permitted_subtrees or ()), *(value.excluded_subtrees or ()))
-        return not any(isinstance(name, x509.DirectoryName) for name in names)
+        return all(isinstance(name, _NAME_KINDS) for name in names)
+    if isinstance(value, x509.SubjectAlternativeName):
+        known = [name.value for name in value if isinstance(name, _NAME_KINDS)]
+        return bool(known or not extension.critical) and all(
+            isinstance(name, IPv4Address | IPv6Address)
+            or (isinstance(name, str) and name.isascii())
+            for name in known
+        )
     return not extension.critical or isinstance(value, _CRITICAL_EXTENSIONS)
 
 
