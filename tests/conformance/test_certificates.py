@@ -15,6 +15,7 @@ import subprocess
 import threading
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ from twisted.internet.task import Clock
 from kvd.base.process.key_files import read_key_file
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
+from kvd.cli.kvctl.tls import TlsFiles
 from kvd.client import TLS, ClientError
 from kvd.client.sync import Client
 from kvd.net.tls.port import TlsPort
@@ -172,6 +174,34 @@ def test_clients_trust_the_same_servers_as_etcdctl(
         use(f"https://{HOST}:{https_server.server_port}", ca)
         verdicts[use.__name__] = https_server.request_count > before
     assert verdicts == dict.fromkeys(verdicts, case.is_accepted)
+
+
+def test_kvctl_does_not_trust_system_cas_while_its_ca_file_is_rewritten(
+    https_server, tmp_path, monkeypatch
+):
+    public = issue("public", None, CA)
+    system, certificate, key = save(tmp_path, [public], [issue("app", public, HOSTS)])
+    monkeypatch.setenv("SSL_CERT_FILE", system)
+    https_server.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    https_server.context.load_cert_chain(certificate, key)
+    own, private = tmp_path / "own.pem", pem(issue("private", None, CA))
+    own.write_bytes(private)
+    files = TlsFiles(ca=str(own))
+
+    def dial():
+        plain = socket.create_connection((HOST, https_server.server_port), 60)
+        if next(attempts) == 1:
+            own.write_bytes(b"")
+        return plain
+
+    def unverified_context(self, original=TlsFiles.unverified_context):
+        own.write_bytes(private)
+        return original(self)
+
+    attempts = count()
+    monkeypatch.setattr(TlsFiles, "unverified_context", unverified_context)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        files.connect(dial, files.context(), HOST).close()
 
 
 @pytest.mark.parametrize("case", SERVER_CASES, ids=lambda case: case.name)

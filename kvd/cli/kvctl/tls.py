@@ -95,7 +95,7 @@ class TlsFiles(NamedTuple):
             from kvd.net.tls.trust import fetch_trusted_leaf  # noqa: PLC0415 -- slow
 
             with dial() as plain, open(self.ca or os.devnull, "rb") as file:
-                leaf = fetch_trusted_leaf(plain, host, file.read())
+                leaf = fetch_trusted_leaf(plain, host, file.read() if self.ca else None)
             if leaf is None:
                 raise
             pinned = self.unverified_context().wrap_socket(dial(), server_hostname=host)

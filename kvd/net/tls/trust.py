@@ -273,19 +273,21 @@ def _is_supported_extension(extension: x509.Extension[x509.ExtensionType]) -> bo
     return not extension.critical or isinstance(value, _CRITICAL_EXTENSIONS)
 
 
-def fetch_trusted_leaf(plain: socket.socket, host: str, ca_pem: bytes) -> bytes | None:
+def fetch_trusted_leaf(
+    plain: socket.socket, host: str, ca_pem: bytes | None
+) -> bytes | None:
     """
     Start a handshake on a blocking socket, only to verify the server's certificate.
 
     The handshake is abandoned, so it does not prove that the server has the key.
 
-    :param ca_pem: the certificates to trust, or nothing for the system's CAs.
+    :param ca_pem: the certificates to trust, or None for the system's CAs.
     :return: the certificate in DER format, or None if it is not trusted for ``host``.
     :raises OSError: the socket has failed or timed out.
     """
     context = SSL.Context(SSL.TLS_METHOD)
     with suppress(SSL.Error, crypto.Error, *PARSE_ERRORS):
-        anchors = x509.load_pem_x509_certificates(ca_pem) if ca_pem else ()
+        anchors = () if ca_pem is None else x509.load_pem_x509_certificates(ca_pem)
         Trust(Usage.SERVER_AUTH, tuple(anchors)).require(context)
         connection = VerifiedConnection(context, host=host)
         while True:
