@@ -39,6 +39,11 @@ def option(unit: str, end: str = "") -> bytes:
 # The worst-case inputs for each pattern. They either fail to match only at the very
 # end, or match as many times as possible. They are decoded for str patterns.
 WORST = {
+    # OpenSSL accepts at most 100 KiB of certificates.
+    "kvd.net.tls.trust._URI": [
+        option("a", "%"),
+        *(b"a://" + option(unit, "%") for unit in ("a", "a.", "/%41")),
+    ],
     "kvd.replica.archive.encryption._KEY": [fill("a")],
     "kvd.replica.archive.encryption._DIRECTORY": [fill("1"), fill("-", "!", "1")],
     "kvd.server.bootstrap.restore._HEADER": [fill("1", begin="kvd-backup 1 ")],

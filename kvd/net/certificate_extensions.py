@@ -61,6 +61,15 @@ def find_extension(
         return None
 
 
+def value_tags(name: x509.Name) -> Iterator[int]:
+    """Yield the ASN.1 tag of each value in a name, which cryptography keeps private."""
+    (sequence,) = _decode(name.public_bytes())
+    for part in _decode(sequence.content):
+        for attribute in _decode(part.content):
+            _, value = _decode(attribute.content)
+            yield value.tag
+
+
 def _correct(der: bytes, path: tuple[int, ...]) -> bytes:
     elements = list(_decode(der))
     if not path:

@@ -72,7 +72,8 @@ def issue(
 ) -> Issued:
     """Create a certificate with exactly these extensions, self-signed by default."""
     key = key or ec.generate_private_key(ec.SECP256R1())
-    signing_key, subject = signer.key if signer else key, common_name(name)
+    signing_key = signer.key if signer else key
+    subject = name if isinstance(name, x509.Name) else common_name(name)
     builder = x509.CertificateBuilder(
         issuer or (signer.certificate.subject if signer else subject),
         subject,
@@ -315,6 +316,19 @@ def add_encodings(table: Table) -> None:
     ):
         leaf = issue("app", root, extension)
         table.add(name, [root], [leaf], is_accepted, **for_clients)
+    for is_accepted, uris in (
+        (True, ("spiffe://a.example/ns/b%20c", "urn:uuid:1", "https://u@[::1]:1/?a#b")),
+        (True, ("file:///a b", "relative/a:b", "https://*.example")),
+        (False, ("https://a..b", "https://a:b", "https://a b", "https://a/%zz", "1:a")),
+        (False, (":a", "https://[::1", "a:\x01", "https://a.")),
+    ):
+        for uri in uris:
+            leaf = issue("app", root, names([x509.UniformResourceIdentifier(uri)]))
+            table.add(f"URI {uri!r}", [root], [leaf], is_accepted, **for_clients)
+    for kind, is_accepted in (("BMP", True), ("Universal", False)):
+        subject = common_name("app", _type=_ASN1Type[f"{kind}String"])
+        leaf = issue(subject, root)
+        table.add(f"{kind}String", [root], [leaf], is_accepted, **for_clients)
     authority = (CA, permits(identifier))
     table.direct("unknown kind of constraint", False, ca=authority, **for_clients)
 

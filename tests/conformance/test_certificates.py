@@ -19,6 +19,8 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 from twisted.internet.task import Clock
 
 from kvd.base.process.key_files import read_key_file
@@ -37,6 +39,7 @@ from tests.conformance.certificate_cases import (
     issue,
     key_pem,
     pem,
+    usages,
 )
 from tests.net.tls.helpers import TlsSession
 from tests.servers import HOST, Implementation, free_ports, single_member
@@ -213,3 +216,27 @@ def test_peers_trust_each_other_and_name_an_unusable_certificate(case, tmp_path)
     port = TlsPort(settings, "peer", read_key_file, Clock(), 5.0, 10)
     assert bool(TlsSession(port, port, host=HOST).end().output) is case.is_accepted
     assert bool([*port.own_certificate_problems([HOST])]) is not case.is_accepted
+
+
+@pytest.mark.parametrize("usage", [Usage.SERVER_AUTH, Usage.EMAIL_PROTECTION])
+def test_client_trusts_a_system_ca_whose_serial_number_is_zero(
+    https_server, tmp_path, monkeypatch, usage
+):
+    """Go Daddy's root is one. The signature of a root is not verified."""
+    root = issue("system", None, CA, usages(usage), serial=1)
+    ca, certificate, key = save(tmp_path, [], [issue("app", root, HOSTS)])
+    der = root.certificate.public_bytes(Encoding.DER)
+    zeroed = der.replace(
+        bytes.fromhex("a003020102020101"), bytes.fromhex("a003020102020100")
+    )
+    Path(ca).write_text(ssl.DER_cert_to_PEM_cert(zeroed))
+    monkeypatch.setenv("SSL_CERT_FILE", ca)
+    https_server.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    https_server.context.load_cert_chain(certificate, key)
+    before, url = (
+        https_server.request_count,
+        f"https://{HOST}:{https_server.server_port}",
+    )
+    with suppress(ClientError), Client([url]) as client:
+        client.get("a")
+    assert (https_server.request_count > before) is (usage == Usage.SERVER_AUTH)

@@ -8,6 +8,7 @@ from those of Go's ``crypto/x509``, for members, the Python client and kvctl ali
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Mapping
 from contextlib import suppress
@@ -25,7 +26,7 @@ from cryptography.x509.oid import PublicKeyAlgorithmOID as KeyAlgorithm
 from cryptography.x509.oid import SignatureAlgorithmOID as Signature
 from OpenSSL import SSL, crypto
 
-from kvd.net.certificate_extensions import find_extension, read_extensions
+from kvd.net.certificate_extensions import find_extension, read_extensions, value_tags
 from kvd.net.certificate_names import PARSE_ERRORS, NameKey, normalize_name
 from kvd.net.tls.rejections import REVOKED, VerifiedConnection, describe_verify_error
 
@@ -52,6 +53,16 @@ _CRITICAL_EXTENSIONS: Final = (
     x509.InhibitAnyPolicy,
     x509.KeyUsage,
     x509.NameConstraints,
+)
+# UTF8String, NumericString, PrintableString, T61String, IA5String and BMPString.
+_STRING_TAGS: Final = frozenset((12, 18, 19, 20, 22, 30))
+# A URI reference (RFC 3986 4.1) whose host has no empty label.
+_URI: Final = re.compile(
+    r"(?:[A-Za-z][A-Za-z0-9+.-]*+:|(?![^/?#:]*+:))"
+    r"(?://(?:[\w.~!$&'()*+,;=:-]*+@)?"
+    r"(?:[\w~!$&'()*+,;=-]++(?:\.[\w~!$&'()*+,;=-]++)*+|\[[0-9A-Fa-f:.]++\])?"
+    r"(?::[0-9]*+)?(?![^/?#])|(?!//))"
+    r"(?:[ -$&-~]|%[0-9A-Fa-f]{2})*+"
 )
 _NAME_KINDS: Final = (
     x509.DNSName,
@@ -111,6 +122,9 @@ class Trust:
         """
         if not isinstance(connection, VerifiedConnection):
             return False
+        if depth and not self.anchors and ok:
+            # cryptography objects to system CAs whose serial number is 0.
+            return True
         certificate = None
         try:
             certificate = presented.to_cryptography()
@@ -138,7 +152,7 @@ class Trust:
     ) -> bool:
         """Return whether an error that OpenSSL reports is none by Go's rules."""
         if error_number == _Codes.ERR_INVALID_PURPOSE:
-            return True  # _problem() checks the usage.
+            return bool(self.anchors) or not depth  # _problem() checks the usage.
         if error_number in _WRONG_ISSUER_ERRORS:
             for anchor in self.anchors:
                 if _has_signed(anchor, certificate) and self._may_sign(anchor, depth):
@@ -249,6 +263,8 @@ def _unsupported_feature(certificate: x509.Certificate) -> str:
         return "its key is not RSA, P-256, P-384, P-521 or Ed25519"
     if certificate.serial_number < 0:
         return "its serial number is negative"
+    if not _STRING_TAGS.issuperset(value_tags(certificate.subject)):
+        return "its subject has an unsupported string type"
     for extension in read_extensions(certificate):
         if not _is_supported_extension(extension):
             return f"its extension {extension.oid.dotted_string} is not supported"
@@ -264,13 +280,18 @@ def _is_supported_extension(extension: x509.Extension[x509.ExtensionType]) -> bo
         names = (*(value.permitted_subtrees or ()), *(value.excluded_subtrees or ()))
         return all(isinstance(name, _NAME_KINDS) for name in names)
     if isinstance(value, x509.SubjectAlternativeName):
-        known = [name.value for name in value if isinstance(name, _NAME_KINDS)]
-        return bool(known or not extension.critical) and all(
-            isinstance(name, IPv4Address | IPv6Address)
-            or (isinstance(name, str) and name.isascii())
-            for name in known
-        )
+        known = [name for name in value if isinstance(name, _NAME_KINDS)]
+        return bool(known or not extension.critical) and all(map(_is_valid_name, known))
     return not extension.critical or isinstance(value, _CRITICAL_EXTENSIONS)
+
+
+def _is_valid_name(name: x509.GeneralName) -> bool:
+    if isinstance(name, x509.IPAddress):
+        return isinstance(name.value, IPv4Address | IPv6Address)
+    text = str(name.value)
+    if isinstance(name, x509.UniformResourceIdentifier) and not _URI.fullmatch(text):
+        return False
+    return text.isascii()
 
 
 def fetch_trusted_leaf(
