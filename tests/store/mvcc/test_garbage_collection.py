@@ -340,3 +340,51 @@ def test_snapshot_releases_the_history_that_it_has_encoded(subject):
         next(chunks)
     subject.collect_all_garbage()
     assert 200_000 < subject.v3.size < 500_000
+
+
+def test_compaction_revision_is_chosen_by_the_size_of_the_history(subject):
+    v3 = subject.v3
+    assert v3.readable_size == 0
+    for _ in range(10):
+        subject.put(b"a", bytes(10_000))
+    v3.publish()
+    revision = v3.oldest_revision_within(35_000)
+    assert revision == v3.revision - 3
+    subject.compact(revision)
+    assert (
+        30_000 < v3.readable_size - v3.live_size < 35_000 < v3.size - v3.readable_size
+    )
+    assert not v3.is_freed_up_to(revision)
+    subject.collect_all_garbage()
+    assert v3.is_freed_up_to(revision)
+    assert v3.size == v3.readable_size
+
+
+@pytest.mark.parametrize("needs_space", [False, True])
+def test_watcher_that_replays_compacted_history_is_canceled_if_writes_need_space(
+    subject, needs_space
+):
+    v3, batches = subject.v3, []
+    for _ in range(5):
+        subject.put(b"a")
+    v3.publish()
+    v3.watch(
+        (b"a", b"b"),
+        position=2,
+        callback=lambda changes, _: batches.append(len(changes)) is None,
+        owner="client",
+    )
+    subject.compact(v3.revision)
+    v3.needs_space = needs_space
+    assert (v3.is_catching_up("client"), v3.is_catching_up(None)) == (True, False)
+    while v3.notify_unsynced("client"):
+        pass
+    assert batches == [0 if needs_space else 5]
+
+
+def test_canceled_watcher_leaves_no_backlog(subject):
+    v3 = subject.v3
+    subject.put(b"a")
+    v3.cancel(v3.watch((b"a", b"b"), position=2, callback=lambda *_: True))
+    assert not v3.notify_unsynced()
+    assert not v3.is_catching_up(None)

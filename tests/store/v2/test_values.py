@@ -14,6 +14,7 @@ from kvd.store.v2.commands import (
     V2Identity,
     decode_command,
     encode_command,
+    quota_cost,
 )
 from kvd.store.v2.expiry import expiration_for_new_node, expiration_from_ttl
 from kvd.store.v2.machine import V2
@@ -182,3 +183,25 @@ def test_command_with_a_malformed_user_field_is_rejected(body):
 def test_encoding_rejects_an_auth_store_index_above_64_bits():
     with pytest.raises(RequestError):
         encode_command(Command(Op.SET, "/k", by=V2Identity("", 2**64)))
+
+
+@pytest.mark.parametrize(
+    ("command", "is_free"),
+    [
+        (Command(Op.SET, "/a", b"1"), False),
+        (Command(Op.SET, "/a", refresh=True), True),
+        (Command(Op.DELETE, "/a"), True),
+        (Command(Op.COMPARE_AND_SWAP, "/a", b"1", prev_value=b"1"), True),
+        (Command(Op.COMPARE_AND_SWAP, "/a", b"2", prev_value=b"1"), False),
+    ],
+)
+def test_only_commands_that_can_add_data_need_quota(command, is_free):
+    assert (quota_cost(command, 10) == 0) == is_free
+
+
+def test_size_returns_to_zero_once_a_deep_directory_is_freed(subject):
+    subject.set("/a/b", "1")
+    subject.set("/a" + "/é" * 20, "1")
+    assert subject.v2.size > 20 * 300
+    subject.delete("/a", recursive=True)
+    assert (subject.v2.size, subject.v2.has_garbage) == (0, False)
