@@ -11,7 +11,7 @@ from kvd.raft.messages import ConfigChange, Entry, EntryKind
 from kvd.replica.apply import checksums, revision_bump
 from kvd.replica.apply.request import RequestId, decode_request
 from kvd.replica.apply.sections import SectionReader, encode_sections
-from kvd.store.membership.feature_level import REVISION_BUMP
+from kvd.store.membership.feature_level import IMPORTS, REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.state_machine import (
     ChecksumSteps,
@@ -166,16 +166,18 @@ class Applier:
             unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
             return EntryResult(request_id, unknown)
         level_aware = self._level_aware_machines.get(name)
-        if (
-            level_aware
-            and level_aware.required_feature_level(body) > self._feature_level
-        ):
+        level = level_aware.required_feature_level(body) if level_aware else 0
+        if level > self._feature_level:
             unknown = RequestError(
                 _UNKNOWN_MACHINE,
                 f"the cluster's feature level is too low for this {name!r} request",
             )
             return EntryResult(request_id, unknown)
         value = machine.apply(index=index, time_ns=request.time_ns, body=body)
+        if level == IMPORTS:  # No other request needs exactly this level.
+            value = revision_bump.follow_import(
+                value, request.time_ns, list(self._machines.values()), self._cluster
+            )
         source = self._v2_write_sources.get(name)
         if source is not None:
             self._apply_emulated_v2_writes(source)

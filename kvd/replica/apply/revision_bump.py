@@ -17,7 +17,7 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.store.membership.feature_level import REVISION_CEILING
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
-from kvd.store.state_machine import StateMachine, has_revisions
+from kvd.store.state_machine import IncrementalApply, StateMachine, has_revisions
 from kvd.store.v2.expiry import EARLIEST_NS
 
 NAME: Final = "revision-bump"
@@ -54,6 +54,36 @@ def start_ceiling(
     )
     if is_due and time_ns >= EARLIEST_NS:
         cluster.ceiling_offset = _highest(machines) - revisions_in(time_ns - MARGIN_NS)
+
+
+def follow_import(
+    result: object,
+    time_ns: int,
+    machines: Sequence[StateMachine],
+    cluster: ClusterMachine,
+) -> object:
+    """
+    Start the ceiling again above an import that passes it; return the import's result.
+
+    Otherwise the ceiling would overtake the imported revision later, and a recovery
+    would then jump less far than an earlier one.
+    """
+    if type(result) is IncrementalApply:
+        return IncrementalApply(_follow_steps(result, time_ns, machines, cluster))
+    offset, excess = cluster.ceiling_offset, _highest(machines) - revisions_in(time_ns)
+    if offset is not None and time_ns >= EARLIEST_NS and excess > offset:
+        cluster.ceiling_offset = excess + revisions_in(MARGIN_NS)
+    return result
+
+
+def _follow_steps(
+    result: IncrementalApply,
+    time_ns: int,
+    machines: Sequence[StateMachine],
+    cluster: ClusterMachine,
+) -> Generator[None, None, object]:
+    value = yield from result.steps
+    return follow_import(value, time_ns, machines, cluster)
 
 
 def _highest(machines: Iterable[StateMachine]) -> int:

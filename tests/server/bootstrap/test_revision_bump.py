@@ -114,6 +114,36 @@ def test_ceiling_follows_a_bump_that_went_beyond_it(harness):
     restore_and_check(harness, "/newer")
 
 
+def import_v2_key(harness, index):
+    form = b"value=1&createdIndex=%d&modifiedIndex=%d" % (index, index)
+    request = PUT.replace(b"keys/a", b"import/b").replace(b"value=1", form)
+    harness.fetch(request.replace(b"Length: 7", b"Length: %d" % len(form)))
+
+
+def import_v3_key(harness, revision):
+    revisions = {"create_revision": revision, "mod_revision": revision}
+    post(harness, b"kvd/import", kvs=[{"key": "Yg==", "version": 1, **revisions}])
+
+
+@pytest.mark.parametrize("import_key", [import_v2_key, import_v3_key])
+def test_ceiling_follows_an_import_that_went_beyond_it(harness, import_key):
+    import_key(harness, 10**8)
+    assert max(write(harness)) > 10**8
+    back_up_member(harness, "/first")
+    back_up_member(harness, "/second")
+    # The earlier ceiling would pass the imported revision between the two recoveries.
+    for data_dir in ("/first", "/second"):
+        harness.time_ns += 2 * 3600 * SECOND
+        restore_and_check(harness, data_dir)
+
+
+def test_import_below_the_ceiling_does_not_move_it(harness):
+    back_up_member(harness, "/before")
+    import_v3_key(harness, 10**6)
+    restore_and_check(harness, "/data")
+    restore_and_check(harness, "/before")
+
+
 @pytest.mark.parametrize("clock_step_seconds", [0, -3600])
 def test_a_backup_of_a_restored_cluster_can_be_restored(harness, clock_step_seconds):
     restore_and_check(harness, "/data")
