@@ -1,5 +1,6 @@
 """The real S3 client, against a server that fails, hangs or is slow."""
 
+import ssl
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -13,6 +14,7 @@ from kvd.replica.archive.stores import (
     ArchiveUnreachable,
     open_store,
 )
+from tests.net.tls.helpers import Certificates
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -54,6 +56,8 @@ def server(monkeypatch):
         (404, "NoSuchBucket", ArchiveError),
         (403, "AccessDenied", ArchiveError),
         (400, "ExpiredToken", ArchiveError),
+        (301, "PermanentRedirect", ArchiveError),
+        (501, "NotImplemented", ArchiveError),
     ],
 )
 def test_only_a_missing_key_counts_as_lost_data(server, status, code, expected):
@@ -62,6 +66,27 @@ def test_only_a_missing_key_counts_as_lost_data(server, status, code, expected):
     with pytest.raises(ArchiveError) as caught:
         open_store("s3://bucket").get("a", "b")
     assert caught.type is expected
+
+
+@pytest.mark.parametrize(
+    ("has_tls", "advice"), [(True, "SSL_CERT_FILE"), (False, "does not speak TLS")]
+)
+def test_tls_misconfiguration_is_named_and_not_retried(
+    server, monkeypatch, tmp_path, has_tls, advice
+):
+    if has_tls:
+        files, path = Certificates().files, tmp_path / "server.pem"
+        path.write_bytes(files["server.pem"] + files["server.key"])
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(path)
+        server.finish_request = lambda it, _: context.wrap_socket(it, server_side=True)
+    else:
+        server.finish_request = lambda it, _: (it.recv(1 << 16), it.send(b"HTTP/1.1 "))
+    server.handle_error = lambda *_: None
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"https://127.0.0.1:{server.server_port}")
+    with pytest.raises(ArchiveError, match=advice) as caught:
+        open_store("s3://bucket").list_directories()
+    assert caught.type is ArchiveError
 
 
 @pytest.mark.parametrize("setting", ["", "when_required"])

@@ -29,7 +29,16 @@ _ERROR_BODY: Final = re.compile("[<{\n]")
 _ERROR_CODE: Final = re.compile(r"<Code>(\w++)</Code>")
 # The S3 client falls back to the EC2 metadata service if it has no other credentials.
 _METADATA_PATHS: Final = ("/latest/api/token", "/latest/meta-data/")
-_CLIENT_ERROR: Final = re.compile(r"status code: 4(?!08|09|29)")
+_CLIENT_ERROR: Final = re.compile(r"status code: (?:4(?!08|09|29)|501)")
+# Mistakes that waiting cannot fix, by what the S3 client calls them in its details.
+_MISCONFIGURATIONS: Final = {
+    "BareRedirect": "set AWS_REGION to the bucket's region",
+    "InvalidCertificate(": (
+        "the server's certificate is not trusted, has expired, or is for another host; "
+        "for a private CA, set SSL_CERT_FILE"
+    ),
+    "InvalidContentType": "the server does not speak TLS, so check AWS_ENDPOINT_URL",
+}
 
 # A request is abandoned after this long without a response, and sent again with four
 # times the timeout. That tells a hung connection from a slow link.
@@ -292,6 +301,9 @@ def _convert_s3_error(error: BaseException) -> ArchiveError:
             "AWS_SECRET_ACCESS_KEY, or check the host's IAM role"
         )
     codes = _ERROR_CODE.findall(str(error))[:1]
+    for cause, advice in _MISCONFIGURATIONS.items():
+        if cause in str(error) and not codes:
+            return ArchiveError(f"{summary}; {advice}")
     is_rejected = isinstance(error, ValueError) or (
         _CLIENT_ERROR.search(summary) and codes not in ([], ["RequestTimeout"])
     )
