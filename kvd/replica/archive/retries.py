@@ -37,14 +37,27 @@ class RetryingStore:
     _seconds: Callable[[], float] = time.monotonic
     _sleep: Callable[[float], object] = time.sleep
     _notify_at: float = attrs.field(default=float("-inf"), init=False)
+    _had_directories: bool = attrs.field(default=False, init=False)
 
     def list_directories(self) -> list[str]:
-        return self._retry(self._store.list_directories)
+        return self._retry(self._list_directories)
+
+    def _list_directories(self) -> list[str]:
+        # A mount that is away, or a proxy's error page with status 200, lists nothing.
+        if not (names := self._store.list_directories()) and self._had_directories:
+            raise ArchiveUnreachable("the archive has just become empty")
+        self._had_directories = bool(names)
+        return names
 
     def list_objects(
         self, directory: str, after: str = "", limit: int | None = None
     ) -> list[str]:
-        return self._retry(partial(self._store.list_objects, directory, after, limit))
+        request = partial(self._store.list_objects, directory, after, limit)
+        if (names := self._retry(request)) or after:
+            return names
+        # A restore skips an empty timeline, so confirm that it is empty.
+        self.list_directories()
+        return self._retry(request)
 
     def get(self, directory: str, name: str) -> bytes:
         return self._retry(partial(self._store.get, directory, name))

@@ -3,9 +3,10 @@
 import pytest
 
 from kvd.errors import UpgradeRequired
-from kvd.replica.archive import replay
+from kvd.replica.archive import replay, uploader
 from kvd.replica.archive.retries import OUTAGE_SECONDS_MAX, RetryingStore
 from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ArchiveUnreachable
+from kvd.replica.archive.timelines import timeline_names
 from tests.replica.archive.conftest import checksum
 
 
@@ -98,3 +99,32 @@ def test_restore_reports_the_progress_of_each_step(live, store):
     replay.restore(store, progress=lambda *step: steps.append(step))
     assert steps[1] == (1, 1, "loading the base snapshot")
     assert steps[-1] == (2, 2, "replaying the log")
+
+
+@pytest.mark.parametrize("seconds", [0, 3])
+def test_store_that_briefly_lists_nothing_does_not_hide_the_newest_timeline(
+    live, store, monkeypatch, seconds
+):
+    with monkeypatch.context() as patch:
+        patch.setattr(uploader, "TIMELINE_SECONDS_MAX", 2)
+        live.advance(2)
+    live.advance(2)
+    live.write(value="only in the newest timeline")
+    live.advance(1.2)
+    restore, (_, *_, newest) = Restore(store, lambda _: None), timeline_names(store)
+    list_objects, list_directories = store.list_objects, store.list_directories
+    back_at = []
+
+    def is_away():
+        return back_at and restore.now < back_at[0]
+
+    def vanish_once(directory, *arguments):
+        if directory == newest and not back_at:
+            back_at.append(restore.now + seconds)
+            return []
+        is_hidden = directory == newest and is_away()
+        return [] if is_hidden else list_objects(directory, *arguments)
+
+    store.list_objects = vanish_once
+    store.list_directories = lambda: [] if is_away() else list_directories()
+    assert checksum(restore.run().state) == checksum(live.leader)
