@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.space.alarm import propose_internal
-from kvd.frontend.space.quota import Quota
+from kvd.frontend.space.quota import POLL_SECONDS, Quota
 from kvd.frontend.v3.calls import Caller
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
@@ -119,6 +119,9 @@ class SpaceClient(RandomClient):
                     raise Violated(f"quota: member {run.member_id} keeps {used} bytes")
 
         check_recovery()
+        # A member that has not seen the last alarm end would take the next one for it,
+        # and clear it if the store is smaller than before.
+        self._cluster.run(POLL_SECONDS)
         v2_index = leader.v2.index
         puts = range(2 * QUOTA_BYTES // len(VALUE))
         if not any(is_rejected("Put", self._new_key()) for _ in puts):

@@ -109,6 +109,9 @@ class NoSpaceAlarm:
         """
         Clear an alarm if the data fits, and has shrunk or is far from the quota.
 
+        Two alarms of a peer within one poll look like one, so the second may be cleared
+        early. That is harmless: the next write that does not fit raises it again.
+
         :param size: the bytes that cannot be freed automatically.
         """
         now, before = self._seconds(), self._sightings
