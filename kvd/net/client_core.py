@@ -150,6 +150,7 @@ class ErrorKind(Enum):
     NO_SPACE = ("database space exceeded",)
     OVERLOADED = ("too many requests", "stay within client-memory-bytes")
     PERMISSION_DENIED = ("permission denied",)
+    TOO_LARGE = ("request is too large", "message larger than max")
 
 
 def error_kind(message: str, code: int = 0) -> ErrorKind | None:

@@ -23,7 +23,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.client import v3
-from kvd.client.errors import ClientError, Unacknowledged
+from kvd.client.errors import ClientError, RequestRejected, Unacknowledged
 from kvd.client.ownership import Held
 from kvd.client.recipes.keys import (
     describe_process,
@@ -38,8 +38,10 @@ from kvd.client.recipes.leased_key import LeasedKey, RecipeWithLeasedKeys
 from kvd.client.retries import is_no_response_error
 from kvd.client.timeouts import report_contention
 from kvd.client.validation import checked
+from kvd.net.client_core import ErrorKind, error_kind
 
 _ENTRY = re.compile(r"([0-9]{1,18}) ([0-9]{1,18}) (\S+) (.*)", re.DOTALL)
+_ORDERED_NAME = re.compile(r"0[0-9]{19}")
 # The number of unclaimed items that a worker considers at a time.
 _CANDIDATES_MAX: Final = 16
 # The number of items with arbitrary names that one sorted read finds.
@@ -231,6 +233,8 @@ class Queue(RecipeWithLeasedKeys):
     _unordered: dict[str, int] = attrs.field(factory=dict, init=False)
     # The number of claims at the last read, which tells how many items to skip.
     _claim_count: int = attrs.field(default=0, init=False)
+    # The latest revision at which no item's name was ahead of the cluster's revision.
+    _checked_revision: float = attrs.field(default=inf, init=False)
 
     def put(self, text: str, *, timeout: float | None = None) -> Deferred[str]:
         """
@@ -288,8 +292,8 @@ class Queue(RecipeWithLeasedKeys):
     # -- Producers ---------------------------------------------------------------------
 
     async def _append_item(self, text: str) -> str:
-        # The revision is at least that of every completed put, so names sort by age.
-        name = f"{await self._check_size():020}-{unique_id()[:16]}"
+        number = await self._next_number(await self._check_size())
+        name = f"{number:020}-{unique_id()[:16]}"
         key = self._key("items", name)
         try:
             await self._client.txn(
@@ -314,6 +318,25 @@ class Queue(RecipeWithLeasedKeys):
         if sum(listing.count for listing in done.results) >= self._size_max:
             raise Full(f"the queue is full: it already holds {self._size_max} items")
         return done.revision
+
+    async def _next_number(self, revision: int) -> int:
+        """
+        Return the number that starts a new item's name, so that names sort by age.
+
+        The current revision is at least that of every completed put. Only items that
+        were imported from another cluster can have a higher number.
+        """
+        if revision < self._checked_revision:
+            start = self._key("items", f"{revision:020}")
+            # The colon follows the digits in ASCII.
+            later = v3.Interval(start, self._key("items", "0:"))
+            get = v3.Get(later, sort="newest", limit=1, keys_only=True)
+            for kv in (await self._client.txn(then=[get])).results[0]:
+                if found := _ORDERED_NAME.match(self._name("items", kv)):
+                    self._checked_revision = inf
+                    return int(found[0]) + 1
+        self._checked_revision = revision
+        return revision
 
     async def _has_item(self, name: str) -> bool:
         """Return True if an item is known to exist. A failed read proves nothing."""
@@ -453,7 +476,16 @@ class Queue(RecipeWithLeasedKeys):
                 otherwise=[v3.Get(item.key), v3.Get(key.key)],
                 idempotent=True,
             )
-            done = await self._client.retries.until_response(send)
+            try:
+                done = await self._client.retries.until_response(send)
+            except RequestRejected as problem:
+                if error_kind(problem.message) is not ErrorKind.TOO_LARGE:
+                    raise
+                # The item did not come from put(), or the limit has been lowered. It
+                # would block the queue, so deliver it without storing the attempt.
+                key.raise_if_lost()
+                is_latest = v3.unchanged(item)
+                break
             key.raise_if_lost()
             revision = done.revision
             if not done.succeeded:
@@ -468,4 +500,5 @@ class Queue(RecipeWithLeasedKeys):
             if has_failed:
                 return None
             is_latest = v3.Compare(item.key, "mod_revision", "=", revision)
-            return Claim(key, key.revision, after.item(name), self._client, is_latest)
+            break
+        return Claim(key, key.revision, after.item(name), self._client, is_latest)

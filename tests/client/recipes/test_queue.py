@@ -57,7 +57,7 @@ def test_item_and_claim_have_the_layout_of_kvd_2_0(run, queue, store):
 def test_put_is_recognized_as_successful_after_a_lost_response(
     member, run, queue, store, wire, section
 ):
-    wire.plan("lose response", "refuse", "pause", skip=1)
+    wire.plan("lose response", "refuse", "pause", skip=2)
     putting = queue.put("sweep")
     member.advance(1)
     (key,) = store.values("/q/")
@@ -71,7 +71,7 @@ def test_put_is_recognized_as_successful_after_a_lost_response(
 def test_put_whose_item_is_not_found_raises_outcome_unknown_and_is_not_resent(
     run, queue, store, wire, then
 ):
-    wire.plan("lose request", then, skip=1)
+    wire.plan("lose request", then, skip=2)
     with pytest.raises(OutcomeUnknown):
         run(queue.put("sweep"))
     assert store.values("/q/") == {}
@@ -80,7 +80,7 @@ def test_put_whose_item_is_not_found_raises_outcome_unknown_and_is_not_resent(
 def test_search_for_an_item_after_a_lost_response_stops_after_retry_seconds(
     run, client, wire
 ):
-    wire.plan(None, "lose response")
+    wire.plan(None, None, "lose response")
     wire.outage = "refuse"
     with pytest.raises(OutcomeUnknown):
         run(Queue(client, "/q", retry_seconds=1).put("sweep"), 1.5)
@@ -89,7 +89,7 @@ def test_search_for_an_item_after_a_lost_response_stops_after_retry_seconds(
 @pytest.mark.parametrize(
     ("fault", "error"), [("refuse", NoResponse), ("garble", BadResponse)]
 )
-@pytest.mark.parametrize("step", range(2))
+@pytest.mark.parametrize("step", range(3))
 def test_failed_put_is_not_retried(run, queue, wire, fault, error, step):
     wire.plan(fault, skip=step)
     with pytest.raises(error):
@@ -122,6 +122,21 @@ def test_largest_item_that_is_accepted_can_be_taken_and_set_aside(run, client):
     assert run(queue.take()).item.text == "next"
 
 
+@pytest.mark.parametrize(
+    "value", [b"x" * (1536 * 1024 - 100), b"\xff" * 600_000], ids=["text", "binary"]
+)
+def test_item_that_is_too_large_to_rewrite_does_not_block_the_queue(
+    run, queue, store, value
+):
+    store.put("/q/items/large", value)
+    run(queue.put("next"))
+    claim = run(queue.take(), 1)
+    assert claim.item.name == "large"
+    assert drain(run, queue, 1) == ["next"]
+    run(claim.done())
+    assert store.values("/q/") == {}
+
+
 # -- Order and cost --------------------------------------------------------------------
 
 
@@ -134,6 +149,18 @@ def test_items_of_both_releases_are_taken_in_insertion_order(run, queue, store):
             store.put(f"/q/items/{0xFFF - number:x}", f"0 0 id {text}")
     assert [item.text for item in run(queue.items())] == texts
     assert drain(run, queue, 51) == texts
+
+
+@pytest.mark.parametrize("revision", [30, 5000])
+def test_items_imported_from_a_cluster_with_a_higher_revision_stay_ahead(
+    run, queue, rival, store, revision
+):
+    for number in range(3):
+        store.put(f"/q/items/{revision + number:020}-a", f"old {number}")
+    for number in range(40):
+        run((queue if number % 3 else rival).put(str(number)))
+    expected = ["old 0", "old 1", "old 2", *map(str, range(40))]
+    assert drain(run, queue, 43) == expected
 
 
 def test_overlapping_puts_are_taken_in_the_order_in_which_they_were_applied(run, queue):
@@ -155,6 +182,13 @@ def test_put_and_take_cost_the_same_however_long_the_queue_is(
         drain(run, queue, 5)
         costs.append(wire.received_bytes)
     assert costs[1] < 1.05 * costs[0]
+
+
+def test_put_takes_two_requests_after_the_first(run, queue, wire):
+    run(queue.put("a"))
+    wire.reset()
+    run(queue.put("b"))
+    assert len(wire.methods) == 2
 
 
 def test_item_takes_four_requests_to_process(run, queue, wire):
