@@ -106,6 +106,26 @@ def test_sigterm_is_forwarded_and_the_lock_is_held_until_the_command_exits(lock,
     assert finish(holder) == (3, "", "")
 
 
+def test_lock_is_held_while_children_clean_up_after_a_forwarded_signal(lock):
+    # The child outlives its shell, and then checks whether the lock is still held.
+    kvctl = f"{sys.executable} -m kvd.cli.kvctl {' '.join(LONG_TIMEOUTS)}"
+    check = f"sleep 0.3; {kvctl} get --keys-only $ETCD_LOCK_KEY"
+    child = f"trap '{check}' TERM; (echo $ETCD_LOCK_KEY; exec sleep 600) & wait"
+    holder = lock("/i", "sh", "-c", f"({child}) & wait")
+    key = holder.stdout.readline().strip()
+    holder.terminate()
+    status, out, _ = finish(holder)
+    assert (status, out.split()) == (128 + signal.SIGTERM, [key])
+
+
+def test_child_that_ignores_a_forwarded_signal_does_not_outlive_the_lock(lock):
+    child = "trap '' TERM; echo; sleep 600"
+    holder = lock("--ttl", "5", "/j", "sh", "-c", f"({child}) & wait")
+    holder.stdout.readline()
+    holder.terminate()
+    assert finish(holder)[:2] == (128 + signal.SIGTERM, "")
+
+
 def test_lost_lock_stops_the_command_and_its_children(lock, kvctl):
     holder = lock("--ttl", "5", "/d", "sh", "-c", STUBBORN)
     kvctl("lease", "revoke", holder.stdout.readline().strip().removeprefix("/d/"))

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, NoReturn
 
 from kvd.cli.kvctl.cluster_access import tls_files
@@ -61,7 +61,7 @@ def run(context: Context) -> int:
         held = _acquire(context, name, ttl)
         try:
             if command:
-                status = _run_command(context, held, ttl * _MARGIN_FRACTION / 2)
+                status = _run_command(context, held, ttl)
             else:
                 context.print_lines(held.key)
                 context.streams.out.flush()
@@ -105,11 +105,10 @@ def _acquire(context: Context, name: str, ttl: int) -> Held:
         raise CommandError(f"cannot acquire the lock {name}: {error}") from None
 
 
-def _run_command(context: Context, held: Held, grace_seconds: float) -> int:
+def _run_command(context: Context, held: Held, ttl: int) -> int:
     """
     Run the command until it exits or the lock is lost, and return its exit status.
 
-    :param grace_seconds: the time from SIGTERM to SIGKILL after a loss.
     :raises CommandError: if the command cannot be started.
     """
     # A process group lets signals reach the command's children too. But only the
@@ -122,15 +121,21 @@ def _run_command(context: Context, held: Held, grace_seconds: float) -> int:
     ):
         process = _spawn(context, held, guard, has_own_group=has_own_group)
         target = -process.pid if has_own_group else process.pid
-        while held.is_held and process.poll() is None:
+        is_signaled, deadline = False, time.monotonic() + ttl
+        while held.is_held and time.monotonic() < deadline:
+            if process.poll() is None:
+                deadline = time.monotonic() + ttl
+            # A signal ends a shell at once. Its children get a TTL to clean up.
+            elif not (is_signaled and _is_running(process, target)):
+                break
             while received:
-                number = received.pop(0)
+                number, is_signaled = received.pop(0), True
                 # The terminal has already sent its signals to the whole group.
                 if has_own_group or number not in _TERMINAL_SIGNALS:
                     _send_signal(target, number)
             time.sleep(_POLL_SECONDS)
-        if process.returncode is None:
-            _terminate(process, target, grace_seconds)
+        if process.returncode is None or (is_signaled and _is_running(process, target)):
+            _terminate(process, target, ttl * _MARGIN_FRACTION / 2)
         status = process.wait()
     return status if status >= 0 else _SIGNALED - status
 
@@ -185,11 +190,21 @@ def _terminate(
     deadline = time.monotonic() + grace_seconds
     _send_signal(target, signal.SIGTERM)
     # A shell exits at once, while its children may still be cleaning up.
-    while process.poll() is None or _send_signal(target, 0):
+    while _is_running(process, target):
         if time.monotonic() >= deadline:
             _send_signal(target, signal.SIGKILL)
             return
         time.sleep(_POLL_SECONDS)
+
+
+def _is_running(process: subprocess.Popen[bytes], target: int) -> bool:
+    """Return whether the command or another process of its group still exists."""
+    if process.poll() is None:
+        return True
+    # As process 1 of a container, kvctl inherits the orphans and must reap them.
+    with suppress(ChildProcessError):
+        os.waitpid(target, os.WNOHANG)
+    return _send_signal(target, 0)
 
 
 def _send_signal(target: int, number: int) -> bool:
