@@ -51,6 +51,7 @@ _PASSWORD_METHODS: Final = ("/authenticate", "/auth/user/add", "/auth/user/chang
 """The v3 methods whose requests contain a password, which must not be printed."""
 _CLOSED: Final = "the server closed the connection without a response"
 _CLOSED_TLS: Final = "the server closed the TLS connection without a response"
+_NOT_TLS: Final = "the server does not use TLS"
 _TRUNCATED: Final = "the connection closed before the response was complete"
 _TLS_ERRORS: Final = {
     "ALERT_CERTIFICATE_REQUIRED": "the server requires a client certificate",
@@ -58,7 +59,7 @@ _TLS_ERRORS: Final = {
     "ALERT_CERTIFICATE": "the server rejected the client certificate",
     "ALERT_UNSUPPORTED_CERTIFICATE": "the server rejected the client certificate",
     "ALERT_UNKNOWN_CA": "the server rejected the client certificate: unknown CA",
-    "WRONG_VERSION_NUMBER": "the server does not use TLS",
+    "WRONG_VERSION_NUMBER": _NOT_TLS,
 }
 """Fragments of OpenSSL's reasons for a failed handshake, and what they mean."""
 
@@ -201,7 +202,8 @@ def _endpoint_failure(
         text = "the server closed the connection during the TLS handshake"
     # In TLS 1.3, the client learns that the handshake failed only after it has sent
     # the request, which the server has then not read (RFC 8446 4.4.2.4).
-    if text in _TLS_ERRORS.values():
+    # Plain text proves nothing, because a proxy can send it at any time.
+    if text in _TLS_ERRORS.values() and text != _NOT_TLS:
         verdict = Verdict.NOT_APPLIED
     is_system_error = isinstance(error, OSError) and error.errno is not None
     is_unreached = is_system_error and not isinstance(error, ssl.SSLError)

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import os
+import socket
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 from http.client import BadStatusLine, RemoteDisconnected
 
 import pytest
 
-from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.errors import CommandError, EndpointFailed
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.cli.kvctl.transport import error_text
+from kvd.cli.kvctl.transport import (
+    BlockingTransport,
+    ClientRequest,
+    TransportSettings,
+    error_text,
+)
+from kvd.net.client_core import Verdict, parse_endpoint
 from tests.certificates import make_certificates
 
 
@@ -90,3 +99,26 @@ def tls_error(reason):
 )
 def test_connection_errors_are_formatted_as_one_line(error, text):
     assert error_text(error) == text
+
+
+def test_plain_text_after_the_request_was_sent_leaves_the_outcome_unknown(cert_dir):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(cert_dir / "server.pem", cert_dir / "server.key")
+
+    def serve(listener):
+        with context.wrap_socket(listener.accept()[0], server_side=True) as accepted:
+            accepted.recv(1000)
+            # A proxy reports its timeout, although the member received the request.
+            os.write(accepted.fileno(), b"HTTP/1.1 504 Gateway Timeout\r\n\r\n")
+
+    settings = TransportSettings(20.0, 20.0, 100, files(cert_dir, "ca.pem"))
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        ThreadPoolExecutor() as pool,
+    ):
+        serving = pool.submit(serve, listener)
+        endpoint = parse_endpoint(f"https://127.0.0.1:{listener.getsockname()[1]}")
+        with pytest.raises(EndpointFailed) as caught:
+            BlockingTransport(settings).send(endpoint, ClientRequest("PUT", "/"), None)
+        serving.result()
+    assert caught.value.verdict is Verdict.UNKNOWN
