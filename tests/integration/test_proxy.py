@@ -103,6 +103,20 @@ def value_of(chunk: bytes) -> str:
     return value
 
 
+def test_proxy_does_not_forward_to_itself(started, connect, tmp_path):
+    member = single_member(Implementation.KVD, tmp_path / "member")
+    proxy = proxy_for(Implementation.KVD, tmp_path / "proxy", peers([member]))
+    proxy.options["connections-max"] = 50
+    member.options["advertise-client-urls"] = proxy.url
+    started.append(member)
+    start_all([member])
+    run_proxy(started, proxy, 1)
+    with pytest.raises(ConnectionClosed):
+        connect(proxy).read_head()
+    until(lambda: "leads to this proxy" in log_of(proxy), proxy.log_tail)
+    assert "Traceback" not in log_of(proxy)
+
+
 def test_proxy_forwards_watches_and_streams_without_buffering(
     started, open_watch, tmp_path
 ):

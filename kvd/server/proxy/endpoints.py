@@ -104,6 +104,23 @@ class Upstreams:
             why=why,
         )
 
+    def discard_own_url(self, url: str) -> None:
+        """
+        Remove an endpoint that leads to the proxy itself, until the next refresh.
+
+        Trying it last would not be enough, because each attempt arrives as a new client
+        connection, which would try it again.
+        """
+        if url not in self.urls:
+            return
+        self.urls = tuple(other for other in self.urls if other != url)
+        self._unavailable_until.pop(url, None)
+        self._log.warn(
+            "ignoring endpoint {url}, which leads to this proxy; correct the member's "
+            "advertise-client-urls",
+            url=url,
+        )
+
 
 @attrs.define(kw_only=True, eq=False)
 class EndpointRefresher:

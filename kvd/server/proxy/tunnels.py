@@ -135,6 +135,11 @@ class _Side(Protocol):
         """The transport, which is also a producer and a consumer."""
         return self.transport
 
+    def abandon(self) -> None:
+        """Close the connection without reporting that to the tunnel."""
+        self._on_lost = lambda: None
+        self.stream.abortConnection()
+
     def connectionMade(self) -> None:
         self._on_connected()
 
@@ -221,9 +226,12 @@ class _Tunnel(TimeoutMixin):
                 raise
             except Exception as problem:  # noqa: BLE001 -- endpoints raise many types
                 factory.endpoints.mark_failed(url, str(problem))
-            else:
+                continue
+            if member.stream.getPeer() != self.client.stream.getHost():
                 self._join(member)
                 return
+            factory.endpoints.discard_own_url(url)
+            member.abandon()
         factory.dropped += 1
         self.client.stream.loseConnection()
 

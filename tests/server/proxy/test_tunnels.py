@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.error import ConnectionRefusedError as Refused
 from twisted.internet.interfaces import ITCPTransport
 from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransport
 from zope.interface import directlyProvides
 
 from kvd.server.proxy.endpoints import Upstreams
@@ -29,7 +30,7 @@ class Proxy:
 
     def __init__(self, connections_max=100, read_seconds=0.0):
         self.clock = Clock()
-        self.down, self.silent = set(), set()
+        self.down, self.silent, self.own = set(), set(), set()
         self.dialed, self.members, self.canceled = [], [], []
         endpoints = Upstreams(
             clock=self.clock, shuffle=lambda urls: None, failure_wait_seconds=5
@@ -50,7 +51,8 @@ class Proxy:
             return fail(Refused())
         if url in self.silent:
             return Deferred(self.canceled.append)
-        self.members.append(Wire(factory.buildProtocol(None), self.clock))
+        peer = StringTransport().getHost() if url in self.own else None
+        self.members.append(Wire(factory.buildProtocol(None), self.clock, peer))
         return succeed(self.members[-1].protocol)
 
     def client(self, host="10.0.0.1"):
@@ -90,6 +92,20 @@ def test_client_is_closed_if_all_members_fail_and_served_as_soon_as_one_is_back(
     proxy.clock.advance(0)
     factory = proxy.factory
     assert (factory.dropped, factory.forwarded, factory.connection_count) == (1, 1, 1)
+
+
+def test_url_that_leads_to_the_proxy_itself_is_dialed_only_once():
+    proxy = Proxy()
+    proxy.own.add(A)
+    client = proxy.client()
+    looped, member = proxy.members
+    proxy.clock.advance(0)
+    client.protocol.dataReceived(b"request")
+    assert (looped.state, client.state) == ("aborted", "open")
+    assert member.value() == b"request"
+    proxy.down.add(B)
+    assert proxy.client().state == "closed"
+    assert proxy.dialed == [A, B, B]
 
 
 def test_client_is_not_read_until_a_member_accepts_and_may_leave_before():

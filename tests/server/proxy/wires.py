@@ -12,8 +12,8 @@ class Wire(StringTransport):
     :ivar state: ``open``, ``half-closed``, ``closed`` or ``aborted``.
     """
 
-    def __init__(self, protocol, clock):
-        super().__init__(lenient=True)
+    def __init__(self, protocol, clock, peer=None):
+        super().__init__(peerAddress=peer, lenient=True)
         self.protocol = protocol
         self.state = "open"
         self._clock = clock
