@@ -114,6 +114,33 @@ def test_displayed_key_updates_live_when_its_value_changes(member, open_key):
     expect(shown.locator(".changes li").first).to_contain_text('"b": 2')
 
 
+DELAY_REPLAYED_BODIES = """
+const fetchNow = fetch;
+window.fetch = async (address, options) => {
+  const response = await fetchNow(address, options);
+  if (!String(address).includes("waitIndex")) return response;
+  const transform = async (chunk, output) => {
+    await new Promise((resolve) => setTimeout(resolve, 1200));
+    options.signal.throwIfAborted();
+    output.enqueue(chunk);
+  };
+  const body = response.body.pipeThrough(new TransformStream({ transform }));
+  return new Response(body, response);
+};
+"""
+
+
+def test_v2_history_is_complete_when_an_event_arrives_long_after_its_headers(
+    member, open_key
+):
+    put(member, "/slow", "earlier")
+    put(member, "/slow", "later")
+    opened, shown = open_key("/")
+    opened.page.evaluate(f"() => {{{DELAY_REPLAYED_BODIES}}}")
+    opened.page.evaluate("location.hash = '#/keys/slow'")
+    expect(shown.locator(".changes li")).to_have_count(2)
+
+
 def test_deleted_key_shows_not_found_and_keeps_its_history(member, open_key):
     put(member, "/gone/key", "last words")
     opened, shown = open_key("/gone/key")

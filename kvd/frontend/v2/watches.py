@@ -38,6 +38,9 @@ size.
 # CPU time as rendering it.
 _SEND_COST_DIVISOR = 16
 
+# Without this header, a client cannot distinguish the end of the history from a delay.
+_WAITING: Final = b"Kvd-Waiting: true\r\n"
+
 
 class _ChunkLink:
     """A node in a linked list of chunks. The last node has no chunk yet."""
@@ -149,6 +152,8 @@ class Watches:
         lines = headers(watch.watched.index)
         if has_heartbeats:
             lines += RESPONSE_HEADER
+            if watch.watched.event is None:
+                lines += _WAITING
             self.heartbeats.add(watch, watch.flow)
         return StreamedResponse(200, lines, watch.start_sending)
 

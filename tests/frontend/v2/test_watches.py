@@ -49,6 +49,20 @@ def test_watch_sends_headers_immediately_with_its_start_index(port, read):
     assert port.site.deadlines == {}
 
 
+@pytest.mark.parametrize(
+    ("index", "heartbeat", "waiting"),
+    [(1, "true", None), (2, "true", "true"), (2, "false", None)],
+)
+def test_watch_with_heartbeats_says_when_the_history_has_no_event_for_it(
+    port, read, index, heartbeat, waiting
+):
+    port.request("PUT", "/v2/keys/a", "value=1")
+    request = watch(f"waitIndex={index}").removesuffix("\r\n")
+    client = port.connect().send(f"{request}Kvd-Heartbeat: {heartbeat}\r\n\r\n")
+    (response,) = read(client.output)
+    assert response["Kvd-Waiting"] == waiting
+
+
 def test_long_poll_ends_after_one_event_and_keeps_the_connection(port, read):
     client = port.connect().send(watch() + watch("waitIndex=2"))
     assert client.output

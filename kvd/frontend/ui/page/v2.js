@@ -5,7 +5,6 @@ import { encodePath, format, query } from "./format.js";
 
 const RESPONSE_MAX = 64_000_000;
 const REUSE_MS = 1000;
-const REPLAY_MS = 1000;
 const CODES = { 100: "not-found", 101: "conflict", 104: "not-found", 105: "conflict", 110: "forbidden", 401: "compacted" };
 
 // Throws ApiError unless the request succeeds.
@@ -109,18 +108,12 @@ function eventChange({ action, node, prevNode }) {
   return { root: "v2", path: node.key, index: node.modifiedIndex, action, kind, dir: node.dir, ttl: node.ttl, ...change };
 }
 
-// Return the first change after `after` if the member still has one. Otherwise the request waits,
-// and nothing says so except that its body does not start.
+// Return the first change after `after`, or null if there has been none yet.
 async function replay(path, params, after, signal) {
-  const waiting = new AbortController();
-  const response = await send(path, { ...params, waitIndex: after + 1 }, { signal: AbortSignal.any([signal, waiting.signal]) });
-  const timer = setTimeout(() => waiting.abort(), REPLAY_MS);
-  try {
-    for await (const event of readLines(response, () => clearTimeout(timer))) return eventChange(event);
-  } catch (error) {
-    if (!waiting.signal.aborted) throw error;
-  }
-  return null;
+  const response = await send(path, { ...params, waitIndex: after + 1 }, { signal, headers: HEARTBEATS });
+  if (response.headers.has("Kvd-Waiting")) return response.body.cancel().then(() => null);
+  for await (const event of readLines(response)) return eventChange(event);
+  throw new ApiError(0, "no-answer", "The member is not responding.");
 }
 
 // A streaming watch cannot start in the past, so earlier changes are fetched one by one.
