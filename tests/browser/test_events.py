@@ -47,6 +47,7 @@ def test_event_permalink_reopens_the_event(visit, member):
     for value in ("one", "two", "three"):
         put(member, "/linked", value)
     page = visit(member.url, "#/events?below=/linked").page
+    expect(rows(page)).to_have_count(3)  # The v2 history arrives one event at a time.
     rows(page).nth(1).click()
     expect(page).to_have_url(re.compile("at="))
     again = visit(member.url, page.url.partition("/ui/")[2]).page
