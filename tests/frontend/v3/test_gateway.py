@@ -344,6 +344,16 @@ def test_browser_certificate_does_not_authenticate_a_write(port, service):
     assert caller.client.names == ()
 
 
+def test_browser_certificate_is_ignored_without_the_web_ui(make_port, service):
+    port = make_port(rpcs={RANGE: Rpc(RANGE, unary=service)}, ui="off")
+    port.site.add_certificate_names = lambda client, _: ClientIdentity(
+        client.address, ("root",)
+    )
+    call(port, "/v3/kv/range", "{}", "Sec-Fetch-Site: same-origin\r\n")
+    ((caller, _),) = service.calls
+    assert caller.client.names == ()
+
+
 def test_grpc_metadata_is_read_from_http_headers(port, service):
     headers = (
         "Authorization: a.1\r\nGrpc-Metadata-HasLeader: true\r\nToken: x\r\n"
