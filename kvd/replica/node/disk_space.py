@@ -21,7 +21,7 @@ from kvd.store.membership.codec import load_json
 from kvd.store.mvcc.machine import iter_txn_puts
 from kvd.store.mvcc.messages import ENTRY_TRAITS, DecodeError, Request
 from kvd.store.v2.auth_codec import decode_auth_request
-from kvd.store.v2.commands import Op, decode_command
+from kvd.store.v2.commands import decode_command, is_renewal
 
 _log: Final = Logger(__name__)
 MEMBERSHIP: Final = "membership"
@@ -119,11 +119,7 @@ def _proposal_kind(machine: str, body: bytes) -> str:
         return type(decode_auth_request(body).change).__name__
     if machine == "v2":
         command = decode_command(body)
-        # Older clients refresh a key's TTL with a compare-and-swap to the same value.
-        is_refresh = command.refresh or (
-            command.op is Op.COMPARE_AND_SWAP and command.value == command.prev_value
-        )
-        return "refresh" if is_refresh else command.op.name
+        return "refresh" if is_renewal(command) else command.op.name
     if machine == "v3":
         request = Request.FromString(body)
         kind = request.WhichOneof("request") or ""

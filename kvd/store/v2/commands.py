@@ -268,6 +268,16 @@ def _undecodable_command_error(why: str) -> RequestError:
     )
 
 
+def is_renewal(command: Command) -> bool:
+    """Return whether a command can change nothing but an existing node's TTL."""
+    op = command.op
+    if op is Op.CREATE or op is Op.CREATE_IN_ORDER:
+        return False
+    # Older clients refresh a key's TTL with a compare-and-swap to the same value.
+    is_same_value = op is Op.COMPARE_AND_SWAP and command.value == command.prev_value
+    return command.refresh or is_same_value
+
+
 def quota_cost(command: Command, encoded_bytes: int) -> int:
     """
     Estimate by how many bytes a command can grow the store.
@@ -276,8 +286,6 @@ def quota_cost(command: Command, encoded_bytes: int) -> int:
     store can free space and keep their locks.
     """
     op = command.op
-    if command.refresh or op is Op.DELETE or op is Op.COMPARE_AND_DELETE:
-        return 0
-    if op is Op.COMPARE_AND_SWAP and command.value == command.prev_value:
+    if op is Op.DELETE or op is Op.COMPARE_AND_DELETE or is_renewal(command):
         return 0
     return encoded_bytes + (1 + command.path.count("/")) * DIRECTORY_BYTES

@@ -340,3 +340,16 @@ def test_write_waits_for_the_space_that_an_abandoned_write_has_reserved(make_por
     port.member.iterate()
     assert b" 201 " in second.output
     assert port.quota.free_bytes == 10_000 - port.v2.size
+
+
+@pytest.mark.parametrize(
+    ("method", "query"), [("POST", ""), ("PUT", "&prevExist=false")]
+)
+def test_refresh_that_creates_a_key_counts_against_the_quota(make_port, method, query):
+    port = make_port(quota_backend_bytes=10_000)
+    for number in range(30):
+        target = f"/v2/keys/{'k' * 500}{number}?refresh=true&ttl=60{query}"
+        client = port.connect().send(f"{method} {target} HTTP/1.1\r\nHost: k\r\n\r\n")
+        port.member.iterate()
+    assert 5000 < port.v2.size < 10_000
+    assert b"database space exceeded" in client.output

@@ -71,6 +71,7 @@ SAMPLES = [
         for op in Op
     ),
     ("v2", "refresh", encode_command(Command(Op.UPDATE, "/a", refresh=True))),
+    ("v2", "CREATE", encode_command(Command(Op.CREATE, "/a", refresh=True))),
     *(
         ("auth", type(change).__name__, auth(change))
         for change in (
