@@ -39,7 +39,14 @@ from kvd.net.http.exchange import (
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.auth import INSUFFICIENT
-from kvd.store.v2.commands import Command, Op, V2Identity, encode_command, quota_cost
+from kvd.store.v2.commands import (
+    Command,
+    Op,
+    V2Identity,
+    encode_command,
+    is_renewal,
+    quota_cost,
+)
 from kvd.store.v2.events import Event
 from kvd.store.v2.expiry import expiration_from_ttl
 
@@ -169,6 +176,8 @@ class Keys:
             return self._error_response(method, error)
         request.free_body()
         cost = quota_cost(command, len(body))
+        if cost and is_renewal(command) and self._store.has_ttl(command.path):
+            cost = 0  # Clients of a full store can keep their locks.
         try:
             admitted = self._quota.admit(cost)
         except Unavailable as error:

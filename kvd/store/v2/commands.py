@@ -20,8 +20,9 @@ from typing import Final, NamedTuple
 
 from kvd.base.value_class import ValueClass
 from kvd.errors import ErrorCode, RequestError
+from kvd.store.v2.expiry import PATH_COPIES
 from kvd.store.v2.text import LONG_BYTES, Value, as_bytes, encode_text, slice_value
-from kvd.store.v2.tree import DIRECTORY_BYTES
+from kvd.store.v2.tree import DIRECTORY_BYTES, path_bytes
 
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">BBBQqIIII")
@@ -282,10 +283,13 @@ def quota_cost(command: Command, encoded_bytes: int) -> int:
     """
     Estimate by how many bytes a command can grow the store.
 
-    Deletions cost nothing, and neither does renewing a TTL, so that clients of a full
-    store can free space and keep their locks.
+    Deletions cost nothing, so that clients of a full store can free space. A renewal
+    costs only what it needs if the node has no TTL yet.
     """
-    op = command.op
-    if op is Op.DELETE or op is Op.COMPARE_AND_DELETE or is_renewal(command):
+    if command.op is Op.DELETE or command.op is Op.COMPARE_AND_DELETE:
         return 0
-    return encoded_bytes + (1 + command.path.count("/")) * DIRECTORY_BYTES
+    path = command.path
+    cost = 0 if command.expiration_ns is None else PATH_COPIES * path_bytes(path)
+    if not is_renewal(command):
+        cost += encoded_bytes + (1 + path.count("/")) * DIRECTORY_BYTES
+    return cost

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from kvd.base.sorted_map import SortedMap
+from kvd.store.v2.tree import path_bytes
 
 # Positions in the tuple that stands for an expiring node.
 EXPIRATION: Final = 0
@@ -17,6 +18,9 @@ _TWO_63 = 1 << 63
 # When a node is created or set, an expiration before 2000-01-01 UTC means permanent.
 EARLIEST_NS = 946_684_800 * SECOND_NS
 _LEAST = (-(1 << 64), "")
+
+PATH_COPIES: Final = 3
+"""How many copies of a directory's path :class:`ExpiryIndex` can hold."""
 
 
 def _to_int64(number: int) -> int:
@@ -58,9 +62,12 @@ class ExpiryIndex:
 
     Removing a directory drops whole groups without visiting their nodes, so removing a
     million keys with TTLs is as fast as removing one.
+
+    :ivar size: what the directories' paths count against the storage quota, in bytes.
     """
 
     def __init__(self) -> None:
+        self.size = 0
         self._groups: dict[str, SortedMap[tuple[int, str], None]] = {}
         self._paths: SortedMap[str, None] = SortedMap()
         self._next_expirations: SortedMap[tuple[int, str, str], None] = SortedMap()
@@ -74,6 +81,7 @@ class ExpiryIndex:
         if group is None:
             group = self._groups[directory] = SortedMap()
             self._paths.put(directory, None)
+            self.size += PATH_COPIES * path_bytes(directory)
         before = group.first()
         group.put((expiration_ns, name), None)
         self._update_next_expiration(directory, before, group.first())
@@ -88,7 +96,11 @@ class ExpiryIndex:
             self._update_next_expiration(directory, before, group.first())
             if not group:
                 del self._groups[directory]
-                self._paths.pop(directory)
+                self._remove_path(directory)
+
+    def _remove_path(self, directory: str) -> None:
+        self._paths.pop(directory)
+        self.size -= PATH_COPIES * path_bytes(directory)
 
     def move(self, path: str, old: int | None, new: int | None) -> None:
         """Change a node's expiration time from ``old`` to ``new``. None means never."""
@@ -141,7 +153,7 @@ class ExpiryIndex:
         discarded = []
         for directory in directories:
             group = self._groups.pop(directory)
-            self._paths.pop(directory)
+            self._remove_path(directory)
             self._update_next_expiration(directory, group.first(), None)
             discarded.append(group)
         return discarded

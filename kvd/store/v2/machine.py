@@ -25,7 +25,7 @@ from kvd.store.v2.commands import (
 )
 from kvd.store.v2.events import Event
 from kvd.store.v2.stats import StoreStats
-from kvd.store.v2.store import Store
+from kvd.store.v2.store import Store, expiration_of
 from kvd.store.v2.tree import Node
 from kvd.store.v2.watchers import Callback, Watcher, WatchResult
 
@@ -89,7 +89,7 @@ class V2:
     @property
     def size(self) -> int:
         """Approximate size in bytes of the keys, including any that await freeing."""
-        return self._store.size
+        return self._store.size + self._store.expiries.size
 
     @property
     def stats(self) -> StoreStats:
@@ -265,6 +265,13 @@ class V2:
         :raises RequestError: with code 100 (key not found) or 104 (not a directory).
         """
         return self._store.find(path)
+
+    def has_ttl(self, path: str) -> bool:
+        """Return whether there is a node with a TTL at a path."""
+        try:
+            return expiration_of(self._store.find(path)) is not None
+        except RequestError:
+            return False
 
     def freeze(self) -> None:
         """

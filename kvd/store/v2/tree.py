@@ -50,6 +50,7 @@ TRANSIENT_EPOCH: Final = -1
 DIRECTORY_BYTES: Final = 300
 _FILE_BYTES: Final = 130
 _TTL_BYTES: Final = 170
+_SHORT_PATH_BYTES: Final = 64  # The constants above allow for a path of this size.
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
 
@@ -369,6 +370,11 @@ StoredNode: TypeAlias = File | Directory | DirectoryChain
 def name_bytes(name: str) -> int:
     """Return the most memory that the characters of a name or path can take."""
     return len(name) if name.isascii() else 4 * len(name)
+
+
+def path_bytes(path: str) -> int:
+    """Return what a copy of a whole path counts against the storage quota."""
+    return max(name_bytes(path) - _SHORT_PATH_BYTES, 0)
 
 
 def node_bytes(name: str, node: StoredNode | None) -> int:

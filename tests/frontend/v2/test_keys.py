@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from kvd.errors import RequestError, Unavailable, UnavailableReason
-from kvd.store.v2.commands import Op, decode_command
+from kvd.store.v2.commands import Command, Op, decode_command, encode_command
 
 SECOND = 10**9
 NOW_NS = 1_700_000_000 * SECOND
@@ -353,3 +353,28 @@ def test_refresh_that_creates_a_key_counts_against_the_quota(make_port, method, 
         port.member.iterate()
     assert 5000 < port.v2.size < 10_000
     assert b"database space exceeded" in client.output
+
+
+@pytest.mark.parametrize("sets_ttl_later", [False, True])
+def test_paths_in_the_ttl_index_count_against_the_quota(make_port, sets_ttl_later):
+    """The index holds the whole path of each directory, though the tree shares it."""
+    port = make_port(quota_backend_bytes=100_000)
+
+    def put(number, query):
+        target = f"/v2/keys/{'d' * 3000}/{number}/key?{query}"
+        client = port.connect().send(f"PUT {target} HTTP/1.1\r\nHost: k\r\n\r\n")
+        port.member.iterate()
+        return b"database space exceeded" not in client.output
+
+    if sets_ttl_later:
+        assert all(put(number, "value=v") for number in range(30))
+    query = "refresh=true&ttl=60" if sets_ttl_later else "ttl=60"
+    assert 5 < sum(put(number, query) for number in range(30)) < 12
+    assert port.v2.size < 100_000
+    assert put(0, "refresh=true&ttl=60")
+    assert not put(99, "refresh=true&ttl=60")
+    for path, recursive in ((f"/{'d' * 3000}/0/key", False), (f"/{'d' * 3000}", True)):
+        delete = Command(Op.DELETE, path, recursive=recursive)
+        port.member.propose("v2", encode_command(delete))
+        port.member.iterate()
+    assert port.v2.size == 0
