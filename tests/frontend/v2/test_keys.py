@@ -372,7 +372,6 @@ def test_paths_in_the_ttl_index_count_against_the_quota(make_port, sets_ttl_late
     assert 5 < sum(put(number, query) for number in range(30)) < 12
     assert port.v2.size < 100_000
     assert put(0, "refresh=true&ttl=60")
-    assert not put(99, "refresh=true&ttl=60")
     for path, recursive in ((f"/{'d' * 3000}/0/key", False), (f"/{'d' * 3000}", True)):
         delete = Command(Op.DELETE, path, recursive=recursive)
         port.member.propose("v2", encode_command(delete))

@@ -71,7 +71,6 @@ SAMPLES = [
         for op in Op
     ),
     ("v2", "refresh", encode_command(Command(Op.UPDATE, "/a", refresh=True))),
-    ("v2", "CREATE", encode_command(Command(Op.CREATE, "/a", refresh=True))),
     *(
         ("auth", type(change).__name__, auth(change))
         for change in (
@@ -316,3 +315,9 @@ def test_leader_only_proposals_such_as_lease_checkpoints_also_need_free_disk_spa
     set_free_space(world)
     assert not one.node.propose_if_leader("v3", [checkpoint(MARKED)])
     assert one.node.propose_if_leader("v3", [request_of("lease_revoke")])
+
+
+@pytest.mark.parametrize("op", [Op.CREATE, Op.CREATE_IN_ORDER])
+def test_refresh_that_creates_a_key_needs_the_full_reserve(op):
+    body = encode_command(Command(op, "/a", refresh=True))
+    assert required_space("v2", body) is RequiredSpace.FULL

@@ -190,6 +190,8 @@ def test_encoding_rejects_an_auth_store_index_above_64_bits():
     [
         (Command(Op.SET, "/a", b"1"), False),
         (Command(Op.SET, "/a", refresh=True), True),
+        (Command(Op.CREATE, "/a", refresh=True), False),
+        (Command(Op.CREATE_IN_ORDER, "/a", refresh=True), False),
         (Command(Op.DELETE, "/a"), True),
         (Command(Op.COMPARE_AND_SWAP, "/a", b"1", prev_value=b"1"), True),
         (Command(Op.COMPARE_AND_SWAP, "/a", b"2", prev_value=b"1"), False),
@@ -205,3 +207,16 @@ def test_size_returns_to_zero_once_a_deep_directory_is_freed(subject):
     assert subject.v2.size > 20 * 300
     subject.delete("/a", recursive=True)
     assert (subject.v2.size, subject.v2.has_garbage) == (0, False)
+
+
+def test_size_includes_a_long_directory_path_while_a_child_has_a_ttl(subject):
+    path = f"/{'d' * 1000}/key"
+    assert not subject.v2.has_ttl(path)
+    subject.set(path, "1")
+    size = subject.v2.size
+    assert not subject.v2.has_ttl(path)
+    subject.set(path, "1", expiration_ns=1 << 62)
+    assert subject.v2.has_ttl(path)
+    assert size + 2000 < subject.v2.size == subject.restarted().v2.size
+    subject.set(path, "1")
+    assert subject.v2.size == size
