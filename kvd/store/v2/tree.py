@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
+from itertools import filterfalse
 from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
@@ -397,7 +398,9 @@ def node_bytes(name: str, node: StoredNode | None) -> int:
 
 def directories_bytes(names: list[str]) -> int:
     """Return what directories with the given names count against the storage quota."""
-    return sum(map(name_bytes, names)) + len(names) * DIRECTORY_BYTES
+    # This is the sum of name_bytes(), without a Python call for each level of a chain.
+    wide = sum(map(len, filterfalse(str.isascii, names)))
+    return sum(map(len, names)) + 3 * wide + len(names) * DIRECTORY_BYTES
 
 
 class PathLookup:
