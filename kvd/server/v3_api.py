@@ -109,6 +109,7 @@ class V3Api:
             member=self.context.member,
             wall_time_ns=self.context.wall_time_ns,
             join_as_voter=self.context.config.join_as_voter,
+            has_peer_port=bool(self.context.config.listen_peer_urls),
         )
         return ClusterService(self.context, self.cluster, membership)
 

@@ -243,3 +243,45 @@ def test_member_that_cannot_start_says_why_and_releases_its_ports(tmp_path):
 def test_member_opens_no_port_and_changes_nothing_that_its_host_can_observe(tmp_path):
     command = [sys.executable, Path(__file__).with_name("host_application.py")]
     subprocess.run(command, cwd=tmp_path, check=True, timeout=WAIT_TIMEOUT_SECONDS)
+
+
+def test_member_without_client_urls_grows_into_a_cluster(tmp_path):
+    one, two, _ = (
+        attrs.evolve(config, listen_client_urls=(), advertise_client_urls=())
+        for config in configurations(tmp_path)
+    )
+    two = attrs.evolve(
+        two, initial_cluster=two.initial_cluster[:2], initial_cluster_state="existing"
+    )
+    one = attrs.evolve(one, initial_cluster=one.initial_cluster[:1])
+    without_port = attrs.evolve(one, listen_peer_urls=())
+
+    async def work(reactor):
+        program = Program(reactor)
+        program.startService()
+
+        def add(member):
+            request = {"peerURLs": list(two.listen_peer_urls)}
+            return v3_client(member).call("cluster/member/add", request)
+
+        alone = program.member(without_port)
+        with pytest.raises(ClientError, match="restart it with listen-peer-urls"):
+            await add(alone)
+        await alone.disownServiceParent()
+        first = program.member(one)
+        await add(first)
+        second = program.member(two)
+        await second.serving
+        while any(item.is_learner for item in await v3_client(first).members()):
+            await deferLater(reactor, 0.05)
+        await second.disownServiceParent()
+        # It has voted, so it must not come back under the same ID without its data.
+        emptied = program.member(attrs.evolve(two, data_dir=tmp_path / "empty"))
+        with pytest.raises(KvdError, match="has already been bootstrapped"):
+            await emptied.serving
+        await first.disownServiceParent()
+        with pytest.raises(KvdError, match=r"listen-peer-urls: .* has 2 members"):
+            await program.member(without_port).serving
+        await program.stopService()
+
+    react(work)

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Final, TypeAlias, cast
 
 import attrs
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 
-from kvd.errors import invariant
+from kvd.errors import ReconfigurationRejected, invariant
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.node.interfaces import AppliedResult, ApplyObserver
 from kvd.replica.node.node import Node
@@ -21,6 +21,10 @@ from kvd.store.membership.members import (
 )
 
 _SECOND_NS: Final = 1_000_000_000
+NO_PEER_PORT: Final = (
+    "this member has no peer port for a new member to connect to; restart it with "
+    "listen-peer-urls first"
+)
 
 MembershipResult: TypeAlias = MemberRecord | RejectedChange
 """The outcome of a membership change: the affected member's record, or a rejection."""
@@ -35,12 +39,14 @@ class Membership:
     the leader rejects the reconfiguration, or with ``Unavailable``.
 
     :param join_as_voter: if false, a new member joins as a learner first.
+    :param has_peer_port: if false, no member can be added.
     :param observer: see :meth:`with_observer`.
     """
 
     _member: Node
     _wall_time_ns: Callable[[], int]
     _join_as_voter: bool
+    _has_peer_port: bool = True
     _observer: ApplyObserver | None = None
 
     def with_observer(self, observer: ApplyObserver | None) -> Membership:
@@ -63,6 +69,8 @@ class Membership:
             Requires feature level ``STAYING_LEARNERS``.
         :param learners_max: the limit on such learners; see :func:`encode_record`.
         """
+        if not self._has_peer_port:
+            return fail(ReconfigurationRejected(NO_PEER_PORT))
         seconds = self._wall_time_ns() // _SECOND_NS
         member_id = derive_member_id(peer_urls, str(seconds))
         votes = self._join_as_voter and not stays_learner

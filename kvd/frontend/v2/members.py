@@ -62,6 +62,7 @@ class MembersApi:
             member=member.node,
             wall_time_ns=member.wall_time_ns,
             join_as_voter=member.config.join_as_voter,
+            has_peer_port=bool(member.config.listen_peer_urls),
         )
 
     @app.route("/", methods=["GET"])

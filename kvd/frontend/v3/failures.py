@@ -15,6 +15,7 @@ from kvd.errors import (
     Unavailable,
     UnavailableReason,
 )
+from kvd.frontend.admin.membership import NO_PEER_PORT
 from kvd.raft.messages import ConfigChangeRejection
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
@@ -42,6 +43,7 @@ _RECONFIGURATION: Final = {
     ConfigChangeRejection.NOT_CAUGHT_UP.value: rpc_errors.LEARNER_NOT_READY,
     ConfigChangeRejection.UNHEALTHY.value: rpc_errors.UNHEALTHY,
     ConfigChangeRejection.NO_SPACE.value: rpc_errors.DISK_FULL,
+    NO_PEER_PORT: Rejection(Status.FAILED_PRECONDITION, f"etcdserver: {NO_PEER_PORT}"),
 }
 
 

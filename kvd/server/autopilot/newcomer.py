@@ -314,7 +314,7 @@ class NewMemberStartup:
                 for item in report.members
                 if item.member_id == self._own_initial_member_id
             ]
-            if own[0].client_urls if own else report.is_leader:
+            if own[0].has_run if own else report.is_leader:
                 return True
         return False
 

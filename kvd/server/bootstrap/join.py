@@ -146,7 +146,7 @@ class ClusterJoiner:
         if self._stored_identity is not None:
             return self._resume_join(self._stored_identity, info)
         own = await self._match_initial_cluster(info)
-        if own.client_urls:
+        if own.has_run:
             raise ConfigError(
                 f"data-dir: member {own.member_id:x} has already been "
                 f"bootstrapped{MISSING_DATA_ADVICE}"

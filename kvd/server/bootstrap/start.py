@@ -176,6 +176,13 @@ class Bootstrap:
             raise ConfigError(
                 [describe_unrestored_backup(self._config, recovered.backup_of)]
             )
+        if not self._config.listen_peer_urls:
+            members = (await read_membership(opened, self._feature_level_max)).members()
+            if len(members) > 1:
+                raise ConfigError(
+                    "listen-peer-urls: must be set, because this member's cluster has "
+                    f"{len(members)} members"
+                )
         return identity, InitialLog(
             hard_state=recovered.hard_state,
             snapshot=recovered.snapshot,

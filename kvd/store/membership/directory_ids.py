@@ -104,6 +104,6 @@ class DirectoryIds:
         if not self.has_started:
             return True
         record = self._cluster.member(member_id)
-        has_run = record is not None and bool(record.client_urls)
+        has_run = record is not None and record.has_run
         initial_id = self.initial_members.directory_ids.get(member_id)
         return initial_id == directory_id and not has_run

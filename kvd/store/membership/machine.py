@@ -104,14 +104,11 @@ class ClusterMachine(V2WriteSourceBase):
         """
         True if a learner's replicated attributes allow its promotion to voter.
 
-        The learner must have published its client URLs. They record that it has run, so
-        it can never rejoin with an empty disk after forgetting its votes. Its release
-        must also support the cluster's feature level, or it could not apply the Raft
-        log.
+        The Raft log must record that the learner has run, so that it can never rejoin
+        with an empty disk after forgetting its votes. Its release must also support the
+        cluster's feature level, or it could not apply the Raft log.
         """
-        return bool(learner.client_urls) and (
-            learner.feature_level >= self.feature_level
-        )
+        return learner.has_run and learner.feature_level >= self.feature_level
 
     # -- Applying log entries ----------------------------------------------------------
 

@@ -17,7 +17,8 @@ class MemberRecord:
     The replicated attributes of one cluster member.
 
     :ivar name: empty until the member has started and published its attributes.
-    :ivar client_urls: empty until the member has published its attributes.
+    :ivar client_urls: empty until the member has published its attributes. An embedded
+        member may have none.
     :ivar learner: True for a non-voting member.
     :ivar stays_learner: True for a learner that only a client can promote. Other
         learners are promoted automatically once they have caught up.
@@ -41,6 +42,15 @@ class MemberRecord:
     cluster_size: int = 0
     is_stopping: bool = False
     is_read_replica: bool = False
+
+    @property
+    def has_run(self) -> bool:
+        """
+        True once the Raft log shows that a process has run with this member ID.
+
+        From then on, the member may be promoted, and may not start with an empty disk.
+        """
+        return bool(self.name or self.client_urls)
 
     @property
     def is_permanent_learner(self) -> bool:

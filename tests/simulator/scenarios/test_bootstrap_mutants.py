@@ -36,7 +36,9 @@ def test_simulator_finds_restart_of_a_joined_member_rejected_as_a_duplicate_join
 
     async def compare(self, facts):
         started, self._stored_identity = self._stored_identity, None
-        unpublished = [attrs.evolve(member, client_urls=()) for member in facts.members]
+        unpublished = [
+            attrs.evolve(member, name="", client_urls=()) for member in facts.members
+        ]
         try:
             return await find_own(self, attrs.evolve(facts, members=tuple(unpublished)))
         finally:
