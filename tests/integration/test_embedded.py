@@ -285,3 +285,41 @@ def test_member_without_client_urls_grows_into_a_cluster(tmp_path):
         await program.stopService()
 
     react(work)
+
+
+def test_kvctl_checks_members_that_are_only_mounted(tmp_path):
+    async def work(reactor):
+        program, root = Program(reactor), Resource()
+        for config in configurations(tmp_path):
+            member = program.member(
+                attrs.evolve(config, listen_client_urls=(), advertise_client_urls=())
+            )
+            root.putChild(config.name.encode(), resource(member))
+        port = reactor.listenTCP(0, Site(root), interface=HOST)
+        program.startService()
+        await gatherResults([member.serving for member in program])
+        return program, port
+
+    def kvctl(command, *names):
+        urls = ",".join(f"http://{HOST}:{port.getHost().port}/{name}" for name in names)
+        return subprocess.run(
+            [Path(sys.executable).with_name("kvctl"), "--endpoints", urls, command],
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=WAIT_TIMEOUT_SECONDS,
+        ).stdout
+
+    async def stop(_reactor):
+        await maybeDeferred(port.stopListening)
+        await program.stopService()
+
+    program, port = react(work)
+    try:
+        assert "cluster is healthy" in kvctl("cluster-health", "one", "two", "three")
+        partial = kvctl("check", "one")
+    finally:
+        react(stop)
+    assert "1 of 3 voting members are healthy; 2 not checked" in partial
+    assert "Could not check" in partial
+    assert "force-new-cluster" not in partial

@@ -27,6 +27,7 @@ from kvd.frontend.checks.observations import (
 
 HEALTH_STATUSES: Final = frozenset({200, 503})
 _STORE_IS_FULL: Final = "ALARM NOSPACE"
+_NO_URL: Final = "it advertises no client URL, and is at none of the given endpoints"
 Out = TypeVar("Out")
 
 
@@ -108,6 +109,13 @@ class MemberStatusCollector:
             endpoint = found.endpoints.get(member.member_id)
             if endpoint is not None:
                 return self._fetch_member_status(member, endpoint)
+            if member.has_started and not member.client_urls:
+                return Observation(
+                    member=member,
+                    at_seconds=self._clock(),
+                    problem=_NO_URL,
+                    is_skipped=True,
+                )
             errors = filter(None, map(found.errors.get, member.client_urls))
             return unreachable_observation(member, errors, at_seconds=self._clock())
 

@@ -226,10 +226,27 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
     """
     cluster = context.connect(sync=False)
     try:
-        return cluster, MembershipClient(cluster).members()
+        members = MembershipClient(cluster).members()
+        if any(member.has_started and not member.client_urls for member in members):
+            members = _with_given_endpoints(cluster, members)
+        return cluster, members
     except ClusterError as error:
         context.print_lines("cluster may be unhealthy: failed to list members")
         raise command_error(error, SERVER_ERROR) from None
+
+
+def _with_given_endpoints(cluster: Cluster, members: Sequence[Member]) -> list[Member]:
+    """Give each member that advertises no client URL the endpoint that it serves."""
+    from kvd.cli.kvctl.jobs import JobPool  # noqa: PLC0415 -- slow import
+    from kvd.cli.kvctl.member_survey import MemberStatusCollector  # noqa: PLC0415 -- slow import
+
+    given = MemberStatusCollector(cluster, JobPool()).discover_members().given_endpoints
+    return [
+        member._replace(client_urls=member.client_urls or (given[member.member_id],))
+        if member.member_id in given
+        else member
+        for member in members
+    ]
 
 
 def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:

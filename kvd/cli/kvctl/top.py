@@ -99,6 +99,8 @@ def build_rows(
 def member_state(observed: Observation) -> str:
     """Return a member's Raft role, or why it is not known."""
     if not observed.is_reachable:
+        if observed.is_skipped:
+            return "unknown"
         return "unreachable" if observed.member.has_started else "unstarted"
     if observed.metric("etcd_server_is_learner"):
         return "learner"

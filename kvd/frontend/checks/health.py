@@ -24,7 +24,7 @@ from kvd.frontend.checks.formatting import (
     pluralize,
 )
 from kvd.frontend.checks.observations import Observation, catch_up_progress
-from kvd.frontend.checks.quorum import check_quorum, quorum_size
+from kvd.frontend.checks.quorum import NAME_ENDPOINTS, check_quorum, quorum_size
 
 ELECTION_SECONDS: Final = 5.0
 """A cluster without a leader for longer than this is reported as broken."""
@@ -83,6 +83,12 @@ def summarize_health(
     voters = [seen for seen in observations if not seen.is_learner]
     missing = sum(not seen.is_reachable for seen in voters)
     spare = len(voters) - missing - quorum_size(voters)
+    if skipped := [seen.member.name for seen in observations if seen.is_skipped]:
+        checked = [seen for seen in observations if not seen.is_skipped]
+        if all(seen.is_healthy for seen in checked):
+            title = f"Could not check {join_names(skipped)}."
+            advice = f"{capitalize_sentence(NAME_ENDPOINTS)}."
+            return HealthSummary(Level.WARNING, title, advice)
     if spare < 0 and up_seconds < START_SECONDS:
         title = "This member has just started and is connecting to its peers."
         return HealthSummary(Level.WARNING, title, "", spare)

@@ -34,6 +34,7 @@ class Observation:
 
     :ivar endpoint: the URL that was queried, or an empty string if none was reachable.
     :ivar problem: why the member was unreachable or its status incomplete.
+    :ivar is_skipped: true if no URL of the member is known, so it may well be healthy.
     :ivar at_seconds: the local time of the observation.
     :ivar healthy: the member's health, ignoring NOSPACE, which does not affect quorum.
     :ivar store_is_full: true while the NOSPACE alarm blocks v3 puts.
@@ -45,6 +46,7 @@ class Observation:
     at_seconds: float
     endpoint: str = ""
     problem: str = ""
+    is_skipped: bool = False
     healthy: bool | None = None
     store_is_full: bool = False
     state: str | None = None
@@ -120,8 +122,6 @@ def unreachable_observation(
     """Return the status record for a member that cannot be reached, with the reason."""
     if not member.has_started:
         problem = "the member has not been started yet"
-    elif not member.client_urls:
-        problem = "the member has not published any client URLs"
     else:
         problem = "; ".join(problems) or "no response"
     return Observation(member=member, at_seconds=at_seconds, problem=problem)

@@ -17,6 +17,7 @@ NOT_REACHED: Final = (
     "check that the member is running and that its client URLs are reachable from here"
 )
 """The advice that is shown to the operator when a member is unreachable."""
+NAME_ENDPOINTS: Final = "list the mount point of every embedded member in --endpoints"
 
 
 def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
@@ -80,7 +81,10 @@ def _check_majority(
     members = "voting members" if roles_known else "members"
     if_all = "" if roles_known else ", assuming none is a learner"
     message = f"{len(healthy)} of {len(voters)} {members} are healthy"
-    if len(healthy) < quorum:
+    skipped = sum(seen.is_skipped for seen in voters)
+    if skipped and len(healthy) + skipped >= quorum:
+        yield warning("quorum", f"{message}; {skipped} not checked", NAME_ENDPOINTS)
+    elif len(healthy) < quorum:
         yield problem(
             "quorum",
             f"{message}; a quorum needs {quorum}{if_all}",
@@ -116,6 +120,10 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
                 f"{name} was added and has never been started{counts} "
                 f"({', '.join(seen.member.peer_urls)})",
                 "start it with --initial-cluster-state existing, or remove it",
+            )
+        elif seen.is_skipped:
+            yield warning(
+                "members", f"{name} was not checked: {seen.problem}", NAME_ENDPOINTS
             )
         elif not seen.is_reachable:
             yield warning(
