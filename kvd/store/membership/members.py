@@ -50,7 +50,8 @@ class MemberRecord:
 
         From then on, the member may be promoted, and may not start with an empty disk.
         """
-        return bool(self.name or self.client_urls)
+        # A member without client URLs publishes only its name and feature level.
+        return bool(self.client_urls or (self.name and self.feature_level > FIRST))
 
     @property
     def is_permanent_learner(self) -> bool:

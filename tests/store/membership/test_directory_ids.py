@@ -90,7 +90,7 @@ def test_only_initial_members_with_their_original_data_directory_may_bootstrap(
 @pytest.mark.parametrize("client_urls", [("http://c1:2379",), ()])
 def test_member_that_has_already_run_may_not_bootstrap_again(cluster, client_urls):
     known = directory_ids(cluster)
-    apply_request(cluster, encode_publish_request(1, "one", client_urls, 0xF1))
+    apply_request(cluster, encode_publish_request(1, "one", client_urls, 0xF1, 6))
     assert not known.may_peer_bootstrap(1, 0xF1)
 
 
