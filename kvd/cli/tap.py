@@ -120,11 +120,16 @@ class Options(usage.Options):
                 _print_and_exit(f"{self.getSynopsis()}\n{self._describe_all_options()}")
             if "version" in names:
                 _print_and_exit(version_text())
-            self.loaded = load_on_this_machine(flags=flags, environ=os.environ)
+            twistd: dict[str, Any] = self.parent or {}  # Any, as in usage.Options
+            run_dir = twistd.get("rundir", ".")
+            self.loaded = load_on_this_machine(
+                flags=flags, environ=os.environ, run_dir=run_dir
+            )
             # With --uid, twistd switches to another user later, so do not check who
             # owns the data directory.
-            if self.parent is None or not self.parent.get("uid"):
-                data_dir = self.loaded.config.data_dir
+            if not twistd.get("uid"):
+                data_dir = os.path.join(run_dir, self.loaded.config.data_dir)
+                data_dir = os.path.normpath(data_dir)
                 check_data_dir_owner(data_dir, given, user_id=os.geteuid())
         except NotAFlag as error:
             _exit_with_errors([str(error)], _EXIT_BAD_CONFIGURATION)

@@ -65,6 +65,24 @@ def test_launcher_succeeds_while_the_member_waits_for_the_others(directory):
     assert launch(directory, "first", f"--initial-cluster={members}").returncode == 0
 
 
+def test_existing_data_is_looked_for_in_the_run_directory(directory):
+    run = directory / "run"
+    (run / "~" / "data" / "member").mkdir(parents=True)
+    (run / "~" / "data" / "member" / "identity").write_text("corrupt")
+    # Bootstrap options are not checked for a member that has data.
+    options = ["--data-dir=~/data", f"--initial-cluster=other=http://{HOST}:1"]
+    done = launch(directory, "first", *options, twistd=["--rundir=run"])
+    assert f"{run}/~/data" in done.stderr
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_does_not_take_over_another_users_data_in_the_run_directory(directory):
+    (directory / "run").mkdir(0o700)
+    os.chown(directory / "run", NOBODY, NOBODY)
+    done = launch(directory, "../first", twistd=["--rundir=run"])
+    assert "run/default.kvd belongs to another user" in done.stderr
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_keys_are_read_and_low_ports_bound_before_root_is_dropped(directory):
     make_certificates([str(directory)])

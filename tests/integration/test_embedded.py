@@ -17,7 +17,7 @@ from twisted.web.client import Agent, HTTPConnectionPool, readBody
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from kvd.api import Config, Embedded, KvdError, KvdService
+from kvd.api import Config, ConfigError, Embedded, KvdError, KvdService, ProxyService
 from kvd.client import ClientError, NoResponse
 from kvd.client.recipes import Election, Lock
 from kvd.client.v2 import Client, Event
@@ -323,3 +323,58 @@ def test_kvctl_checks_members_that_are_only_mounted(tmp_path):
     assert "1 of 3 voting members are healthy; 2 not checked" in partial
     assert "Could not check" in partial
     assert "force-new-cluster" not in partial
+
+
+def test_stopped_member_cannot_be_started_again(tmp_path):
+    async def work(reactor):
+        member = KvdService(reactor=reactor, config=Config(data_dir=tmp_path))
+        member.startService()
+        await member.serving
+        await member.stopService()
+        with pytest.raises(RuntimeError, match="only once"):
+            member.startService()
+        assert not member.running
+
+    react(work)
+
+
+def test_failed_member_stops_even_if_its_exit_function_raises(
+    tmp_path, logged_failures
+):
+    (tmp_path / "file").touch()
+    config = Config(data_dir=tmp_path / "file" / "data")
+
+    async def work(reactor):
+        process = Embedded(lambda status: status / 0)
+        member = KvdService(reactor=reactor, config=config, process=process)
+        member.startService()
+        while member.running:
+            await deferLater(reactor, 0.01)
+
+    react(work)
+    assert logged_failures.pop().check(ZeroDivisionError)
+
+
+@pytest.mark.parametrize("as_argument", [str, str.split])
+def test_embedded_proxy_serves_the_member_at_its_peer_urls(tmp_path, as_argument):
+    config = configurations(tmp_path)[0]
+    config = attrs.evolve(config, initial_cluster=config.initial_cluster[:1])
+    url = f"http://{HOST}:{free_ports(1)[0]}"
+    proxying = Config(proxy="on", listen_client_urls=url, data_dir=tmp_path / "proxy")
+
+    async def work(reactor):
+        with pytest.raises(ConfigError, match="peer_urls: URL scheme"):
+            ProxyService(reactor=reactor, config=proxying, peer_urls=as_argument("a:1"))
+        program = Program(reactor)
+        program.startService()
+        await program.member(config).serving
+        peer_urls = as_argument(config.listen_peer_urls[0])
+        proxy = ProxyService(reactor=reactor, config=proxying, peer_urls=peer_urls)
+        proxy.setServiceParent(program)
+        await proxy.serving
+        client = Client(reactor, [url])
+        assert (await client.set("/a", "1")).node.value == "1"
+        await client.close()
+        await program.stopService()
+
+    react(work)

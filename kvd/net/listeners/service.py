@@ -116,7 +116,16 @@ class PortService(MultiService):
         return [problem for group in self._listeners for problem in group.open()]
 
     def startService(self) -> None:
-        """Begin starting the service. Wait for ``serving`` to know when it is ready."""
+        """
+        Begin starting the service. Wait for ``serving`` to know when it is ready.
+
+        :raises RuntimeError: the service has been started before.
+        """
+        if self._starting is not None:
+            raise RuntimeError(
+                "a kvd service can be started only once; create a new one with the "
+                "same configuration"
+            )
         super().startService()
         self._starting = Deferred.fromCoroutine(self._start())
         self._starting.addErrback(self._start_failed)
@@ -172,9 +181,10 @@ class PortService(MultiService):
 
     def _exit_process(self, status: int = 1) -> None:
         """Exit the process, because the service cannot continue."""
-        self._process.end(status)
         # An embedding application keeps running, so release the ports and files.
         self.reactor.callLater(0, self.stopService)
+        with self._log.failuresHandled("the on_exit function failed"):
+            self._process.end(status)
 
     def reload(self) -> None:
         """Reload certificates, keys and revocation lists, as on SIGHUP."""

@@ -59,7 +59,8 @@ def cross_option_problems(
             f"--{advertises} is required when --{listens} is set explicitly",
             source=listens,
         )
-    yield from _missing_port_problems(config, proxy=proxy)
+    if not unreliable & {"proxy", listens, "listen-peer-urls"}:
+        yield from _missing_port_problems(config, proxy=proxy)
     yield from _service_url_problems(config, given)
     yield from _discovery_problems(config, given)
     yield from _option_pair_problems(given)

@@ -12,14 +12,13 @@ from twisted.logger import Logger
 from kvd.config import Config as PlainConfig
 from kvd.config import TokenSigning
 from kvd.config.options import BY_NAME
-from kvd.config.values import Boolean, InitialCluster, ValueType
+from kvd.config.values import Boolean, InitialCluster, Text, ValueType
 from kvd.errors import ConfigError
-from kvd.server.options.load import closest_option_name, current_option_name
+from kvd.server.options.load import FILE_FLAGS, closest_option_name, current_option_name
 from kvd.server.options.machine import load_on_this_machine
 from kvd.server.options.unsupported_options import UNSUPPORTED_BY_NAME
 
 _log: Final = Logger(__name__)
-_FILE: Final = "config-file"
 
 
 class Config(PlainConfig):
@@ -70,18 +69,25 @@ def _as_text(name: str, value: object) -> str:
     :raises ValueError: the option does not exist, or cannot have a value of this type.
     """
     option = BY_NAME.get(current_option_name(name))
-    if option is None and name != _FILE and name not in UNSUPPORTED_BY_NAME:
+    if option is None and name not in FILE_FLAGS and name not in UNSUPPORTED_BY_NAME:
         near = closest_option_name(name).replace("-", "_")
         raise ValueError("unknown option" + (f", did you mean {near}?" if near else ""))
     if isinstance(value, str | bytes | os.PathLike):
-        return os.fsdecode(value)
+        if "\0" in (text := os.fsdecode(value)):
+            raise ValueError("expected text without null characters")
+        return text
+    if name in FILE_FLAGS:
+        raise ValueError(f"expected a path, not {type(value).__name__}")
     if option is None:
         return str(value)
     kind, default = option.kind, getattr(PlainConfig(), option.config_field)
     try:
         if isinstance(default, tuple) and isinstance(value, list | tuple | Mapping):
             return kind.format(_as_tuple(kind, value))
-        if isinstance(value, int | TokenSigning) and not isinstance(default, tuple):
+        # A flag would otherwise become a name, as in trusted_ca_file=False.
+        is_misplaced = isinstance(value, bool) and isinstance(kind, Text)
+        is_scalar = isinstance(value, int | TokenSigning) and not is_misplaced
+        if is_scalar and not isinstance(default, tuple):
             return str(value) if isinstance(kind, Boolean) else kind.format(value)
         if value is None and default is None:
             return kind.format(value)

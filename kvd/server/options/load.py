@@ -128,6 +128,12 @@ def load(
     collector.warnings.extend(scheme_warnings(config))
     if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
         first_start_problems = [*bootstrap_problems(config, given, unreliable)]
+        # Up to 2.0, an embedded member's default did not depend on its name.
+        if is_embedded and "data-dir" not in given and not is_new(_DEFAULTS.data_dir):
+            first_start_problems.append(
+                f"data-dir: must be set, because {_DEFAULTS.data_dir} may hold this "
+                f"member's data, and the default is now {config.data_dir}"
+            )
         collector.problems.extend(first_start_problems)
         collector.is_transient |= bool(first_start_problems)
     if proxy and not unreliable & {"proxy", "data-dir"} and is_new(config.data_dir):

@@ -25,24 +25,30 @@ def load_on_this_machine(
     flags: Sequence[tuple[str, str]],
     environ: Mapping[str, str],
     is_embedded: bool = False,
+    run_dir: str = "",
 ) -> Loaded:
-    """Call :func:`load`, which does no I/O itself, with the real machine's facts."""
+    """
+    Call :func:`load`, which does no I/O itself, with the real machine's facts.
+
+    :param run_dir: the directory that the process will change to before it starts.
+    """
     return load(
         flags=flags,
         environ=environ,
         read_file=_read_file,
-        is_new=_is_new_member,
-        is_proxy=_is_proxy,
+        is_new=lambda path: _is_new_member(os.path.join(run_dir, path)),
+        is_proxy=lambda path: _is_proxy(os.path.join(run_dir, path)),
         default_host=_default_route_address,
-        expand_path=_expand_home,
         memory_limit_bytes=usable_memory_bytes(),
+        expand_path=lambda path: _expand_home(path, run_dir),
         is_embedded=is_embedded,
     )
 
 
-def _expand_home(path: str) -> str:
+def _expand_home(path: str, run_dir: str) -> str:
     """Expand ``~``, unless an earlier release has created a directory of that name."""
-    return path if os.path.lexists(path) else os.path.expanduser(path)
+    exists = os.path.lexists(os.path.join(run_dir, path))
+    return path if exists else os.path.expanduser(path)
 
 
 def _read_file(path: str) -> bytes:

@@ -21,6 +21,7 @@ from kvd.base.process.host import Process
 from kvd.base.process.logs import EMBEDDING
 from kvd.base.reactor import Reactor
 from kvd.config import Config
+from kvd.config.values import Urls
 from kvd.errors import ConfigError, StorageError
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
@@ -58,6 +59,7 @@ class ProxyService(PortService):
     :param warnings: configuration warnings to log at startup.
     :param source: the name of the configuration file, for the log. Empty if there is
         none.
+    :raises ConfigError: a peer URL is invalid.
     """
 
     _log = Logger()
@@ -78,7 +80,12 @@ class ProxyService(PortService):
     ) -> None:
         super().__init__(reactor, config, process, warnings, source)
         config = self.config
-        self._peer_urls = tuple(peer_urls) or tuple(
+        try:
+            text = peer_urls if isinstance(peer_urls, str) else ",".join(peer_urls)
+            given = Urls(peer=True).parse(text) if text else ()
+        except ValueError as error:
+            raise ConfigError(f"peer_urls: {error}") from None
+        self._peer_urls = given or tuple(
             url for _, urls in config.initial_cluster for url in urls
         )
         self._find = find

@@ -98,7 +98,11 @@ def test_attributes_are_accepted_as_arguments(options):
         ({"name": "a", "initial_cluster": PEERS}, "listen-peer-urls: must be set"),
         ({"initial_cluster_state": "existing"}, "listen-peer-urls: must be set"),
         ({"proxy": "on"}, "listen-client-urls: must be set"),
-        ({"config_file": "missing.yml"}, "missing.yml: No such file"),
+        ({"config_file": "missing.yml"}, "missing.yml: No such file or directory$"),
+        ({"config": "missing.yml"}, "missing.yml: No such file"),
+        ({"config_file": None}, "config-file: expected a path, not NoneType"),
+        ({"config_file": "a\0"}, "config-file: expected text without null"),
+        ({"trusted_ca_file": False}, "cannot use a value of type bool"),
     ],
 )
 def test_mistake_is_reported_with_its_option(options, problem):
@@ -124,3 +128,12 @@ def test_warnings_are_logged():
 def test_data_that_an_earlier_release_put_under_a_literal_tilde_is_still_used():
     Path("~/data").mkdir(parents=True)
     assert Config(data_dir="~/data").data_dir == "~/data"
+
+
+def test_named_member_does_not_start_empty_beside_its_data_from_2_0():
+    Path("default.kvd/member").mkdir(parents=True)
+    Path("default.kvd/member/identity").touch()
+    with pytest.raises(ConfigError, match=r"data-dir: must be set, .* default\.kvd"):
+        Config(name="shop")
+    assert Config().data_dir == "default.kvd"
+    assert Config(name="shop", data_dir="shop.kvd").data_dir == "shop.kvd"
