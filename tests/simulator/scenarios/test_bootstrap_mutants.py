@@ -1,5 +1,7 @@
 """Mutation tests for bootstrapping and joining, which the simulator must detect."""
 
+import zlib
+
 import attrs
 
 from kvd.replica.storage.directory_identity import DirectoryIdentity
@@ -17,7 +19,8 @@ def test_simulator_finds_bootstrap_entries_that_differ_between_members(monkeypat
 
     def with_names(config, member_id_of):
         return tuple(
-            attrs.evolve(record, name=name)
+            # The name itself would mark the member as having run, which fails earlier.
+            attrs.evolve(record, cluster_size=zlib.crc32(name.encode()))
             for record, (name, _) in zip(
                 initial_members(config, member_id_of),
                 config.initial_cluster,
