@@ -139,7 +139,7 @@ def test_checker_detects_a_lock_that_is_never_released(builder):
 
 
 def event(index, action, name, created=None):
-    return HistoryEvent(index, action, f"/e/{name}", "v", created or index)
+    return HistoryEvent(index, f"/e/{name}", "v", created or index, action != "create")
 
 
 HISTORY = [
@@ -270,8 +270,8 @@ class QueueLogBuilder(LogBuilder):
             self.happened(4, "create", "claims/2"),
             self.happened(5, "expire", "claims/1"),
             self.happened(6, "create", "claims/1"),
-            self.happened(7, "compareAndDelete", "items/1"),
-            self.happened(8, "compareAndDelete", "items/2"),
+            self.happened(7, "delete", "items/1"),
+            self.happened(8, "delete", "items/2"),
         ]
         for text in "ab":
             self.note("p", 0.0, "putting", text=text)
@@ -285,7 +285,10 @@ class QueueLogBuilder(LogBuilder):
         self.note("x", 2.0, "worked", text="b")
 
     def happened(self, index, action, name, value="c"):
-        return HistoryEvent(index, action, f"/q/{name}", value, index)
+        is_removed = action != "create"
+        return HistoryEvent(
+            index, f"/q/{name}", value, 0 if is_removed else index, is_removed
+        )
 
     def try_item(self, who, text, token, started, over, *, attempts):
         self.hold(who, token, started, over, of=f"item {text}", attempts=attempts)
