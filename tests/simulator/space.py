@@ -12,6 +12,7 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.space.alarm import propose_internal
 from kvd.frontend.space.quota import POLL_SECONDS, Quota
 from kvd.frontend.v3.calls import Caller
+from kvd.store.membership.feature_level import FIRST
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import NO_SPACE
@@ -97,6 +98,8 @@ class SpaceClient(RandomClient):
         self._wait(
             "free disks", lambda: not any(r.node.disk_space.is_low for r in runs)
         )
+        # A cluster that had faults from its first moment may not have enabled v3 yet.
+        self._wait("v3", lambda: all(r.cluster.feature_level > FIRST for r in runs))
 
         def is_rejected(name: str, request: pb.Message) -> bool:
             outcome = self._call(next(members), name, request)
