@@ -742,6 +742,14 @@ def test_a_snapshot_is_accepted_while_older_entries_are_being_saved():
     assert [a.index for a in take_sent(member, AppendResponse)][-1] == 10
 
 
+def test_log_is_not_compacted_while_a_snapshot_is_being_installed():
+    member = start_lone_member((1,))
+    member.saves_at_once = False
+    member.step(InstallSnapshot(1, 2, 1, meta(9, 1)))
+    member.raft.compact(9)
+    assert member.raft.status().first_index == 10
+
+
 def test_second_snapshot_is_ignored_while_the_first_is_being_installed():
     member = start_lone_member((1,))
     member.saves_at_once = False

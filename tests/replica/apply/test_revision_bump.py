@@ -1,19 +1,28 @@
 """The log entry that raises the v3 revision and the v2 index."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from kvd.errors import RequestError
 from kvd.replica.apply.applier import Applier
-from kvd.replica.apply.revision_bump import NAME, encode_bump
+from kvd.replica.apply.revision_bump import (
+    MARGIN_NS,
+    NAME,
+    encode_bump,
+    follow_import,
+    revisions_in,
+)
 from kvd.store.membership.codec import (
     encode_feature_level_request,
     encode_publish_request,
 )
-from kvd.store.membership.feature_level import REVISION_BUMP
+from kvd.store.membership.feature_level import REVISION_BUMP, REVISION_CEILING
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
-from kvd.store.state_machine import run_to_completion
-from tests.replica.apply.conftest import Machines
+from kvd.store.state_machine import IncrementalApply, run_to_completion
+from kvd.store.v2.expiry import EARLIEST_NS
+from tests.replica.apply.conftest import NOW, Machines
 
 
 def member(level=REVISION_BUMP):
@@ -67,3 +76,48 @@ def test_revision_bump_of_zero_only_revokes_tokens_and_clears_lost_members_alarm
     run_to_completion(outcome.value.steps)
     assert (machines.v2.index, v3.revision, v3.alarms) == (5, 2, [(own_id, 1)])
     assert v3.accounts.since > 1
+
+
+def bump_to_ceiling(machines, now=NOW):
+    body = encode_bump(minimum=0, increment=1, use_ceiling=True)
+    run_to_completion(machines.request(NAME, body, now=now).value.steps)
+
+
+def test_revision_bump_jumps_to_a_ceiling_that_rises_with_the_clock():
+    machines, v3 = member(REVISION_CEILING)
+    bump_to_ceiling(machines, NOW + MARGIN_NS)
+    assert machines.v2.index == v3.revision
+    assert 0 < v3.revision - 2 * revisions_in(MARGIN_NS) < 10
+
+
+@pytest.mark.parametrize(
+    ("revision", "now", "is_followed"),
+    [(10**9, NOW, True), (10, NOW, False), (10**9, EARLIEST_NS - 1, False)],
+    ids=["beyond it", "below it", "unset clock"],
+)
+def test_ceiling_follows_an_import_that_passes_it(revision, now, is_followed):
+    machines, v3 = member(REVISION_CEILING)
+    before = machines.cluster.ceiling_offset
+    request = pb.Request()
+    request.import_keys.kvs.add(
+        key=b"b", version=1, create_revision=revision, mod_revision=revision
+    )
+    outcome = machines.request("v3", request.SerializeToString(), now=now).value
+    if isinstance(outcome, IncrementalApply):
+        run_to_completion(outcome.steps)
+    assert v3.revision >= revision
+    assert (machines.cluster.ceiling_offset > before) is is_followed
+
+
+def test_ceiling_follows_an_incremental_import_once_it_is_complete():
+    machines, _ = member(REVISION_CEILING)
+    store = SimpleNamespace(revision=1, bump_revision=None)
+
+    def steps():
+        yield
+        store.revision = 10**9
+        return "imported"
+
+    result = follow_import(IncrementalApply(steps()), NOW, [store], machines.cluster)
+    assert run_to_completion(result.steps) == "imported"
+    assert machines.cluster.ceiling_offset + revisions_in(NOW) > 10**9
