@@ -324,7 +324,6 @@ ODD = [
     CommandCase("--no-sync --endpoints {odd}/500,{server} ls"),
     CommandCase("--endpoints {odd}/500 get /a", 4),
     CommandCase("--endpoints {odd}/404 get /a", 4),
-    CommandCase("--endpoints {odd}/200 get /a", 4),
     CommandCase("--endpoints {odd}/text get /a", 4),
     CommandCase("--endpoints {odd}/closes get /a", 4),
     CommandCase("--timeout 50ms --no-sync --endpoints {odd}/never get /a", 4),

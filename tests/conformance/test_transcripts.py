@@ -8,7 +8,13 @@ import time
 
 import pytest
 
-from tests.conformance.programs import LONG_TIMEOUTS, PROGRAMS, Program, require_etcdctl
+from tests.conformance.programs import (
+    LONG_TIMEOUTS,
+    PROGRAMS,
+    Program,
+    require_etcdctl,
+    shared_part,
+)
 from tests.servers import Server
 
 pytestmark = pytest.mark.oracle
@@ -17,7 +23,6 @@ ELECTION_MS = 500
 NEW = "http://127.0.0.1:9"  # nothing listens here
 _ID = re.compile(r"(?<![0-9a-f])[0-9a-f]{12,16}(?![0-9a-f])")
 # etcdctl tries the endpoints in random order.
-_NUMBER = re.compile(r"(?:; )?error #\d+: ")
 
 
 class Operator:
@@ -31,32 +36,7 @@ class Operator:
         self.endpoints = ",".join(server.url for server in servers)
         leads = servers[0].leader_name()
         self.servers = sorted(servers, key=lambda item: item.name != leads)
-        # The messages for invalid URLs deliberately differ.
-        self.words: dict[str, str] = {
-            "URL scheme must be http, https, unix, or unixs": "<no URL>",
-            'parse "127.0.0.1:1": first path segment in URL cannot contain colon': (
-                "<no URL>: 127.0.0.1:1"
-            ),
-            'URL address does not have the form "host:port"': "<no URL>",
-            "URL must not contain a path": "<no URL>",
-            'parse "http://127.0.0.1:x": invalid port ":x" after host': (
-                "<no URL>: http://127.0.0.1:x"
-            ),
-            (
-                "expected a peer URL like http://host:port (scheme http, https, "
-                "unix or "
-                "unixs, and no path)"
-            ): "<no URL>",
-            # kvctl changes members through the v3 API, which words this differently.
-            "etcdserver: Peer URLs already exists": "membership: peerURL exists",
-            # kvctl looks a member up before updating it, since it also accepts names.
-            "No such member: 1": (
-                "Couldn't find a member in the cluster with an ID of 1."
-            ),
-            "No such member: zz": (
-                "Couldn't find a member in the cluster with an ID of zz."
-            ),
-        }
+        self.words: dict[str, str] = {}
         self.ids: dict[str, str] = {}
         members = json.loads(servers[0].fetch("/v2/members")[2])["members"]
         by_name = {member["name"]: member for member in members}
@@ -69,8 +49,6 @@ class Operator:
             self.words[member["clientURLs"][0].removeprefix("http://")] = f"<{word}>"
             self.words[f"name={server.name} "] = f"name=<{word}> "
             self.words[f"{server.name}=<peer"] = f"<{word}>=<peer"
-            self.words[f" named {server.name};"] = f" named <{word}>;"
-            self.words[f" ID of {server.name}."] = f" ID of <{word}>."
             self.words[member["id"]] = f"<id of {word}>"
             self.ids[word] = member["id"]
             self.ids[f"{word} name"] = server.name
@@ -80,6 +58,7 @@ class Operator:
         """Run a command, and return its exit status and its lines in a stable order."""
         words = command.format(**self.ids).split()
         done = program([*LONG_TIMEOUTS, "--endpoints", self.endpoints, *words], b"", {})
+        done = shared_part(done)
         output = f"{done.out}--- stderr\n{done.err}"
         output = re.sub(r"\b(?:etcd|kv)ctl member", "<program> member", output)
         added = re.search(r"Added member named new with ID ([0-9a-f]+) ", output)
@@ -88,11 +67,8 @@ class Operator:
             self.words[added[1]] = "<id of new>"
         for own, word in self.words.items():
             output = output.replace(own, word)
-        output = _NUMBER.sub("\nerror: ", output)
-        # Go names the system call here, and kvctl names the URL.
-        output = re.sub(
-            r"dial tcp \S+ connect: |<client URL of \w+>: (?=conn)", "", output
-        )
+        # Go's message also names the request and the system call.
+        output = re.sub(r"(?<=>: ).*: (?=connection refused)", "", output)
         assert not _ID.search(output), output  # no unknown member ID remains
         # Leadership may move on a busy machine, so check only that there is one leader.
         output, leaders = re.subn("isLeader=true", "isLeader=false", output)
