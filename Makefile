@@ -90,7 +90,7 @@ format: $(TESTS) ## format the code and apply ruff's automatic fixes
 	@$(BIN)/ruff check -q .
 
 # The packages whose tests are in memory and fast. Keep their total under a minute.
-QUICK := raft replica/apply store/v2 store/mvcc store/membership replica/storage replica/node frontend/grpc
+QUICK := raft replica/apply store/v2 store/mvcc store/protobuf store/membership replica/storage replica/node frontend/grpc
 quick: lint imports ## lint and run the fast unit tests, in under a minute
 	@$(PYTEST) -n $(WORKERS) -m "not slow" $(QUICK:%=tests/%)
 
@@ -278,7 +278,7 @@ bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio 
 tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
 	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
 
-proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/store/mvcc
+proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/store/protobuf
 	@$(BIN)/python tools/schema.py
 
 # Takes four minutes, and needs fonts-inter and fonts-jetbrains-mono to look right. The

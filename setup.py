@@ -49,11 +49,12 @@ COMPILED = {
     "frontend/admin": "audit_log request_counts",
     "frontend/grpc": "*",
     "frontend/v2": "audit authorization key_json key_params key_responses keys watches",
-    "frontend/v3": "audit authorization availability call_counts calls headers "
-    "key_proposals key_reads key_responses key_validation keys "
-    "lease_batcher lease_clock lease_deadlines "
-    "leases quota_costs unapplied_leases v2_auth_guard wait_queue watch_responses "
-    "watches",
+    "frontend/v3": "audit availability call_counts calls headers quota_costs",
+    "frontend/v3/auth": "authorization v2_auth_guard",
+    "frontend/v3/concurrency": "wait_queue",
+    "frontend/v3/kv": "proposals reads responses service validation",
+    "frontend/v3/lease": "batcher clock deadlines service unapplied",
+    "frontend/v3/watch": "*",
     "net/admission": "*",
     "net/http": "connection_limit channel chunked_body common_responses "
     "exchange headers json_text long_forms long_responses query request_line "
@@ -72,6 +73,7 @@ COMPILED = {
     "store/mvcc": "accounts change_log importing interval_tree intervals leases "
     "machine permissions put_fast_path ranges records rpc_errors results snapshot "
     "store backend_items transaction watchers",
+    "store/protobuf": "wire",
     "store/v2": "*",
 }
 INTERPRETED = ("kvd/store/v2/accounts.py",)
@@ -174,7 +176,7 @@ setup(
     packages=[*find_packages(include=["kvd", "kvd.*"]), "twisted.plugins"],
     package_data={
         "kvd": ["py.typed"],
-        "kvd.store.mvcc": ["*.pyi", "*.binpb"],
+        "kvd.store.protobuf": ["*.pyi", "*.binpb"],
         "kvd.frontend.ui": ["page/**/*"],
     },
     include_package_data=False,

@@ -16,8 +16,8 @@ import attrs
 
 from bench.v3_loads import PREFIX, PREFIX_END, key_of
 from kvd.frontend.grpc.messages import encode_length_prefix
-from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.records import varint
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.wire import varint
 from tests.fuzzer.cases import request_step
 from tests.fuzzer.clients import Http2Client
 from tests.servers import HOST

@@ -23,7 +23,7 @@ import wsproto.events
 from h2.settings import SettingCodes
 
 from kvd.frontend.grpc.messages import encode_length_prefix
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.servers import HOST
 
 _WINDOW_BYTES = 4 << 20  # what grpcio grants

@@ -37,7 +37,7 @@ import attrs
 from bench.conditions import CpuTime, Machine, use_build
 from bench.table import BenchFailed, align_columns
 from bench.v3_loads import V3Client
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from kvd.testing import ServerFailed
 from tests.servers import HOST, Implementation, Server, cluster, kill_all
 

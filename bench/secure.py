@@ -24,7 +24,7 @@ from bench.table import BenchFailed, Measurement
 from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.net.http2 import frames
 from kvd.net.tls.generate import generate
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.servers import HOST, Server, free_ports
 
 USER = "bench"

@@ -16,7 +16,7 @@ import grpc
 
 from bench.table import BenchFailed
 from bench.v3_loads import V3Client, key_of
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.servers import Implementation, Server
 
 VALUE_BYTES = 4096

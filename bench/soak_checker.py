@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 
 
 class Violation(Exception):

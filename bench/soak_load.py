@@ -27,7 +27,7 @@ from bench.soak_checker import (
     record_of,
 )
 from kvd.replica.node.settings import FORWARDED_IDS_MAX
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from kvd.testing import ServerFailed
 from tests.servers import HOST, Implementation, Server
 

@@ -20,7 +20,7 @@ from bench.loads import TIMEOUT_SECONDS, VALUE, Clients
 from bench.table import BenchFailed, Measurement
 from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.net.http2 import frames
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.servers import HOST, Server
 
 KEYS = 10_000

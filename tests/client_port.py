@@ -17,8 +17,8 @@ from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.errors import KvdError, PeerError, Unavailable, UnavailableReason
 from kvd.frontend.admin.member_context import MemberContext
-from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.client_port import ClientPort
+from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.space.quota import Quota
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpcs

@@ -1,5 +1,5 @@
 """
-Compiles ``proto/`` into the descriptor set and the type stubs in ``kvd/store/mvcc``.
+Compiles ``proto/`` into the descriptor set and type stubs in ``kvd/store/protobuf``.
 
 Run it with ``make proto``. A test fails if its output is out of date.
 """
@@ -20,7 +20,7 @@ from google.protobuf.descriptor_pb2 import (
 
 ROOT = Path(__file__).parent.parent
 SOURCES = ROOT / "proto"
-OUTPUT = ROOT / "kvd" / "store" / "mvcc"
+OUTPUT = ROOT / "kvd" / "store" / "protobuf"
 DESCRIPTOR_SET = "schema.binpb"
 STUBS = "messages.pyi"
 # Each file comes after those that it imports. This is also the order of METHODS.

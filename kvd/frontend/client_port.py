@@ -16,11 +16,11 @@ from twisted.internet.defer import Deferred, succeed
 
 from kvd.base.histogram import Histogram
 from kvd.frontend.admin.member_context import MemberContext
-from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.top_clients import TopClients
 from kvd.frontend.grpc.services import Services
 from kvd.frontend.heartbeats import Heartbeats
+from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import Authorization
@@ -28,8 +28,8 @@ from kvd.frontend.v2.keys import PREFIX, Keys
 from kvd.frontend.v2.root_users import RootUsers, password_hash_in_v3
 from kvd.frontend.v2.watches import Watches
 from kvd.frontend.v3.calls import Rpcs
-from kvd.frontend.v3.gateway import PREFIXES as GATEWAY_PREFIXES
-from kvd.frontend.v3.gateway import Gateway
+from kvd.frontend.v3.gateway.handler import PREFIXES as GATEWAY_PREFIXES
+from kvd.frontend.v3.gateway.handler import Gateway
 from kvd.net.http.common_responses import NOT_FOUND
 from kvd.net.http.exchange import AnyResponse, ClientIdentity, Handler, Request
 from kvd.net.http.headers import HeaderBlock

@@ -18,12 +18,12 @@ from kvd.errors import ConfigError
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
-from kvd.frontend.admin.password_checks import LowPriorityThreads, PasswordChecks
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.frontend.admin.versions import version_json
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources
 from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
+from kvd.frontend.passwords.checks import LowPriorityThreads, PasswordChecks
 from kvd.frontend.space.quota import Quota, watcher_history_bytes_max
 from kvd.frontend.ui.member_report import METRICS
 from kvd.frontend.v2.audit import Audit as AuditOfV2

@@ -8,32 +8,32 @@ import attrs
 
 from kvd.errors import invariant
 from kvd.frontend.admin.membership import Membership
-from kvd.frontend.admin.password_checks import PasswordChecks
+from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.v3.audit import Audit
-from kvd.frontend.v3.auth import AuthService
-from kvd.frontend.v3.authorization import Authorization, Tokens
-from kvd.frontend.v3.auto_compaction import AutoCompaction
+from kvd.frontend.v3.auth.authorization import Authorization, Tokens
+from kvd.frontend.v3.auth.service import AuthService
+from kvd.frontend.v3.auth.signed_tokens import SignedTokens
+from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
+from kvd.frontend.v3.auth.v2_auth_guard import AuthenticateRoot, V2AuthGuard
 from kvd.frontend.v3.availability import Availability
 from kvd.frontend.v3.calls import Rpcs, build_rpc_table
 from kvd.frontend.v3.cluster import ClusterService
+from kvd.frontend.v3.concurrency.elections import Elections
+from kvd.frontend.v3.concurrency.locks import Locks
+from kvd.frontend.v3.concurrency.service_client import ServiceClient
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs, with_default_handlers
-from kvd.frontend.v3.elections import Elections
 from kvd.frontend.v3.health import HealthService
-from kvd.frontend.v3.keys import Keys
-from kvd.frontend.v3.leases import Leases
-from kvd.frontend.v3.locks import Locks
-from kvd.frontend.v3.maintenance import Maintenance
+from kvd.frontend.v3.kv.auto_compaction import AutoCompaction
+from kvd.frontend.v3.kv.service import Keys
+from kvd.frontend.v3.lease.service import Leases
+from kvd.frontend.v3.maintenance.service import Maintenance
 from kvd.frontend.v3.migration import MigrationService
-from kvd.frontend.v3.service_client import ServiceClient
-from kvd.frontend.v3.signed_tokens import SignedTokens
-from kvd.frontend.v3.simple_tokens import SimpleTokens
-from kvd.frontend.v3.v2_auth_guard import AuthenticateRoot, V2AuthGuard
-from kvd.frontend.v3.watches import Watches
+from kvd.frontend.v3.watch.service import Watches
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.mvcc.messages import METHODS
+from kvd.store.protobuf.messages import METHODS
 from kvd.store.v2.auth import AuthStore
 
 

@@ -13,7 +13,7 @@ from bench.soak_checker import (
     check_range_result,
     record_of,
 )
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 
 KEY = b"/k"
 

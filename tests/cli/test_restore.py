@@ -24,8 +24,8 @@ from kvd.store.bbolt.bolt_reader import BoltReader
 from kvd.store.bbolt.export import export_database
 from kvd.store.bbolt.restore import REVISION_MAX, database_to_snapshot
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import V3Identity
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 from tests.store.mvcc.conftest import Subject, finished
 

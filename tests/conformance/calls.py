@@ -5,7 +5,7 @@ from math import inf
 
 import grpc
 
-from kvd.store.mvcc.messages import METHODS
+from kvd.store.protobuf.messages import METHODS
 from tests.servers import HOST
 
 SECONDS = 60

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 
 from .v3_requests import (
     ASCEND,

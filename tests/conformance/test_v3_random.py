@@ -13,7 +13,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 
 from .v3_sides import EVERYTHING, ExpectEventFor, ExpectResponses, WatchSend
 

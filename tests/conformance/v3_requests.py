@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 
 # These names serve as both sort targets and compare targets, whose enum values differ.
 KEY, VERSION, CREATE, MOD, VALUE, LEASE = [

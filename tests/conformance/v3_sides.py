@@ -15,7 +15,7 @@ from typing import Any, Final
 import attrs
 import grpc
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.polling import WAIT_TIMEOUT_SECONDS
 
 RESPONSE_SECONDS: Final = 10.0

@@ -22,9 +22,9 @@ from collections.abc import Iterator
 from random import Random
 from urllib.parse import quote
 
-from kvd.frontend.v3 import gateway
-from kvd.store.mvcc.messages import METHODS
-from kvd.store.mvcc.records import varint
+from kvd.frontend.v3.gateway import handler as gateway
+from kvd.store.protobuf.messages import METHODS
+from kvd.store.protobuf.wire import varint
 
 MESSAGE_BYTES_MAX = 3 << 20  # a little more than the member accepts over gRPC
 STEPS_MAX = 8

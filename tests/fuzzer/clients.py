@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import attrs
 
 from kvd.net.http2 import frames
-from kvd.store.mvcc.records import varint
+from kvd.store.protobuf.wire import varint
 from tests.fuzzer.cases import STAGES, Encoder
 from tests.fuzzer.member import Socket
 

@@ -22,7 +22,7 @@ from wsproto.connection import CLIENT, Connection
 
 from kvd.net.http2 import frames
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.fuzzer.cases import request_step
 from tests.fuzzer.clients import Http1Client, Http2Client
 from tests.fuzzer.member import Member, Socket

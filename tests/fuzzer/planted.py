@@ -7,8 +7,8 @@ from itertools import islice
 
 from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.grpc.unary import UnaryMethod
-from kvd.frontend.v3.key_reads import KeyReader
-from kvd.frontend.v3.watches import _OpenWatcher
+from kvd.frontend.v3.kv.reads import KeyReader
+from kvd.frontend.v3.watch.service import _OpenWatcher
 from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http2 import frames

@@ -21,7 +21,7 @@ from twisted.internet.task import LoopingCall  # noqa: E402
 
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, ResponseOutlet, Rpc  # noqa: E402
 from kvd.net.listeners.listeners import ListenerGroup  # noqa: E402
-from kvd.store.mvcc import messages as pb  # noqa: E402
+from kvd.store.protobuf import messages as pb  # noqa: E402
 from tests.client_port import Port  # noqa: E402
 
 RECORD = pb.RangeResponse(

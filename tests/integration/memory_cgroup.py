@@ -20,7 +20,7 @@ from urllib.request import Request, urlopen
 import grpc
 import pytest
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.polling import until
 from tests.servers import Implementation, call_v3, cluster, kill_all, start_all, try_v3
 

@@ -17,7 +17,7 @@ import pytest
 
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import PREFACE, frame, settings, window_update
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.integration.conftest import require, run
 from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
 from tests.net.http2.wire import headers

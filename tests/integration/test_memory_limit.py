@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 
 from kvd.config import Config
-from kvd.store.mvcc.messages import PutRequest
+from kvd.store.protobuf.messages import PutRequest
 from tests.polling import until
 from tests.servers import Implementation, call_v3, cluster, kill_all, start_all
 

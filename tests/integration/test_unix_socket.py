@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 import grpc
 import pytest
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from kvd.testing import ServerFailed
 from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import Implementation, cluster, kill_all, single_member, start_all

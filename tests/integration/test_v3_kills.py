@@ -17,7 +17,7 @@ from itertools import count
 import grpc
 import pytest
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST
 

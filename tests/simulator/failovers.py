@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
+from kvd.frontend.v3.lease.batcher import LeaseRequestBatcher
 from kvd.store.membership.feature_level import BOUND_PROPOSALS
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import encode_internal_request
+from kvd.store.protobuf import messages as pb
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.simulator.invariants import Violated
 from tests.simulator.lasting_faults import AvailabilityChecker, SendRequest

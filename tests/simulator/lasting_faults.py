@@ -14,16 +14,16 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvd.errors import ReconfigurationRejected, Unavailable
-from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
-from kvd.frontend.v3.lease_clock import LeaseClock
+from kvd.frontend.v3.lease.batcher import LeaseRequestBatcher
+from kvd.frontend.v3.lease.clock import LeaseClock
 from kvd.raft.messages import (
     ConfigChange,
     ConfigChangeKind,
     ConfigChangeRejection,
 )
 from kvd.store.membership.codec import encode_record
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import encode_internal_request
+from kvd.store.protobuf import messages as pb
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.service_context import service_context
 from tests.simulator.cluster import CheckedCluster

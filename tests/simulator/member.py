@@ -10,7 +10,7 @@ import attrs
 
 from kvd.config import Config
 from kvd.frontend.space.quota import Quota
-from kvd.frontend.v3.authorization import Tokens
+from kvd.frontend.v3.auth.authorization import Tokens
 from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.context import ServiceContext
 from kvd.raft.messages import Configuration

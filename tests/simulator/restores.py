@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.v3.calls import Caller
-from kvd.store.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
+from kvd.store.protobuf.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from tests.simulator.invariants import Violated
 from tests.simulator.v3_auth_client import AS_ROOT
 from tests.simulator.v3_clients import PREFIX, PREFIX_END, SimulatedOutlet

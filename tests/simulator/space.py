@@ -13,10 +13,10 @@ from kvd.frontend.space.alarm import propose_internal
 from kvd.frontend.space.quota import POLL_SECONDS, Quota
 from kvd.frontend.v3.calls import Caller
 from kvd.store.membership.feature_level import FIRST
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import NO_SPACE
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf import messages as pb
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 

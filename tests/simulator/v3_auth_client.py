@@ -9,9 +9,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import ROOT, V3Identity
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf import messages as pb
 from tests.simulator.invariants import Violated
 from tests.simulator.member import TOKEN_SECONDS
 from tests.simulator.random_client import RandomClient

@@ -11,7 +11,9 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import Caller, Encoded, Rpc, join_chunks
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.messages import (
+from kvd.store.mvcc.records import encode_deletion
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
+from kvd.store.protobuf.messages import (
     CompactionRequest,
     Compare,
     DeleteRangeRequest,
@@ -27,8 +29,6 @@ from kvd.store.mvcc.messages import (
     WatchRequest,
     WatchResponse,
 )
-from kvd.store.mvcc.records import encode_deletion
-from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from tests.simulator.event_log import BUMPED_MIN
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from kvd.store.mvcc.change_log import RevisionSummary
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.machine import V3, run_to_completion
-from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.watchers import FAILED
+from kvd.store.protobuf.messages import RangeRequest
 from kvd.store.state_machine import MissedChanges
 from tests.simulator.event_log import BUMPED_MIN
 from tests.simulator.invariants import Violated

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvd.store.mvcc.messages import DecodeError, Method
-from kvd.store.mvcc.records import (
+from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Rejection, RequestRejected, Status
+from kvd.store.protobuf.messages import DecodeError, Method
+from kvd.store.protobuf.wire import (
     WIRE_FIXED32,
     WIRE_FIXED64,
     WIRE_LENGTH_DELIMITED,
@@ -13,7 +14,6 @@ from kvd.store.mvcc.records import (
     WIRE_TYPE_MASK,
     WIRE_VARINT,
 )
-from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Rejection, RequestRejected, Status
 
 FIELDS_MAX: Final = 20_000
 """

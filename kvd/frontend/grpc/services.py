@@ -21,8 +21,8 @@ from kvd.net.http.exchange import ClientIdentity
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
 from kvd.net.http2.request_headers import TIMEOUT
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
-from kvd.store.mvcc.messages import METHODS
 from kvd.store.mvcc.rpc_errors import Rejection, Status
+from kvd.store.protobuf.messages import METHODS
 
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort

@@ -13,7 +13,6 @@ from kvd.base.histogram import Histogram
 from kvd.base.process.host import StallWatchdog
 from kvd.base.process.logs import version_string
 from kvd.frontend.admin.audit_log import AuditLog
-from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.versions import cluster_version
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.metrics.exposition import (
@@ -23,9 +22,10 @@ from kvd.frontend.metrics.exposition import (
     unlabeled_samples,
 )
 from kvd.frontend.metrics.table import ETCD, OWN
+from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.v3.call_counts import CallCounts
-from kvd.frontend.v3.lease_clock import LeaseClock
-from kvd.frontend.v3.watches import Watches
+from kvd.frontend.v3.lease.clock import LeaseClock
+from kvd.frontend.v3.watch.service import Watches
 from kvd.net.admission.control import EVENTS
 from kvd.raft.status import RaftStatus
 from kvd.replica.archive.uploader import Uploader

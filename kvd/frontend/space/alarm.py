@@ -14,8 +14,8 @@ from kvd.frontend.space.limit import QuotaLimit
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.machine import NO_SPACE, V3
-from kvd.store.mvcc.messages import AlarmRequest, Request
 from kvd.store.mvcc.results import ApplyResult
+from kvd.store.protobuf.messages import AlarmRequest, Request
 
 _log: Final = Logger(__name__)
 

@@ -29,7 +29,7 @@ from kvd.net.admission.scheduler import Scheduler
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import UNDELIVERED_BYTES_MAX, V3
-from kvd.store.mvcc.messages import CompactionRequest, Request
+from kvd.store.protobuf.messages import CompactionRequest, Request
 from kvd.store.v2.machine import V2
 
 _log: Final = Logger(__name__)

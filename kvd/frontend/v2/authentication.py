@@ -13,8 +13,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.config import Config
-from kvd.frontend.admin.password_checks import PasswordChecks
-from kvd.frontend.admin.passwords import (
+from kvd.frontend.passwords.checks import PasswordChecks
+from kvd.frontend.passwords.hashing import (
     PasswordCache,
     dummy_hash,
     hash_password,

@@ -36,11 +36,9 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.failures import translate_error
 from kvd.store.membership.members import MemberRecord
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.messages import Message, Method
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.results import (
     ApplyResult,
@@ -50,6 +48,8 @@ from kvd.store.mvcc.results import (
     WriteResult,
 )
 from kvd.store.mvcc.rpc_errors import Rejection, Status
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.messages import Message, Method
 
 _TXN: Final = "/etcdserverpb.KV/Txn"
 # Memory used by a change that is queued for the audit log, excluding its key.

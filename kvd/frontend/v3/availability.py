@@ -21,13 +21,13 @@ from kvd.frontend.v3.calls import (
     intercept,
 )
 from kvd.frontend.v3.context import ServiceContext
-from kvd.store.mvcc.messages import Message, Method, RangeRequest
 from kvd.store.mvcc.rpc_errors import (
     NO_LEADER,
     NOT_SUPPORTED_FOR_LEARNER,
     Rejection,
     RequestRejected,
 )
+from kvd.store.protobuf.messages import Message, Method, RangeRequest
 
 NO_LEADER_ELECTION_TIMEOUTS: Final = 3
 """

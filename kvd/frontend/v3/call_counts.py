@@ -10,8 +10,8 @@ from typing import Any, Final
 from kvd.base.histogram import Histogram, exponential_bounds
 from kvd.net.admission.slow_requests import SlowRequestLog, quote_key
 from kvd.net.admission.timing import RequestTiming
-from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.messages import Method
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.messages import Method
 
 _DURATION_BUCKETS: Final = exponential_bounds(0.0005, 15)
 _NO_KEYS: Final = "no keys"

@@ -15,8 +15,8 @@ from twisted.python.failure import Failure
 from kvd.net.http.exchange import NO_CLIENT, ClientIdentity
 from kvd.replica.node.interfaces import ApplyObserver
 from kvd.store.mvcc.accounts import V3Identity
-from kvd.store.mvcc.messages import METHODS, AlarmRequest, Message, Method
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
+from kvd.store.protobuf.messages import METHODS, AlarmRequest, Message, Method
 
 READ_ONLY_TRAITS: Final = frozenset(("reads", "signs-in"))
 """

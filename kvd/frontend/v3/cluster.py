@@ -15,9 +15,9 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.store.membership.feature_level import LEARNER_LIMIT, STAYING_LEARNERS
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, RejectionReason
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf import messages as pb
 
 _log: Final = Logger(__name__)
 _REJECTION_ERRORS: Final = {

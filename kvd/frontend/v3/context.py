@@ -17,7 +17,7 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.scheduler import Scheduler
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.messages import Message
+from kvd.store.protobuf.messages import Message
 
 
 @attrs.frozen(kw_only=True, slots=False, eq=False)

@@ -20,9 +20,9 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.frontend.v3.quota_costs import entry_cost
 from kvd.replica.node.node import Node
-from kvd.store.mvcc.messages import ENTRY_KINDS, METHODS, Message, Request
 from kvd.store.mvcc.results import ApplyResult, WriteResult
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
+from kvd.store.protobuf.messages import ENTRY_KINDS, METHODS, Message, Request
 
 # The request is typed as Any because each handler takes its own message class.
 CoroutineCall: TypeAlias = Callable[[Caller, Any], Coroutine[Any, Any, Encoded]]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.replica.node.node import Node
-from kvd.store.mvcc.messages import Message, PutResponse, ResponseHeader, field_tag
-from kvd.store.mvcc.records import varint
+from kvd.store.protobuf.messages import Message, PutResponse, ResponseHeader, field_tag
+from kvd.store.protobuf.wire import varint
 
 HEADER: Final = field_tag(PutResponse, "header")  # The same in every response.
 REVISION: Final = field_tag(ResponseHeader, "revision")

@@ -7,14 +7,14 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
-from kvd.store.mvcc.messages import (
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
+from kvd.store.protobuf.messages import (
     HealthCheckRequest,
     HealthCheckResponse,
     HealthListEntry,
     HealthListRequest,
     HealthListResponse,
 )
-from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _UNKNOWN: Final = Rejection(Status.NOT_FOUND, "unknown service")
 

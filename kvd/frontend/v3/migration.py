@@ -8,9 +8,9 @@ from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import serve_write
 from kvd.frontend.v3.quota_costs import put_list_cost
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.importing import KEYS_MAX, check_import
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf import messages as pb
 
 
 @attrs.frozen

@@ -6,14 +6,14 @@ from typing import Final
 
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.messages import (
+from kvd.store.mvcc.put_fast_path import FastPathPut
+from kvd.store.protobuf.messages import (
     ENTRY_KINDS,
     ENTRY_TRAITS,
     Message,
     PutRequest,
     TxnRequest,
 )
-from kvd.store.mvcc.put_fast_path import FastPathPut
 
 _PUT_BYTES: Final = 256
 

@@ -12,10 +12,10 @@ from typing import Final, TypeVar
 from kvd.store.bbolt.bolt_file import BoltFile, ItemBatches
 from kvd.store.membership.codec import record_as_etcd_json
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Grants, User, permission_messages
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.machine import V3
+from kvd.store.protobuf import messages as pb
 
 COMPACTIONS: Final = (b"scheduledCompactRev", b"finishedCompactRev")
 """Keys in etcd's meta bucket for the last scheduled and last finished compaction."""

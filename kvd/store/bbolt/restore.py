@@ -11,13 +11,13 @@ from typing import Final
 from kvd.errors import StorageError
 from kvd.store.bbolt.bolt_reader import BoltReader
 from kvd.store.bbolt.export import COMPACTIONS
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Accounts, User
 from kvd.store.mvcc.backend_items import REVISION_KEY
 from kvd.store.mvcc.importing import REVISION_MAX
-from kvd.store.mvcc.messages import DecodeError
 from kvd.store.mvcc.records import encode_deletion, is_deletion, key_of, lease_of
 from kvd.store.mvcc.snapshot import encode_history
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.messages import DecodeError
 
 # A position in a decoded revision key, and in a change.
 _REVISION: Final = 0

@@ -13,7 +13,6 @@ from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from kvd.base.value_class import ValueClass
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, interval
 from kvd.store.mvcc.leases import Lease, LeaseOwner
@@ -25,6 +24,7 @@ from kvd.store.mvcc.permissions import (
     requires_root,
 )
 from kvd.store.mvcc.rpc_errors import Rejection
+from kvd.store.protobuf import messages as pb
 
 ROOT: Final = "root"
 BYTES_MAX: Final = 1 << 20

@@ -10,11 +10,11 @@ from typing import Final, TypeAlias
 
 from kvd.store.mvcc.change_log import iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
-from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.ranges import RECORD_BYTES, STEP_BYTES, iter_record_batches
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
+from kvd.store.protobuf.messages import KeyValue
 
 REVISION_KEY: Final = struct.Struct(">QcQ")
 """

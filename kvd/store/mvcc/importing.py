@@ -13,10 +13,10 @@ from kvd.base.sorted_map import SortedMap
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.leases import Lease
-from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.records import encode_record, lease_of
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.mvcc.store import KEY_BYTES, Store
+from kvd.store.protobuf.messages import KeyValue
 
 # Limits on key import requests. All members must enforce the same limits, so changing
 # one needs a new feature level.

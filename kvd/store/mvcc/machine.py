@@ -21,25 +21,6 @@ from kvd.store.mvcc.change_log import (
 from kvd.store.mvcc.importing import check_import, import_keys
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import LEASE_BYTES, Lease, LeaseOwner, lease_checksum
-from kvd.store.mvcc.messages import (
-    ENTRY_TRAITS,
-    AuthRoleDeleteRequest,
-    CompactionRequest,
-    DecodeError,
-    DeleteRangeRequest,
-    IssueTokenRequest,
-    KeyValue,
-    LeaseCheckpointRequest,
-    LeaseGrantRequest,
-    LeaseTimeToLiveRequest,
-    Message,
-    PutRequest,
-    RangeRequest,
-    Request,
-    RequestOp,
-    TxnRequest,
-    field_tag,
-)
 from kvd.store.mvcc.put_fast_path import TXN_ENTRY, FastPathPut, parse_put_entry
 from kvd.store.mvcc.ranges import (
     RangeResult,
@@ -79,6 +60,25 @@ from kvd.store.mvcc.watchers import (
     UnsyncedWatchers,
     Watcher,
     WatcherGroup,
+)
+from kvd.store.protobuf.messages import (
+    ENTRY_TRAITS,
+    AuthRoleDeleteRequest,
+    CompactionRequest,
+    DecodeError,
+    DeleteRangeRequest,
+    IssueTokenRequest,
+    KeyValue,
+    LeaseCheckpointRequest,
+    LeaseGrantRequest,
+    LeaseTimeToLiveRequest,
+    Message,
+    PutRequest,
+    RangeRequest,
+    Request,
+    RequestOp,
+    TxnRequest,
+    field_tag,
 )
 from kvd.store.state_machine import (
     ChecksumSteps,

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
 from kvd.base.sorted_map import SortedMap
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.intervals import EVERYTHING, Interval, interval
 from kvd.store.mvcc.leases import Lease
+from kvd.store.protobuf import messages as pb
 
 
 class KeyRanges:

@@ -18,7 +18,6 @@ from typing import Final
 from kvd.base.value_class import ValueClass
 from kvd.store.mvcc.change_log import ChangeMap, iter_changes
 from kvd.store.mvcc.intervals import Interval, contains, interval
-from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.records import (
     create_revision_of,
     is_deletion,
@@ -31,6 +30,7 @@ from kvd.store.mvcc.records import (
 from kvd.store.mvcc.results import ReadView
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
+from kvd.store.protobuf.messages import RangeRequest
 
 STEP_KEYS: Final = 512
 """Maximum number of keys that a range request examines between two yields."""

@@ -17,13 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-# A protobuf tag is a field number, followed by three bits for the wire type.
-WIRE_TYPE_BITS: Final = 3
-WIRE_TYPE_MASK: Final = 0b111
-WIRE_VARINT: Final = 0
-WIRE_FIXED64: Final = 1
-WIRE_LENGTH_DELIMITED: Final = 2
-WIRE_FIXED32: Final = 5
+from kvd.store.protobuf.wire import read_varint, varint
 
 _U64: Final = 1 << 64
 # The protobuf tags of the fields of ``mvccpb.KeyValue``.
@@ -37,43 +31,6 @@ _LEASE: Final = b"\x30"
 # ``Event.type`` with the value DELETE, and the tag of ``Event.kv``.
 _TOMBSTONE_PREFIX: Final = b"\x08\x01\x12"
 _DELETION: Final = 0x08  # The first byte of that prefix.
-# All one-byte strings, precomputed because a list lookup is faster than creating one.
-_BYTES: Final = [bytes((number,)) for number in range(256)]
-
-
-def varint(number: int) -> bytes:
-    """Encode a protobuf varint. A negative number takes ten bytes."""
-    if 0 <= number < 0x80:
-        return _BYTES[number]
-    if number < 0:
-        number += _U64
-    encoded = b""
-    while number >= 0x80:
-        encoded += _BYTES[number & 0x7F | 0x80]
-        number >>= 7
-    return encoded + _BYTES[number]
-
-
-def varint_size(number: int) -> int:
-    """Return the encoded length of a varint in bytes."""
-    return 10 if number < 0 else max(1, (number.bit_length() + 6) // 7)
-
-
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """Decode a varint, and return it with the next offset."""
-    byte = data[at]
-    at += 1
-    if byte < 0x80:
-        return byte, at
-    number = byte & 0x7F
-    shift = 7
-    while True:
-        byte = data[at]
-        at += 1
-        number |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return number, at
-        shift += 7
 
 
 def encode_record(

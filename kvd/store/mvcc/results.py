@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 
 from kvd.base.value_class import ValueClass
 from kvd.store.mvcc.change_log import ChangeMap
-from kvd.store.mvcc.messages import RangeRequest
+from kvd.store.protobuf.messages import RangeRequest
 
 
 class ApplyResult(ValueClass):

@@ -35,7 +35,6 @@ from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.change_log import ChangeLog, ChangeMap, iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.leases import Lease, LeaseOwner, lease_checksum
-from kvd.store.mvcc.messages import DecodeError
 from kvd.store.mvcc.ranges import iter_record_batches
 from kvd.store.mvcc.records import (
     is_deletion,
@@ -46,6 +45,7 @@ from kvd.store.mvcc.records import (
 )
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import KEY_BYTES, Store
+from kvd.store.protobuf.messages import DecodeError
 from kvd.store.state_machine import ChunkReader
 
 VERSION: Final = 1

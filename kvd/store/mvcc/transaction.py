@@ -23,14 +23,6 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import OBSERVED_CHANGES_MAX, ChangeMap, RevisionSummary
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import Lease
-from kvd.store.mvcc.messages import (
-    Compare,
-    DeleteRangeRequest,
-    PutRequest,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-)
 from kvd.store.mvcc.put_fast_path import Comparison
 from kvd.store.mvcc.ranges import STEP_BYTES, iter_record_batches
 from kvd.store.mvcc.records import (
@@ -54,6 +46,14 @@ from kvd.store.mvcc.results import (
 )
 from kvd.store.mvcc.rpc_errors import Rejection
 from kvd.store.mvcc.store import Store
+from kvd.store.protobuf.messages import (
+    Compare,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 
 STEP_KEYS: Final = 256
 """Maximum number of keys that a write examines before it yields to other work."""

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.process.host import Embedded, StallWatchdog
 from kvd.config import Config
-from kvd.frontend.admin.password_checks import LowPriorityThreads
+from kvd.frontend.passwords.checks import LowPriorityThreads
 from kvd.server.components import Components, Environment
 from kvd.server.service import KvdService
 from kvd.testing.clock import MachineClock, Timeline

@@ -18,8 +18,8 @@ from twisted.internet.defer import Deferred
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, FRAME_BYTES_MAX, WINDOW_BYTES
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import V3Identity
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Client, parse_responses
 from tests.frontend.grpc.calls import framed
 from tests.net.http2.wire import block

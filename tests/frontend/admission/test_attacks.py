@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.http2 import frames
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Client
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB
 from tests.fuzzer.runner import heap_bytes

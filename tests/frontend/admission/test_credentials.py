@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Port
 from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, grpc_status
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth

@@ -9,8 +9,8 @@ import pytest
 from kvd.embedding.inprocess import ENDPOINT, InProcess
 from kvd.net.admission.control import SHED
 from kvd.net.http2 import frames
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import Status
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Client
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB, response_of
 from tests.net.http2.client import Http2Client

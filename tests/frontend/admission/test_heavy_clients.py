@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from kvd.config import Config
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB, response_of
 from tests.net.http2.client import Http2Client
 

@@ -6,9 +6,9 @@ from base64 import b64decode
 from twisted.web.client import readBody
 
 from kvd.embedding.inprocess import InProcessResponse
-from kvd.frontend.v3.service_client import ServiceClient
+from kvd.frontend.v3.concurrency.service_client import ServiceClient
 from kvd.net.http.calls import CallRequest
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.frontend.admission.member import MIB, response_of
 
 LARGE = {"key": b"large"}

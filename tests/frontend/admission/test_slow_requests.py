@@ -4,7 +4,7 @@ import pytest
 from twisted.logger import formatEvent, globalLogPublisher
 
 from kvd.net.admission.slow_requests import LINES_PER_SECOND_MAX
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Client
 
 PUT = pb.PutRequest(key=b"/k", value=b"secret")

@@ -3,8 +3,8 @@
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
+from kvd.store.protobuf import messages as pb
 from tests.frontend.admission.member import KIB, MIB, response_of
 
 LARGE_WATCH = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=bytes(8 * KIB)))

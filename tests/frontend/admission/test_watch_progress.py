@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.watchers import CALLBACKS_MAX
+from kvd.store.protobuf import messages as pb
 
 
 @pytest.mark.parametrize("is_periodic", [False, True])

@@ -8,7 +8,7 @@ import pytest
 
 from kvd.net.admission import scheduler
 from kvd.net.admission.memory_ledger import STALL_SECONDS
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Client
 from tests.frontend.admission.member import (
     EVERYTHING,
@@ -17,7 +17,7 @@ from tests.frontend.admission.member import (
     GrpcConnection,
     response_of,
 )
-from tests.frontend.v3.test_gateway import chunks
+from tests.frontend.v3.gateway.test_handler import chunks
 from tests.fuzzer.runner import heap_bytes
 
 VALUE = Random(0).randbytes(MIB)

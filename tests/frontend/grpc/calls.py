@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import Caller, ResponseOutlet, Rpc
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Port
 from tests.net.http2.client import Http2Client, StreamResponse
 

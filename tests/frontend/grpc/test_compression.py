@@ -6,7 +6,7 @@ import random
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, framed, grpc_status
 
 GZIP = ("grpc-encoding", "gzip")

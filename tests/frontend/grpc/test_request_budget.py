@@ -9,7 +9,7 @@ import pytest
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort, framed
 from tests.net.http2.wire import RawClient, headers
 

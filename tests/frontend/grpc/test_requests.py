@@ -12,8 +12,8 @@ from kvd.frontend.grpc.requests import (
     build_message_schema,
     exceeds_field_limit,
 )
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, RequestRejected
+from kvd.store.protobuf import messages as pb
 
 TXN = pb.METHODS["/etcdserverpb.KV/Txn"]
 RANGE = pb.METHODS["/etcdserverpb.KV/Range"]

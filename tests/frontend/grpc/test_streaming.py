@@ -8,8 +8,8 @@ from twisted.logger import capturedLogs
 from kvd.frontend.grpc.messages import MISSING_REQUEST, MULTIPLE_REQUESTS
 from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import NO_LEADER, RequestRejected
+from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import (
     OBSERVE,
     PUT,

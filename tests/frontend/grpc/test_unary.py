@@ -9,8 +9,8 @@ from twisted.python.failure import Failure
 from kvd.frontend.v3.calls import ChunkedMessage, PendingRpc, Rpc
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.header_decoder import HeaderDecoder
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import COMPACTED, Rejection, RequestRejected
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Port
 from tests.frontend.grpc.calls import (
     PUT,

@@ -17,7 +17,7 @@ from kvd.frontend.metrics.collector import (
 )
 from kvd.frontend.metrics.exposition import MetricsPage
 from kvd.frontend.metrics.table import ETCD
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
 from tests.server.test_service import MemberHarness
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.client_port import Client
 from tests.frontend.admission.conftest import start_member  # noqa: F401 -- a fixture
 from tests.frontend.metrics.test_collector import metrics_of
-from tests.frontend.v3.test_gateway_websocket import Socket
+from tests.frontend.v3.gateway.test_websocket import Socket
 
 WATCH = ("bidi_stream", "etcdserverpb.Watch", "Watch")
 PUT = ("unary", "etcdserverpb.KV", "Put")

@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.frontend.space.garbage_collector import POLL_SECONDS, STALLED_WATCHER_POLLS
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 
 

@@ -9,13 +9,13 @@ from kvd.frontend.space.alarm import PEER_ALARM_SECONDS
 from kvd.frontend.space.quota import watcher_history_bytes_max
 from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.coroutine_calls import with_default_handlers
-from kvd.frontend.v3.keys import Keys
+from kvd.frontend.v3.kv.service import Keys
 from kvd.frontend.v3.quota_costs import put_cost, txn_cost
 from kvd.raft.messages import Configuration
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import V3
+from kvd.store.protobuf import messages as pb
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.frontend.v3.harness import ServiceHarness
 

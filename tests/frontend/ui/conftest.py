@@ -1,6 +1,7 @@
 import pytest
 
-from kvd.store.mvcc.messages import (
+from kvd.store.mvcc.results import ApplyResult
+from kvd.store.protobuf.messages import (
     AuthEnableRequest,
     AuthRoleAddRequest,
     AuthRoleGrantPermissionRequest,
@@ -10,7 +11,6 @@ from kvd.store.mvcc.messages import (
     Permission,
     Request,
 )
-from kvd.store.mvcc.results import ApplyResult
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.permissions import Permissions

@@ -11,8 +11,8 @@ from twisted.internet.defer import fail
 from kvd.base.histogram import Peak
 from kvd.errors import PeerError
 from kvd.server.web_ui import WebUi
-from kvd.store.mvcc.messages import PutRequest, Request
 from kvd.store.mvcc.results import ApplyResult
+from kvd.store.protobuf.messages import PutRequest, Request
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
 from tests.client_port import NOW_NS, ParsedResponse, Port

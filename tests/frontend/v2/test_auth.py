@@ -575,7 +575,7 @@ def test_unknown_user_takes_as_long_to_reject_as_a_wrong_password(port, monkeypa
         checked.append(stored)
         return real(password, stored)
 
-    monkeypatch.setattr("kvd.frontend.admin.passwords.bcrypt.checkpw", checkpw)
+    monkeypatch.setattr("kvd.frontend.passwords.hashing.bcrypt.checkpw", checkpw)
     request_as(port, "GET", "/v2/keys/a", "ann:wrong")
     request_as(port, "GET", "/v2/keys/a", "nobody:wrong")
     assert len(checked) == 2

@@ -7,9 +7,9 @@ from base64 import b64encode
 import pytest
 
 from kvd.config import Config
-from kvd.frontend.v3.gateway import PREFIXES
+from kvd.frontend.v3.gateway.handler import PREFIXES
 from kvd.net.http.exchange import ClientIdentity
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, RANGE, GrpcPort, grpc_status
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 

@@ -13,7 +13,7 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.replica.node.raft_traffic import LatencyStats
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 
 A = '{"id":"d15cd804f6de6aaf","name":"a","peerURLs":["http://p1"],"clientURLs":["http://c1"]}'
 B = '{"id":"1f","name":"b","peerURLs":["http://p2"],"clientURLs":["http://c2","http://c3"]}'

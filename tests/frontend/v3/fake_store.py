@@ -5,8 +5,8 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.frontend.v3.calls import Rpc
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import EMPTY_KEY, LEASE_NOT_FOUND, RequestRejected
+from kvd.store.protobuf import messages as pb
 
 
 class FakeStore:

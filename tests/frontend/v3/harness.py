@@ -5,10 +5,10 @@ from contextlib import contextmanager
 
 from twisted.internet.task import Clock
 
-from kvd.frontend.v3.authorization import Authorization
+from kvd.frontend.v3.auth.authorization import Authorization
+from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
 from kvd.frontend.v3.calls import Caller, join_chunks
 from kvd.frontend.v3.failures import translate_error
-from kvd.frontend.v3.simple_tokens import SimpleTokens
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2

@@ -6,9 +6,9 @@ from twisted.internet.task import Clock
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc.leases import Lease
-from kvd.store.mvcc.messages import Request
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.mvcc.rpc_errors import LEASE_EXIST, LEASE_NOT_FOUND, PERMISSION_DENIED
+from kvd.store.protobuf.messages import Request
 
 
 class FakeMachine:

@@ -12,13 +12,13 @@ from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.calls import Caller
 from kvd.server.v3_api import V3Api
 from kvd.store.mvcc.accounts import encode_internal_request
-from kvd.store.mvcc.messages import (
+from kvd.store.mvcc.rpc_errors import Status
+from kvd.store.protobuf.messages import (
     METHODS,
     LeaseGrantRequest,
     LeaseRevokeRequest,
     Request,
 )
-from kvd.store.mvcc.rpc_errors import Status
 from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS, Port
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
@@ -274,7 +274,7 @@ def test_write_is_audited_with_unknown_outcome_when_its_client_disconnects(audit
 def test_a_write_whose_response_is_too_large_is_reported_as_applied(
     audited, monkeypatch
 ):
-    monkeypatch.setattr("kvd.frontend.v3.key_reads.TXN_BYTES_MAX", 4 << 20)
+    monkeypatch.setattr("kvd.frontend.v3.kv.reads.TXN_BYTES_MAX", 4 << 20)
     audited.fetch("kv/put", put("a", "x" * 500_000))
     reads = [{"request_range": {"key": base64("a")}}] * 10
     assert (
@@ -343,7 +343,7 @@ def test_write_whose_response_exceeds_the_size_limit_is_audited_as_applied(
     audited, monkeypatch
 ):
     audited.fetch("kv/put", put("a"))
-    monkeypatch.setattr("kvd.frontend.v3.key_reads.TXN_BYTES_MAX", 1)
+    monkeypatch.setattr("kvd.frontend.v3.kv.reads.TXN_BYTES_MAX", 1)
     assert audited.fetch("kv/txn", {"success": [DELETE_A]})["code"] == Status.UNKNOWN
     assert audited.lines.take()[1:] == [audit_line("KV/Txn", deleted=["a"], revision=3)]
 

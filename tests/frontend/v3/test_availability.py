@@ -5,13 +5,13 @@ from twisted.internet.task import Clock
 
 from kvd.frontend.v3.availability import CLOSE_BATCH_MAX, Availability
 from kvd.frontend.v3.calls import Caller, Rpc
-from kvd.store.mvcc.messages import METHODS, PutRequest, RangeRequest
 from kvd.store.mvcc.rpc_errors import (
     NO_LEADER,
     NOT_CAPABLE,
     NOT_SUPPORTED_FOR_LEARNER,
     RequestRejected,
 )
+from kvd.store.protobuf.messages import METHODS, PutRequest, RangeRequest
 from tests.frontend.v3.outlet import Outlet
 from tests.service_context import service_context
 

@@ -17,15 +17,15 @@ from google.protobuf.descriptor import FieldDescriptor
 from twisted.internet.task import Clock
 
 from kvd.config import Config
-from kvd.frontend.admin.password_checks import PasswordChecks
-from kvd.frontend.v3 import gateway
+from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.calls import Caller, Rpc
+from kvd.frontend.v3.gateway import handler as gateway
 from kvd.server.v3_api import V3Api
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.messages import METHODS, PutRequest, Request, TxnRequest
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf.messages import METHODS, PutRequest, Request, TxnRequest
 from tests.admission import step_clock
 from tests.audit_lines import AuditLines
 from tests.client_port import Port

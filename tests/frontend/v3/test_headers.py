@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from kvd.frontend.v3.headers import Headers
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 
 
 def test_response_header_carries_the_current_revision_and_raft_term():

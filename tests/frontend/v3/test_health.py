@@ -2,7 +2,7 @@
 
 from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.health import HealthService
-from kvd.store.mvcc.messages import HealthListRequest
+from kvd.store.protobuf.messages import HealthListRequest
 
 
 def test_grpc_health_list_reports_the_overall_status_as_serving():

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.frontend.v3.failures import translate_error
-from kvd.frontend.v3.key_responses import repeated_field_response
+from kvd.frontend.v3.kv.responses import repeated_field_response
 from kvd.frontend.v3.long_responses import SHED_ERROR, LongResponses
 from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.store.mvcc.rpc_errors import Status

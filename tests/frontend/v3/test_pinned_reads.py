@@ -6,18 +6,19 @@ import gc
 
 import pytest
 
-from kvd.frontend.v3 import key_reads, long_responses
+from kvd.frontend.v3 import long_responses
 from kvd.frontend.v3.calls import Caller, build_rpc_table
-from kvd.frontend.v3.keys import Keys
-from kvd.frontend.v3.maintenance import Maintenance
+from kvd.frontend.v3.kv import reads as key_reads
+from kvd.frontend.v3.kv.service import Keys
+from kvd.frontend.v3.maintenance.service import Maintenance
 from kvd.frontend.v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
 from kvd.net.admission import memory_ledger
 from kvd.net.admission.memory_ledger import Stage
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Status
+from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 
 QUOTA_BYTES = 10 << 20

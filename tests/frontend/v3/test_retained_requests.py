@@ -13,8 +13,8 @@ import pytest
 import kvd
 from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.v3.calls import Caller
-from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.records import varint
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.wire import varint
 from tests.frontend.grpc.calls import OBSERVE, WATCH, GrpcClient, framed
 from tests.frontend.v3.test_audit import AuditedPort
 

@@ -18,8 +18,8 @@ from kvd.store.membership.codec import (
     encode_publish_request,
 )
 from kvd.store.membership.feature_level import REVISION_BUMP, REVISION_CEILING
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
 from kvd.store.v2.expiry import EARLIEST_NS
 from tests.replica.apply.conftest import NOW, Machines

@@ -10,8 +10,8 @@ from kvd.replica.archive.planner import RecoveryTarget
 from kvd.replica.archive.stores import ArchiveError, ArchiveUnreachable
 from kvd.replica.node import driver
 from kvd.store.mvcc.intervals import EVERYTHING
-from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.ranges import iter_record_batches
+from kvd.store.protobuf.messages import KeyValue
 from tests.replica.archive.conftest import checksum, read_timelines
 
 

@@ -20,7 +20,7 @@ from kvd.replica.node.disk_space import (
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.server.components import Components
 from kvd.store.membership import codec
-from kvd.store.mvcc import messages as pb
+from kvd.store.protobuf import messages as pb
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth_codec import (
     AuthRequest,

@@ -8,10 +8,10 @@ from kvd.replica.node.driver import (
     FAN_OUT_SECONDS_PER_ENTRY,
 )
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.watchers import CALLBACKS_MAX
+from kvd.store.protobuf import messages as pb
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.replica.node.fakes import SYNC_SECONDS, World
 

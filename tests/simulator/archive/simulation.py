@@ -20,7 +20,7 @@ from kvd.replica.archive.encryption import BackupKey
 from kvd.replica.archive.planner import LATEST, RecoveryTarget
 from kvd.replica.archive.retries import RetryingStore
 from kvd.replica.archive.stores import ArchiveError
-from kvd.store.mvcc import messages
+from kvd.store.protobuf import messages
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing.clock import Timeline
 from tests.simulator.archive.model import (

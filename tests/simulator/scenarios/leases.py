@@ -5,18 +5,18 @@ from random import Random
 
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.frontend.v3.leases import Leases
+from kvd.frontend.v3.lease.service import Leases
 from kvd.raft.messages import EntryKind
 from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.request import decode_request
 from kvd.replica.node.node import Node
-from kvd.store.mvcc.messages import (
+from kvd.store.mvcc.results import ApplyResult
+from kvd.store.protobuf.messages import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
     Request,
 )
-from kvd.store.mvcc.results import ApplyResult
 from tests.service_context import service_context
 from tests.simulator.member import Factories
 from tests.simulator.scenarios.world import World

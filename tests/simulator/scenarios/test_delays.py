@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from kvd.frontend.v3.lease_clock import LeaseClock
+from kvd.frontend.v3.lease.clock import LeaseClock
 from kvd.raft import ready
 from kvd.raft.core import Raft
 from kvd.replica.node.interfaces import AppliedResult

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvd.frontend.v3.lease_clock import LeaseClock
-from kvd.frontend.v3.leases import Leases
+from kvd.frontend.v3.lease.clock import LeaseClock
+from kvd.frontend.v3.lease.service import Leases
 from tests.simulator.faults import Nemesis
 from tests.simulator.scenarios.leases import LeaseViolation, LeaseWorld, run_with_faults
 

@@ -2,14 +2,14 @@
 
 import pytest
 
-from kvd.frontend.v3 import watches
-from kvd.frontend.v3.simple_tokens import SimpleTokens
+from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
+from kvd.frontend.v3.watch import service as watches
 from kvd.store.mvcc import accounts, machine, ranges, transaction
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.messages import WatchResponse
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.store import Store, WatcherRetention
 from kvd.store.mvcc.watchers import NEVER
+from kvd.store.protobuf.messages import WatchResponse
 from tests.simulator.member import Factories
 from tests.simulator.simulated_member import Tuning
 

@@ -6,11 +6,11 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.mvcc.rpc_errors import Rejection
 from kvd.store.mvcc.watchers import MATCHES_MAX
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
 
 

@@ -10,11 +10,11 @@ from kvd.base.sorted_map import SortedMap
 from kvd.errors import StorageError
 from kvd.store.membership.feature_level import IMPORTS, V3_USERS
 from kvd.store.mvcc import accounts, permissions, rpc_errors
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import V3Identity, encode_internal_request
 from kvd.store.mvcc.intervals import contains
 from kvd.store.mvcc.permissions import KeyRanges
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
 
 from .conftest import Subject, finished

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from kvd.store.mvcc import change_log, machine
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import is_deletion, value_of
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import MissedChanges, run_to_completion
 
 

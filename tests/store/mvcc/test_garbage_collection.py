@@ -9,9 +9,9 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from kvd.store.mvcc import machine, store, transaction
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import mod_revision_of
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply
 
 from .conftest import Model, Subject, finished

@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import RevisionSummary
 from kvd.store.mvcc.importing import (
@@ -15,6 +14,7 @@ from kvd.store.mvcc.importing import (
 )
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.machine import CORRUPT, NO_SPACE
+from kvd.store.protobuf import messages as pb
 from tests.store.mvcc.conftest import Subject, finished
 
 

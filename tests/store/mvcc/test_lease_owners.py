@@ -6,10 +6,10 @@ import pytest
 
 from kvd.errors import StorageError
 from kvd.store.membership.feature_level import LEASE_OWNERS
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ApplyResult
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 
 from .conftest import finished

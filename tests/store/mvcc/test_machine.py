@@ -6,9 +6,9 @@ import pytest
 
 from kvd.errors import StorageError
 from kvd.store.mvcc import machine, rpc_errors, snapshot
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import encode_deletion, encode_record
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 
 from .conftest import Subject, finished

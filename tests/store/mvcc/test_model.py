@@ -18,9 +18,9 @@ from kvd.store.mvcc import (
     transaction,
     watchers,
 )
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 
 from .conftest import Model, Subject, finished

@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.put_fast_path import (
     PUTS_MAX,
     Comparison,
@@ -19,7 +18,8 @@ from kvd.store.mvcc.put_fast_path import (
     parse_put_entry,
     parse_put_txn,
 )
-from kvd.store.mvcc.records import varint
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.wire import varint
 
 from .conftest import Subject, finished
 

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, transaction
 from kvd.store.mvcc.results import ReadView
 from kvd.store.mvcc.rpc_errors import COMPACTED, FUTURE_REV, RequestRejected
+from kvd.store.protobuf import messages as pb
 
 from .conftest import Subject, finished
 

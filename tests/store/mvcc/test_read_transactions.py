@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, rpc_errors, transaction
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 
 from .conftest import Subject, finished

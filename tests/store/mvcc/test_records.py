@@ -5,7 +5,6 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import (
     encode_deletion,
     encode_record,
@@ -16,10 +15,10 @@ from kvd.store.mvcc.records import (
     revisions_and_version,
     value_memoryview,
     value_of,
-    varint,
-    varint_size,
     without_value,
 )
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.wire import varint, varint_size
 
 keys = st.one_of(st.binary(min_size=1, max_size=4), st.just(b"k" * 300))
 values = st.one_of(st.binary(max_size=4), st.just(b"v" * 20_000))

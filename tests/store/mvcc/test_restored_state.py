@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Accounts, V3Identity
+from kvd.store.protobuf import messages as pb
 from tests.store.mvcc.conftest import Subject
 
 NOW = 1_800_000_000 * 10**9

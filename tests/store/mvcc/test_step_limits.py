@@ -11,9 +11,9 @@ import gc
 
 import pytest
 
-from kvd.frontend.v3.key_responses import delete_response
-from kvd.store.mvcc import messages as pb
+from kvd.frontend.v3.kv.responses import delete_response
 from kvd.store.mvcc.machine import V3
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 

@@ -14,9 +14,9 @@ from kvd.store.mvcc import (
     snapshot,
     transaction,
 )
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ReadView
+from kvd.store.protobuf import messages as pb
 from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 
 from .conftest import Subject, finished

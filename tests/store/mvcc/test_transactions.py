@@ -9,9 +9,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvd.store.mvcc import machine, rpc_errors, transaction
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.results import DeleteResult, PutResult
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply
 
 from .conftest import Subject, finished

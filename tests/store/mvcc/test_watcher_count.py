@@ -2,7 +2,7 @@
 
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.messages import PutRequest, Request
+from kvd.store.protobuf.messages import PutRequest, Request
 
 
 def test_watcher_stops_counting_as_synced_when_its_callback_cannot_accept_an_event():

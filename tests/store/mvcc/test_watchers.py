@@ -6,10 +6,10 @@ import pytest
 
 from kvd.errors import WatchersFailed
 from kvd.store.mvcc import machine, watchers
-from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.watchers import prefix_range_end
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 
 from .conftest import Subject

@@ -1,0 +1,1 @@
+"""Password hashing and verification for the v2 and v3 APIs."""

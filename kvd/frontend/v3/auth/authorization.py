@@ -1,0 +1,312 @@
+"""
+Authenticates v3 calls and checks their permissions
+(``docs/design/v3-authentication.rst``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NoReturn, Protocol, TypeAlias, cast
+
+from twisted.internet.defer import Deferred
+
+from kvd.frontend.v3.calls import (
+    Caller,
+    Encoded,
+    RequestStream,
+    ResponseOutlet,
+    Rpcs,
+    StreamHandler,
+    UnaryHandler,
+    UnaryResult,
+    as_value_or_deferred,
+    intercept,
+    is_alarm_list_request,
+)
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.failures import raise_as_rpc_error
+from kvd.replica.node.node import Node
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.accounts import V3Identity
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
+from kvd.store.protobuf.messages import (
+    MemberListRequest,
+    Message,
+    Method,
+    StatusRequest,
+    WatchRequest,
+)
+
+Authorize: TypeAlias = Callable[[Caller, Message], None]
+"""
+Checks a caller's permissions against local state; see :meth:`Authorization.check`.
+"""
+
+_EXEMPT_TRAITS: Final = frozenset(("no-user", "own-check"))
+# Any authenticated user may make these requests, without further permissions.
+_FOR_ANY_USER: Final = (MemberListRequest, StatusRequest)
+# An auth revision so high that credentials with it are never rejected as outdated.
+_NEVER_STALE_REVISION: Final = (1 << 63) - 1
+
+
+class Tokens(Protocol):
+    """Issues and verifies authentication tokens, either simple or signed (JWT)."""
+
+    async def issue(self, principal: V3Identity) -> str:
+        """
+        Issue a token for a user whose password has been verified.
+
+        :raises RequestRejected: the user has changed since, or this member cannot issue
+            tokens.
+        """
+
+    def verify(self, token: str) -> V3Identity | None:
+        """
+        Return the user of a token, or None if the token is invalid or has expired.
+        """
+
+
+class Authorization:
+    """
+    An interceptor that authenticates and authorizes v3 calls.
+
+    A lagging member may not have applied a new user, token or role yet. It therefore
+    denies a call only after it has applied everything that was committed when the call
+    arrived.
+    """
+
+    def __init__(self, context: ServiceContext, tokens: Tokens) -> None:
+        self._member: Final = context.member
+        self._store: Final = context.store
+        self._tokens: Final = tokens
+        self._admission: Final = context.admission
+
+    def wrap_rpcs(self, rpcs: Rpcs) -> Rpcs:
+        """
+        Add permission checks to an RPC table.
+
+        Methods that need no permission, or do their own checks, are left unchanged.
+        """
+        protected = intercept(
+            rpcs,
+            unary=self._intercept_unary,
+            open_=self._intercept_stream,
+            exempt_traits=_EXEMPT_TRAITS,
+        )
+        for rpc in protected.values():
+            if "no-user" not in rpc.method.traits:
+                rpc.authenticate, rpc.deny = self._authenticate, self._raise_auth_error
+        return protected
+
+    def _authenticate(
+        self, caller: Caller, deny: Callable[[], UnaryResult]
+    ) -> Deferred[Encoded] | None:
+        """
+        Check a caller's credentials, and call ``deny`` if they are invalid.
+
+        Before denying, wait until this member has applied all committed entries.
+        """
+        if not self.is_anonymous(caller):
+            return None
+        return self._member.read_index().addCallbacks(
+            lambda _: (
+                as_value_or_deferred(deny()) if self.is_anonymous(caller) else b""
+            ),
+            raise_as_rpc_error,
+        )
+
+    def _raise_auth_error(self, caller: Caller, _request: Message) -> NoReturn:
+        raise RequestRejected(cast(Rejection, self._find_principal(caller)))
+
+    def call_if_permitted(
+        self, caller: Caller, request: Message, handler: UnaryHandler
+    ) -> UnaryResult:
+        """
+        Call ``handler`` if the caller has permission for the request.
+
+        :raises RequestRejected: via the Deferred, if permission is still denied after
+            this member has applied all committed entries.
+        """
+        if not self._store.accounts.enabled:
+            return handler(caller, request)
+        identified = self.with_principal(caller)
+        if self.permission_error_for(identified, request) is None:
+            return handler(identified, request)
+        later = self._catch_up_and_call_if_permitted(caller, request, handler)
+        return Deferred.fromCoroutine(later).addErrback(raise_as_rpc_error)
+
+    async def _catch_up_and_call_if_permitted(
+        self, caller: Caller, request: Message, handler: UnaryHandler
+    ) -> Encoded:
+        await self._member.read_index()
+        identified = self.with_principal(caller)
+        self.check(identified, request)
+        response = as_value_or_deferred(handler(identified, request))
+        return await response if isinstance(response, Deferred) else response
+
+    def check(self, caller: Caller, request: Message) -> None:
+        """
+        Check the caller's permissions against this member's current state.
+
+        :raises RequestRejected: permission is denied.
+        """
+        rejection = self.permission_error_for(caller, request)
+        if rejection is not None:
+            raise RequestRejected(rejection)
+
+    def permission_error_for(
+        self, caller: Caller, request: Message
+    ) -> Rejection | None:
+        """Return the error that denies a request, or None if it is permitted."""
+        if not self._store.accounts.enabled:
+            return None
+        principal = self._find_principal(caller)
+        if isinstance(principal, Rejection):
+            return principal
+        if type(request) in _FOR_ANY_USER or is_alarm_list_request(request):
+            return None
+        return self._store.check_permission(principal, request)
+
+    def is_anonymous(self, caller: Caller) -> bool:
+        """True if authentication is enabled and the caller has no valid credentials."""
+        return self._store.accounts.enabled and isinstance(
+            self._find_principal(caller), Rejection
+        )
+
+    def recheck_permission(self, caller: Caller, request: Message) -> Rejection | None:
+        """
+        Recheck a long-lived request, such as a watch, after permissions have changed.
+
+        A password change alone does not cancel the request.
+
+        :returns: the error to cancel it with, or None if it is still permitted.
+        """
+        accounts = self._store.accounts
+        if not accounts.enabled:
+            return None
+        principal = self._find_principal(caller)
+        if isinstance(principal, Rejection):
+            return principal
+        caller.principal = principal
+        if accounts.is_user_recreated(principal):
+            return rpc_errors.AUTH_OLD_REVISION
+        now = V3Identity(principal.user, accounts.revision)
+        return self._store.check_permission(now, request)
+
+    def _find_principal(self, caller: Caller) -> V3Identity | Rejection:
+        """Identify the caller by its token, or else by its client certificate."""
+        if caller.principal is not None:
+            return caller.principal
+        metadata = caller.metadata
+        token = metadata.get("token") or metadata.get("authorization")
+        if token:
+            text = token.decode("latin-1")
+            scheme, _, rest = text.partition(" ")
+            if scheme.lower() == "bearer":
+                text = rest
+            return self._tokens.verify(text) or rpc_errors.INVALID_AUTH_TOKEN
+        name = next(iter(caller.client.names), None)
+        if name is None:
+            return rpc_errors.USER_EMPTY
+        return V3Identity(name, _NEVER_STALE_REVISION)
+
+    def user_of_token(self, token: bytes) -> str:
+        """Return the user of a valid token, or else an empty string."""
+        principal = self.with_principal(Caller(metadata={"token": token})).principal
+        return "" if principal is None else principal.user
+
+    def with_principal(self, caller: Caller) -> Caller:
+        """Return a per-call copy of a caller, with its authenticated user filled in."""
+        identified = Caller(caller.client, caller.metadata)
+        if self._store.accounts.enabled:
+            principal = self._find_principal(caller)
+            if isinstance(principal, V3Identity):
+                identified.principal = principal
+                self._admission.attribute_to_user(caller.client.flow, principal.user)
+        identified.audit_record = caller.audit_record
+        if identified.audit_record is not None and identified.principal is not None:
+            identified.audit_record.user = identified.principal.user
+        return identified
+
+    # -- Interceptors ------------------------------------------------------------------
+
+    def _intercept_unary(
+        self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
+    ) -> UnaryResult:
+        if "of-others" in method.traits:
+            return handler(self.with_principal(caller), request)
+        return self.call_if_permitted(caller, request, handler)
+
+    def _intercept_stream(
+        self,
+        method: Method,
+        open_: StreamHandler,
+        caller: Caller,
+        outlet: ResponseOutlet,
+    ) -> RequestStream:
+        identified = self.with_principal(caller)
+        stream = open_(identified, outlet)
+        if "of-others" in method.traits:
+            return stream
+        return _AuthorizedStream(self, self._member, identified, outlet, stream)
+
+
+class _AuthorizedStream:
+    """
+    A ``RequestStream`` wrapper that checks the permissions of each request.
+
+    The user is authenticated only once, because a token may expire before the stream
+    ends.
+    """
+
+    def __init__(
+        self,
+        authorization: Authorization,
+        member: Node,
+        caller: Caller,
+        outlet: ResponseOutlet,
+        stream: RequestStream,
+    ) -> None:
+        self._authorization = authorization
+        self._member = member
+        self._caller = caller
+        self._outlet = outlet
+        self._stream = stream
+        self._has_ended = False
+
+    def on_request(self, request: Message) -> Deferred[None] | None:
+        if self._authorization.permission_error_for(self._caller, request) is None:
+            return self._stream.on_request(request)
+        # This member may be lagging, so check permissions again after it has applied
+        # all committed entries. If that wait fails, check against the local state as it
+        # is.
+        caught_up = self._member.read_index()
+        return caught_up.addBoth(lambda _: self._reauthorize_request(request))
+
+    def _reauthorize_request(self, request: Message) -> Deferred[None] | None:
+        if self._has_ended:
+            return None
+        if self._caller.principal is None:
+            identified = self._authorization.with_principal(self._caller)
+            self._caller.principal = identified.principal
+        rejection = self._authorization.permission_error_for(self._caller, request)
+        audit_record = self._caller.audit_record
+        if rejection is not None and audit_record is not None:
+            audit_record.record_denied(request, rejection)
+        # If creating a watcher is denied, cancel only that watcher and keep the stream
+        # open.
+        if rejection is None or isinstance(request, WatchRequest):
+            return self._stream.on_request(request)
+        self.stop()
+        self._outlet.end(rejection)
+        return None
+
+    def on_half_close(self) -> None:
+        self._stream.on_half_close()
+
+    def resume(self) -> None:
+        self._stream.resume()
+
+    def stop(self) -> None:
+        self._has_ended = True
+        self._stream.stop()

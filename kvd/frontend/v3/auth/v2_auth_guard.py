@@ -1,0 +1,143 @@
+"""
+Restricts v3 writes to v2 root users while only v2 authentication is enabled.
+
+Each API has its own users and keys. Without this guard, any client could make itself
+root in v3. Membership is shared by both APIs, so changing it requires a v2 root user
+even after v3 authentication is enabled, because any client may have created the v3
+users.
+"""
+
+# Relax mypy, because Twisted has no type annotations for Failure.
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias
+
+from twisted.internet.defer import Deferred, succeed
+
+from kvd.frontend.v3.calls import (
+    Caller,
+    Encoded,
+    Rpcs,
+    UnaryHandler,
+    UnaryResult,
+    as_value_or_deferred,
+    intercept,
+    is_alarm_list_request,
+)
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.failures import raise_as_rpc_error
+from kvd.net.http.exchange import ClientIdentity
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
+from kvd.store.protobuf.messages import (
+    AuthenticateRequest,
+    AuthenticateResponse,
+    Method,
+)
+from kvd.store.v2.auth import AuthStore
+from kvd.store.v2.commands import V2Identity
+
+_READS: Final = frozenset(("reads",))
+V2_ROOT_REQUIRED: Final = Rejection(
+    Status.PERMISSION_DENIED,
+    "etcdserver: permission denied: v2 authentication is enabled, so only a v2 root "
+    "user may do this",
+)
+
+AuthenticateRoot: TypeAlias = Callable[
+    [bytes, ClientIdentity], "Deferred[V2Identity | None] | V2Identity | None"
+]
+"""Authenticates a v2 root user by Basic credentials or certificate, or returns None."""
+
+
+class V2AuthGuard:
+    """An interceptor that requires a v2 root user for v3 methods that change state."""
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        users: AuthStore,
+        authenticate_root: AuthenticateRoot,
+    ) -> None:
+        self._context = context
+        self._users = users
+        self._authenticate_root = authenticate_root
+
+    def wrap_rpcs(self, rpcs: Rpcs) -> Rpcs:
+        """
+        Add the v2 root check to the unary methods that change state.
+
+        Streams are exempt. Anyone may keep a lease alive, since its keys would
+        otherwise be deleted.
+        """
+        return intercept(rpcs, unary=self._intercept_unary, exempt_traits=_READS)
+
+    def _intercept_unary(
+        self,
+        method: Method,
+        handler: UnaryHandler,
+        caller: Caller,
+        request: Any,  # noqa: ANN401 -- the request type depends on the method
+    ) -> UnaryResult:
+        if (
+            self._users.enabled
+            and ("members" in method.traits or not self._context.store.accounts.enabled)
+            and not is_alarm_list_request(request)
+        ):
+            signs_in = "signs-in" in method.traits
+            check = self._authenticate if signs_in else self._call_as_root
+            return check(caller, request, handler).addErrback(raise_as_rpc_error)
+        return handler(caller, request)
+
+    def _call_as_root(
+        self, caller: Caller, request: object, handler: UnaryHandler
+    ) -> Deferred[Encoded]:
+        """
+        Run a v3 call after authenticating its caller as a v2 root user.
+
+        :raises RequestRejected: via the Deferred, if the caller is not a v2 root user.
+        """
+        metadata = caller.metadata
+        credentials = metadata.get("token") or metadata.get("authorization", b"")
+
+        def on_authenticated(root: V2Identity | None) -> Encoded | Deferred[Encoded]:
+            if root is None:
+                raise RequestRejected(V2_ROOT_REQUIRED)
+            if caller.audit_record is not None:
+                caller.audit_record.user = root.user
+            return as_value_or_deferred(handler(caller, request))
+
+        return self._authenticate_v2_root(credentials, caller).addCallback(
+            on_authenticated
+        )
+
+    def _authenticate(
+        self, caller: Caller, request: AuthenticateRequest, handler: UnaryHandler
+    ) -> Deferred[Encoded]:
+        """
+        Authenticate a v2 root user, and return its Basic credentials as the v3 token.
+
+        Every member can verify such a token, since it holds the name and password.
+        """
+        name_and_password = f"{request.name}:{request.password}".encode()
+        credentials = b"Basic " + b64encode(name_and_password)
+
+        def on_authenticated(root: V2Identity | None) -> Encoded | Deferred[Encoded]:
+            if root is None:
+                # The handler rejects this call, because v3 authentication is disabled.
+                return as_value_or_deferred(handler(caller, request))
+            response = AuthenticateResponse(token=credentials.decode("ascii"))
+            return self._context.encode_response(response)
+
+        return self._authenticate_v2_root(credentials, caller).addCallback(
+            on_authenticated
+        )
+
+    def _authenticate_v2_root(
+        self, credentials: bytes, caller: Caller
+    ) -> Deferred[V2Identity | None]:
+        found = self._authenticate_root(credentials, caller.client)
+        return found if isinstance(found, Deferred) else succeed(found)

@@ -1,0 +1,413 @@
+"""Streaming calls through the JSON gateway."""
+
+# Relax mypy, because Twisted has no type annotations for Failure.
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvd.frontend.heartbeats import RESPONSE_HEADER, Heartbeats
+from kvd.frontend.v3.call_counts import CallCounts
+from kvd.frontend.v3.calls import (
+    BadBodyError,
+    Caller,
+    Encoded,
+    RequestStream,
+    StreamHandler,
+    encoded_size,
+    held_bytes,
+)
+from kvd.frontend.v3.gateway.errors import (
+    DEADLINE_EXCEEDED,
+    stream_error_line,
+    stream_error_response,
+    translate_gateway_failure,
+)
+from kvd.frontend.v3.gateway.json_body import JsonBody
+from kvd.frontend.v3.gateway.message_json import (
+    rendering_bytes,
+    response_json,
+    response_json_chunks,
+)
+from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.http.channel import Http1Connection
+from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
+from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
+from kvd.store.protobuf.messages import Message
+
+SHORT_BYTES: Final = 4 << 10
+"""Maximum size of an encoded response that is rendered as JSON in a single step."""
+
+HTTP_CHUNK_BYTES: Final = 8 << 20
+"""
+Size of a response above which its JSON line is split into several HTTP chunks. An
+event with the largest value and previous value is smaller than this.
+"""
+
+# Maximum size of a response whose line is rendered completely before it is sent.
+_WHOLE_LINE_BYTES: Final = 16 << 10
+_REQUESTS_MAX: Final = 100  # maximum requests handled per reactor iteration
+
+MoreInput: TypeAlias = Callable[[], Deferred[bytes]]
+"""A function that reads the next WebSocket message, which may hold several requests."""
+
+
+class GatewayStream:
+    """
+    Connects one streaming RPC to the client's HTTP connection.
+
+    Each response is one line of JSON and, up to 8 MiB, one HTTP chunk, because some
+    clients parse chunk by chunk. The headers are sent with the first response, since an
+    earlier error gets its own HTTP status. ::
+
+        service --send--> queue --> rendered, in scheduler steps if large --> outlet
+                                `--> end of the body, or a final error line
+
+    :ivar http_response: fires with the HTTP response once there is something to send.
+    :ivar more: supplies requests after those in the body, or None if there are none.
+    """
+
+    def __init__(
+        self,
+        counts: CallCounts,
+        headers: bytes,
+        admission: AdmissionControl,
+        heartbeats: Heartbeats | None,
+    ) -> None:
+        self.http_response: Deferred[AnyResponse] = Deferred(self._on_cancelled)
+        self._deadlines = admission.deadlines
+        self.more: MoreInput | None = None
+        self._method: Final = counts.method
+        self._counts: Final = counts
+        self._headers: Final = headers + RESPONSE_HEADER if heartbeats else headers
+        self._heartbeats: Final = heartbeats
+        self._scheduler: Final = admission.scheduler
+        self._flow: Final = admission.scheduler.current_flow
+        # Memory reserved for the responses that are queued or being rendered.
+        self._memory: Final = admission.ledger.reserve(
+            self._flow, self._abort_to_free_memory
+        )
+        # Memory reserved for requests not yet passed to the RPC handler. If the method
+        # takes only one request, its memory stays reserved for the whole call.
+        self._request_memory: Final = admission.ledger.reserve(
+            self._flow, self._end_call_to_free_memory
+        )
+        self._requests: RequestStream | None = None
+        self._outlet: BodySink | None = None
+        self._waiting: deque[Encoded] = deque()
+        # Yields the unsent parts of a large response's JSON line.
+        self._line: Iterator[bytes] | None = None
+        self._is_scheduled = False  # writing the next part of that line is scheduled
+        self._held_bytes = 0  # the memory of the queued responses and of that line
+        # Whether the RPC handler has paused and is waiting for ``resume``.
+        self._was_blocked = False
+        # The final bytes of the HTTP body, such as an error line. None until the call
+        # has ended.
+        self._last: bytes | None = None
+        self._is_closed = False
+
+    def open(
+        self,
+        open_call: StreamHandler,
+        caller: Caller,
+        first: Message | None,
+        body: JsonBody,
+        size: int,
+    ) -> None:
+        """
+        Start the streaming RPC, and pass the client's requests to its handler.
+
+        :param first: the first request, or None if the body contains no requests.
+        :param size: the size of all requests in bytes.
+        """
+        if size > SHORT_BYTES:
+            self._request_memory.resize(size)
+        self._counts.started += 1
+        try:
+            self._requests = open_call(caller, self)
+        except Exception:  # noqa: BLE001 -- any error fails the call
+            self._on_failure(Failure())
+        else:
+            self._deliver_requests(first, body)
+
+    def on_deadline_exceeded(self) -> None:
+        """End the call because the client's deadline has passed."""
+        self._stop_rpc_handler()
+        self.end(DEADLINE_EXCEEDED)
+
+    # -- requests ----------------------------------------------------------------------
+
+    def _deliver_requests(self, message: Message | None, body: JsonBody) -> None:
+        """
+        Pass this and all later requests to the RPC handler, as fast as it accepts them.
+        """
+        for _ in range(_REQUESTS_MAX):
+            requests = self._requests
+            if requests is None:
+                return
+            if message is None and self._method.client_streams:
+                self._request_memory.release()
+            if message is None and self.more is not None:
+                received = (
+                    self.more()
+                    .addCallback(JsonBody)
+                    .addCallback(self._deliver_next_request)
+                )
+                received.addErrback(self._on_failure)
+                return
+            try:
+                if message is None:
+                    requests.on_half_close()
+                    return
+                self._counts.received += 1
+                self._counts.received_bytes += message.ByteSize()
+                waiting = requests.on_request(message)
+            except Exception:  # noqa: BLE001 -- any error fails the call
+                self._on_failure(Failure())
+                return
+            if waiting is not None:
+                waiting.addCallback(lambda _: self._deliver_next_request(body))
+                waiting.addErrback(self._on_failure)
+                return
+            message = self._parse_next_request(body)
+        self._scheduler.queue_task(
+            lambda: self._deliver_requests(message, body), self._flow
+        )
+
+    def _deliver_next_request(self, body: JsonBody) -> None:
+        if self._requests is not None:
+            self._deliver_requests(self._parse_next_request(body), body)
+
+    def _parse_next_request(self, body: JsonBody) -> Message | None:
+        """Return the next request. As in etcd, an unparsable request ends the input."""
+        try:
+            return body.next_message(self._method.request)
+        except BadBodyError:
+            # Report the parse error to a WebSocket client, which would otherwise wait
+            # forever.
+            if self.more is not None:
+                self._on_failure(Failure())
+            return None
+
+    def _end_call_to_free_memory(self, _is_shed: bool) -> None:
+        self._stop_rpc_handler()
+        self.end(SHED_STREAM_ERROR)
+
+    def _on_failure(self, failure: Failure) -> None:
+        if not self._is_closed:
+            rejection = translate_gateway_failure(failure, self._method.path)
+            self._stop_rpc_handler()
+            self.end(rejection)
+
+    # -- ResponseOutlet ----------------------------------------------------------------
+
+    @property
+    def is_blocked(self) -> bool:
+        """
+        Whether the RPC handler should pause until earlier responses have been sent.
+        """
+        return not self.is_idle or (
+            self._outlet is not None and self._outlet.is_blocked
+        )
+
+    def send(self, response: Encoded) -> None:
+        """Queue a response as one line of JSON. Its chunks may be iterated twice."""
+        if self._last is not None or self._is_closed:
+            return
+        self._counts.sent += 1
+        self._counts.sent_bytes += encoded_size(response)
+        self._waiting.append(response)
+        self._held_bytes += held_bytes(response)
+        self._write_responses()
+        self._was_blocked |= self.is_blocked
+
+    def end(self, rejection: Rejection | None = None) -> None:
+        """End the stream after the queued responses, optionally with an error."""
+        if self._last is not None or self._is_closed:
+            return
+        if rejection is None:
+            self._counts.succeeded += 1
+        else:
+            self._counts.count_failed(rejection.status)
+        self._requests = None
+        self._last = b"" if rejection is None else stream_error_line(rejection)
+        if self.http_response.called:
+            self._write_responses()
+            return
+        self._release_resources()
+        self.http_response.callback(
+            Response(200, self._headers, b"")
+            if rejection is None
+            else stream_error_response(rejection)
+        )
+
+    # -- Stream ------------------------------------------------------------------------
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no response is queued or being rendered."""
+        return not self._waiting and self._line is None
+
+    def start_body(self, outlet: BodySink) -> GatewayStream:
+        """Start sending the body, after the response headers have been sent."""
+        self._outlet = outlet
+        if self._heartbeats is not None and not self._is_closed:
+            self._heartbeats.add(self, self._flow)
+        self._write_responses()
+        return self
+
+    def resume(self) -> None:
+        """Continue to write responses, now that the client is reading again."""
+        self._was_blocked = True
+        self._write_responses()
+
+    def stop(self) -> None:
+        """
+        Stop the RPC handler and drop unsent responses, because the client has
+        disconnected.
+        """
+        # Close the call first, because the handler may try to end it as it stops.
+        requests = self._requests
+        self._release_resources()
+        if requests is not None:
+            requests.stop()
+
+    def send_heartbeat(self) -> None:
+        """Send an empty line, unless other data is waiting or the stream has ended."""
+        if self._outlet is not None and self.is_idle and not self._outlet.is_blocked:
+            self._outlet.send(b"\n")
+
+    def finish(self) -> None:
+        """End the stream for shutdown, after sending the queued responses."""
+        self._stop_rpc_handler()
+        self.end()
+
+    # -- writing -----------------------------------------------------------------------
+
+    def _write_responses(self) -> None:
+        """
+        Write queued responses until the client stops reading or other work is due.
+        """
+        if not self.http_response.called and self._waiting:
+            self.http_response.callback(
+                StreamedResponse(200, self._headers, self.start_body)
+            )
+            return
+        if self._outlet is not None:
+            self._write_to(self._outlet)
+        if not self._is_closed:
+            self._memory.resize(self._held_bytes)
+
+    def _write_to(self, outlet: BodySink) -> None:
+        while not (self._is_scheduled or self._is_closed):
+            if self._line is None and not self._waiting:
+                if self._last is not None:
+                    last = self._last
+                    self._release_resources()
+                    outlet.end(last)
+                elif self._was_blocked and not outlet.is_blocked:
+                    self._was_blocked = False
+                    if self._requests is not None:
+                        self._requests.resume()
+                return
+            if outlet.is_blocked:
+                return
+            if self._line is None:
+                response = self._waiting.popleft()
+                self._held_bytes -= held_bytes(response)
+                size = encoded_size(response)
+                if (
+                    isinstance(response, bytes)
+                    and size <= SHORT_BYTES
+                    and self._scheduler.has_time_left(size)
+                ):
+                    line = response_json(self._method.response, response)
+                    outlet.send(b'{"result":%b}\n' % line)
+                    continue
+                self._held_bytes += rendering_bytes(response)
+                self._line = self._iter_line(outlet, response)
+            self._is_scheduled = True
+            self._scheduler.queue_task(self._write_part_of_line, self._flow)
+
+    def _abort_to_free_memory(self, _is_shed: bool) -> None:
+        outlet = self._outlet
+        self.stop()
+        if outlet is not None:
+            outlet.abort()
+
+    def _iter_line(self, outlet: BodySink, response: Encoded) -> Iterator[bytes]:
+        """Yield the parts of a response's JSON line. Some may be empty."""
+        render = partial(response_json_chunks, self._method.response, response)
+        start, end = b'{"result":', b"}\n"
+        size = encoded_size(response)
+        if size <= _WHOLE_LINE_BYTES:
+            for chunk in render():
+                start += chunk
+                if not self._scheduler.has_time_left():
+                    yield b""
+        else:
+            if isinstance(outlet, Http1Connection) and size <= HTTP_CHUNK_BYTES:
+                # A chunk starts with its size. Rendering the line twice avoids holding
+                # a copy of it for each watcher.
+                line_bytes = len(start) + len(end)
+                for chunk_bytes in map(len, render(is_dry_run=True)):
+                    line_bytes += chunk_bytes
+                    if not self._scheduler.has_time_left():
+                        yield b""
+                outlet.start_chunk(line_bytes)
+            yield start
+            yield from render()
+            start = b""
+        self._line = None
+        self._held_bytes -= rendering_bytes(response)
+        yield start + end
+
+    def _write_part_of_line(self) -> None:
+        self._is_scheduled = False
+        outlet, line = self._outlet, self._line
+        if outlet is None or line is None:
+            return
+        try:
+            if part := next(line):
+                outlet.send(part)
+            self._write_responses()
+        except Exception:  # noqa: BLE001 -- abort, so that the client notices the gap
+            translate_gateway_failure(Failure(), self._method.path)
+            self.stop()
+            outlet.abort()
+
+    # -- Closing -----------------------------------------------------------------------
+
+    def _stop_rpc_handler(self) -> None:
+        requests, self._requests = self._requests, None
+        if requests is not None:
+            requests.stop()
+
+    def _release_resources(self) -> None:
+        if self._last is None and not self._is_closed:
+            self._counts.count_failed(CANCELED.status)
+        self._is_closed = True
+        if self._heartbeats is not None:
+            self._heartbeats.discard(self)
+        self._requests = None
+        self._outlet = None
+        self._waiting.clear()
+        self._line = None
+        self._memory.close()
+        self._request_memory.close()
+        self._deadlines.remove(self)
+
+    def _on_cancelled(self, response: Deferred[AnyResponse]) -> None:
+        """
+        Clean up after a disconnect or shutdown that came before the first response.
+        """
+        self.stop()
+        response.callback(stream_error_response(CANCELED))

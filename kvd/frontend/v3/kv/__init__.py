@@ -1,0 +1,1 @@
+"""The KV service: ranges, puts, deletions, transactions and compaction."""

@@ -1,0 +1,313 @@
+"""Proposes KV writes to Raft, within the storage quota and the apply time budget."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from kvd.errors import KvdError, RequestError, Unavailable
+from kvd.frontend.space.quota import Quota
+from kvd.frontend.v3.calls import (
+    AuditRecord,
+    Caller,
+    ChunkedMessage,
+    Encoded,
+    PendingRpc,
+    ResponseCallbacks,
+    UnaryResult,
+)
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
+from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS, ProposalPermit
+from kvd.replica.node.interfaces import AppliedResult
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.machine import iter_txn_puts, txn_operations
+from kvd.store.mvcc.results import (
+    ApplyResult,
+)
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.wire import varint
+
+_Respond: TypeAlias = Callable[[ApplyResult], UnaryResult]
+
+# A lower bound for the time that a transaction needs to examine one key.
+_KEY_SECONDS: Final = 0.000_001
+_BYTE_SECONDS: Final = 1e-9  # the time to copy a byte of a value into new memory
+_CHEAP_TXN_KEYS_MAX: Final = 1000
+# Maximum numbers of slow transactions, and of ``ignore_value`` puts, in flight.
+_SLOW_TXNS_MAX: Final = 16
+_COPIES_MAX: Final = 128.0
+
+
+class KeyProposer:
+    """Submits the KV service's writes to Raft."""
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self._member = context.member
+        self._request_bytes_max = context.config.max_request_bytes
+        self._quota = context.quota
+
+    def propose(
+        self,
+        caller: Caller,
+        entry: bytes,
+        respond: _Respond,
+        cost: int = 0,
+        audit_record: AuditRecord | None = None,
+        permit: ProposalPermit | None = None,
+    ) -> PendingRpc | Deferred[Encoded]:
+        """
+        Submit a write to Raft, and call ``respond`` with its result once it is applied.
+
+        :param entry: an encoded ``kvdpb.Request``; see :func:`encode_entry`.
+        :param cost: bytes of quota that are reserved while the write is in flight, even
+            if the client stops waiting. ``permit`` is held for the same time.
+        :param audit_record: is notified of a failure directly, which is faster than
+            having the audit interceptor wait for the response.
+        :raises RequestRejected: the request is too large, exceeds the quota, or cannot
+            be proposed.
+        """
+        body = entry + caller.encode_user_field()
+        if len(body) > self._request_bytes_max:
+            raise RequestRejected(rpc_errors.REQUEST_TOO_LARGE)
+        try:
+            admitted = self._quota.admit(cost)
+            if admitted is None:
+                proposal = _Proposal(self._quota, cost, respond, permit, audit_record)
+                self._submit(proposal, caller, body, cost)
+                # The interceptor audits the errors that never reach the proposal.
+                if audit_record is not None:
+                    audit_record.proposal_reports_failure = True
+                return proposal
+        except (RequestError, Unavailable) as error:
+            raise _as_rpc_error(error) from None
+        delayed = _Proposal(self._quota, cost, respond, permit, None)
+        admitted.addCallback(lambda _: self._submit(delayed, caller, body, cost))
+        admitted.addErrback(delayed.on_not_submitted)
+        return admitted.addCallback(lambda _: delayed.as_deferred())
+
+    def _submit(
+        self, proposal: _Proposal, caller: Caller, body: bytes, cost: int
+    ) -> None:
+        observer = caller.audit_observer()
+        self._member.propose_with_listener(proposal, "v3", body, observer)
+        self._quota.reserve(cost)
+
+    def propose_slow(
+        self,
+        caller: Caller,
+        entry: Callable[[], bytes],
+        respond: _Respond,
+        cost: Callable[[], int],
+        *,
+        seconds: float,
+    ) -> UnaryResult:
+        """
+        Propose a write that may be slow to apply, once ``ApplyTimeBudget`` admits it.
+
+        That budget limits the expected apply time of the proposals in flight. ``entry``
+        and ``cost`` are evaluated after the wait.
+
+        :param seconds: a lower bound for the request's apply time.
+        """
+        context = self._context
+        scheduler = context.scheduler
+        timing = scheduler.timing
+
+        def propose_with_permit(permit: ProposalPermit) -> Deferred[Encoded]:
+            previous, scheduler.timing = scheduler.timing, timing
+            try:
+                pending = self.propose(caller, entry(), respond, cost(), permit=permit)
+            except Exception:
+                permit.release()
+                raise
+            finally:
+                scheduler.timing = previous
+            return pending.as_deferred() if isinstance(pending, PendingRpc) else pending
+
+        acquiring = context.admission.apply_budget.acquire(seconds)
+        _StallTimeout(context, acquiring).start()
+        return acquiring.addCallback(propose_with_permit)
+
+    def txn_seconds(self, request: pb.TxnRequest, cost: int) -> float:
+        """Return a transaction's share of the apply budget, or 0 if it is cheap."""
+        keys = self._context.store.txn_cost(request)
+        copies = sum([put.ignore_value for put in iter_txn_puts(request)])
+        seconds = self.copy_seconds(copies, cost) if copies else 0.0
+        if keys > _CHEAP_TXN_KEYS_MAX or _has_range_comparison(request):
+            seconds += max(keys * _KEY_SECONDS, APPLY_BUDGET_SECONDS / _SLOW_TXNS_MAX)
+        return seconds
+
+    def copy_seconds(self, copies: int, size: int) -> float:
+        """
+        Return the share of the apply budget for puts that copy their existing value.
+
+        An earlier write that is still in flight may enlarge the value after the quota
+        check. Only as many copies run together as would fit at the largest value size.
+
+        :param size: the bytes that they would copy now.
+        """
+        fitting = min(self._quota.free_bytes / self._request_bytes_max, _COPIES_MAX)
+        share = copies / max(fitting, 1.0)
+        return max(APPLY_BUDGET_SECONDS * share, size * _BYTE_SECONDS)
+
+
+def encode_entry(tag: bytes, request: pb.Message) -> bytes:
+    """
+    Encode a request as the field of ``kvdpb.Request`` that has the given tag.
+
+    Unknown fields are dropped, because a newer member might otherwise act on them.
+    """
+    request.DiscardUnknownFields()
+    encoded = request.SerializeToString()
+    return tag + varint(len(encoded)) + encoded
+
+
+class _Proposal(PendingRpc):
+    """
+    A KV request in flight through Raft, which delivers the response once it is applied.
+    """
+
+    def __init__(
+        self,
+        quota: Quota,
+        cost: int,
+        respond: _Respond,
+        permit: ProposalPermit | None,
+        audit_record: AuditRecord | None,
+    ) -> None:
+        super().__init__()
+        self._quota: Final = quota
+        self._cost: Final = cost
+        self._respond: Final = respond
+        self._permit: Final = permit
+        self._audit_record: Final = audit_record
+        # The pending result while a large response is being encoded; otherwise None.
+        self._rendering: Deferred[Encoded] | None = None
+
+    def proposal_applied(self, applied: AppliedResult) -> None:
+        """Build the response from the result of the applied proposal."""
+        listener = self._release_reservations()
+        if listener is None:
+            return
+        result = applied.value
+        if not isinstance(result, ApplyResult):
+            error = (
+                RequestRejected(result)
+                if isinstance(result, Rejection)
+                else TypeError(f"unexpected result: {type(result)}")
+            )
+            self._fail(listener, error)
+            return
+        try:
+            response = self._respond(result)
+        except Exception as raised:  # noqa: BLE001 -- the listener logs it
+            self._fail(listener, raised)
+            return
+        on_response, on_failure = listener
+        # Check for an already encoded response first, because it is the common case and
+        # the check for a Deferred is slower.
+        if isinstance(response, (bytes, ChunkedMessage)):
+            on_response(response)
+            return
+        self._rendering = (
+            response if isinstance(response, Deferred) else response.as_deferred()
+        )
+        self._rendering.addCallbacks(on_response, on_failure)
+
+    def proposal_failed(self, error: KvdError) -> None:
+        """Report the proposal's failure to the client as a v3 error."""
+        listener = self._release_reservations()
+        if listener is not None:
+            self._fail(listener, _as_rpc_error(error))
+
+    def on_not_submitted(self, failure: Failure) -> Failure:
+        """Release the permit of a write that failed while it waited for space."""
+        if self._permit is not None:
+            self._permit.release()
+        is_canceled = isinstance(failure.value, CancelledError)
+        return failure if is_canceled else raise_as_rpc_error(failure)
+
+    def _release_reservations(self) -> ResponseCallbacks | None:
+        """
+        Release the proposal's storage quota and its apply-time permit.
+
+        :returns: the response callbacks, or None if the client is no longer waiting.
+        """
+        self._quota.release(self._cost)
+        if self._permit is not None:
+            self._permit.release()
+        listener, self.listener = self.listener, None
+        return listener
+
+    def _fail(self, listener: ResponseCallbacks, error: Exception) -> None:
+        if self._audit_record is not None:
+            self._audit_record.record_failure(error)
+        _, on_failure = listener
+        on_failure(Failure(error))  # type: ignore[no-untyped-call]  # untyped
+
+    def cancel(self) -> None:
+        """Stop waiting for the result. The proposal may still be applied."""
+        super().cancel()
+        if self._audit_record is not None:
+            self._audit_record.record_failure(CancelledError())
+        if self._rendering is not None:
+            self._rendering.cancel()
+
+
+def _as_rpc_error(error: KvdError) -> KvdError:
+    rejection = translate_error(error)
+    return error if rejection is None else RequestRejected(rejection)
+
+
+class _StallTimeout:
+    """
+    Fails a request that waits to be proposed, if no entry is applied for a whole
+    request timeout. A long queue that advances is not an error.
+    """
+
+    _timer: IDelayedCall
+
+    def __init__(self, context: ServiceContext, wait: Deferred[ProposalPermit]) -> None:
+        self._context: Final = context
+        self._wait: Final = wait
+
+    def start(self) -> None:
+        self._check_progress(-1)
+        self._wait.addBoth(self._on_wait_ended)
+
+    def _check_progress(self, previous_index: int) -> None:
+        member = self._context.member
+        if member.applied_index == previous_index:
+            self._wait.cancel()
+        else:
+            self._timer = self._context.clock.callLater(
+                member.request_timeout_seconds,
+                self._check_progress,
+                member.applied_index,
+            )
+
+    def _on_wait_ended(self, result: object) -> object:
+        if not self._timer.active():
+            raise RequestRejected(rpc_errors.TIMEOUT)
+        self._timer.cancel()
+        return result
+
+
+def nested_txns(txn: pb.TxnRequest) -> list[pb.TxnRequest]:
+    """List the transactions directly inside either branch of a transaction."""
+    operations = txn_operations(txn)
+    return [item.request_txn for item in operations if item.HasField("request_txn")]
+
+
+def _has_range_comparison(txn: pb.TxnRequest) -> bool:
+    """Return whether a transaction, or one inside it, compares a range of keys."""
+    if any(compare.range_end for compare in txn.compare[:]):
+        return True
+    return any(map(_has_range_comparison, nested_txns(txn)))

@@ -1,0 +1,247 @@
+"""
+The KV service: ranges, puts, deletions, transactions and compactions.
+
+Each method is followed by its steps, in the order in which they run::
+
+    validate -> authorize -> read locally (key_reads.py)          -> respond
+                          -> or propose (key_proposals.py), apply -> respond
+
+Every step of a unary call returns a ``UnaryResult``, or raises ``RequestRejected``.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, cast
+
+from kvd.frontend.v3.auth.authorization import Authorization
+from kvd.frontend.v3.calls import (
+    Caller,
+    ResponseOutlet,
+    UnaryResult,
+    as_value_or_deferred,
+)
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.kv.proposals import KeyProposer, encode_entry, nested_txns
+from kvd.frontend.v3.kv.range_streams import RangeStream
+from kvd.frontend.v3.kv.reads import OPERATION_BYTES, KeyReader
+from kvd.frontend.v3.kv.responses import (
+    delete_response,
+    encode_message_field,
+    put_response,
+)
+from kvd.frontend.v3.kv.validation import (
+    check_delete,
+    check_put,
+    check_range,
+    check_txn,
+)
+from kvd.frontend.v3.long_responses import SHED_ERROR, SHED_WRITE_ERROR
+from kvd.frontend.v3.quota_costs import put_cost, put_list_cost, txn_cost
+from kvd.net.admission.memory_ledger import SMALL_BYTES
+from kvd.store.mvcc.machine import txn_operations
+from kvd.store.mvcc.put_fast_path import parse_put_txn
+from kvd.store.mvcc.results import (
+    ApplyResult,
+    DeleteResult,
+    PutResult,
+)
+from kvd.store.protobuf import messages as pb
+
+_PUT: Final = pb.field_tag(pb.Request, "put")
+_DELETE: Final = pb.field_tag(pb.Request, "delete_range")
+_TXN: Final = pb.field_tag(pb.Request, "txn")
+_COMPACTION: Final = pb.field_tag(pb.Request, "compaction")
+
+
+class Keys:
+    """
+    Implements the v3 KV service.
+
+    :param authorization: checks permissions after a request has been validated. Reads
+        are checked again when they execute, and writes when they are applied.
+    """
+
+    def __init__(self, context: ServiceContext, authorization: Authorization) -> None:
+        self._store = context.store
+        self._headers = context.headers
+        self._scheduler = context.scheduler
+        self._collector = context.quota.collector
+        self._responses = context.long_responses
+        self._operations_max = context.config.max_txn_ops
+        self._request_bytes_max = context.config.max_request_bytes
+        self._authorization = authorization
+        self._reader = KeyReader(context, authorization)
+        self._proposer = KeyProposer(context)
+
+    # -- Range -------------------------------------------------------------------------
+
+    def range(self, caller: Caller, request: pb.RangeRequest) -> UnaryResult:
+        """Serve a linearizable or serializable range request."""
+        check_range(request)
+        return self._authorization.call_if_permitted(
+            caller, request, self._reader.read_range
+        )
+
+    def range_stream(self, caller: Caller, outlet: ResponseOutlet) -> RangeStream:
+        """Open a RangeStream call, which returns a range in several responses."""
+        return RangeStream(
+            outlet,
+            find=partial(self._reader.evaluate_streamed_range, caller),
+            scheduler=self._scheduler,
+            chunk_bytes=self._request_bytes_max,
+        )
+
+    # -- Put ---------------------------------------------------------------------------
+
+    def put(self, caller: Caller, request: pb.PutRequest) -> UnaryResult:
+        """Serve a Put request, which sets a key's value through the Raft log."""
+        check_put(request)
+        return self._authorization.call_if_permitted(caller, request, self._put)
+
+    def _put(self, caller: Caller, request: pb.PutRequest) -> UnaryResult:
+        cost = put_cost(request, self._store)
+        if request.ignore_value:  # Applying it copies the existing value.
+            return self._proposer.propose_slow(
+                caller,
+                partial(encode_entry, _PUT, request),
+                self._put_response,
+                partial(put_cost, request, self._store),
+                seconds=self._proposer.copy_seconds(1, cost),
+            )
+        entry = encode_entry(_PUT, request)
+        return self._proposer.propose(
+            caller, entry, self._put_response, cost, caller.audit_record
+        )
+
+    def _put_response(self, result: ApplyResult) -> UnaryResult:
+        put = cast(PutResult, result.value)
+        return put_response(self._headers.encode_header_field(result.revision), put)
+
+    # -- DeleteRange -------------------------------------------------------------------
+
+    def delete_range(
+        self, caller: Caller, request: pb.DeleteRangeRequest
+    ) -> UnaryResult:
+        """Serve a DeleteRange request, which deletes keys through the Raft log."""
+        check_delete(request)
+        return self._authorization.call_if_permitted(caller, request, self._delete)
+
+    def _delete(self, caller: Caller, request: pb.DeleteRangeRequest) -> UnaryResult:
+        entry = encode_entry(_DELETE, request)
+        return self._proposer.propose(caller, entry, self._delete_response)
+
+    def _delete_response(self, result: ApplyResult) -> UnaryResult:
+        deleted = cast(DeleteResult, result.value)
+        header = self._headers.encode_header_field(result.revision)
+        return self._scheduler.run_generator(delete_response(header, deleted))
+
+    # -- Txn ---------------------------------------------------------------------------
+
+    def txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
+        """Execute a transaction. A read-only transaction needs no Raft log entry."""
+        encoded = request.SerializeToString()
+        # Fast path for a transaction that has only plain puts. It is valid unless it
+        # has too many operations or a duplicate key, so full validation can be skipped.
+        plain = parse_put_txn(encoded)
+        puts = [] if plain is None else plain.puts
+        if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
+            put_all = partial(self._put_only_txn, encoded, put_list_cost(puts))
+            return self._authorization.call_if_permitted(caller, request, put_all)
+        operations = check_txn(request, operations_max=self._operations_max)
+        txn = partial(self._txn_within_budget, encoded, operations * OPERATION_BYTES)
+        return self._authorization.call_if_permitted(caller, request, txn)
+
+    def _put_only_txn(
+        self, encoded: bytes, cost: int, caller: Caller, _request: pb.TxnRequest
+    ) -> UnaryResult:
+        entry = encode_message_field(_TXN, encoded)
+        return self._proposer.propose(caller, entry, self._reader.txn_response, cost)
+
+    def _txn_within_budget(
+        self, encoded: bytes, size: int, caller: Caller, request: pb.TxnRequest
+    ) -> UnaryResult:
+        """
+        Execute a validated transaction. A large one waits for memory in encoded form.
+
+        :param size: the memory that the parsed request and its results take.
+        """
+        if size <= SMALL_BYTES:
+            return self._txn(size, caller, request)
+        is_read_only = _ranges_if_read_only(request) is not None
+        return self._responses.execute_within_budget(
+            size + len(encoded),
+            lambda: as_value_or_deferred(
+                self._txn(size, caller, pb.TxnRequest.FromString(encoded))
+            ),
+            SHED_ERROR if is_read_only else SHED_WRITE_ERROR,
+        )
+
+    def _txn(self, size: int, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
+        """Execute a transaction: locally if it is read-only, else through Raft."""
+        ranges = _ranges_if_read_only(request)
+        if ranges is None:
+            return self._writing_txn(caller, request)
+        # etcd sends nested transactions through Raft, so they are always linearizable.
+        is_local = all(item.serializable for item in ranges) and not nested_txns(
+            request
+        )
+        return self._reader.read_only_txn(
+            caller, request, ranges, size, serializable=is_local
+        )
+
+    def _writing_txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
+        respond = self._reader.txn_response
+        cost = txn_cost(request, self._store)
+        seconds = self._proposer.txn_seconds(request, cost)
+        if seconds:
+            return self._proposer.propose_slow(
+                caller,
+                partial(encode_entry, _TXN, request),
+                respond,
+                partial(txn_cost, request, self._store),
+                seconds=seconds,
+            )
+        entry = encode_entry(_TXN, request)
+        return self._proposer.propose(caller, entry, respond, cost)
+
+    # -- Compact -----------------------------------------------------------------------
+
+    def compact(self, caller: Caller, request: pb.CompactionRequest) -> UnaryResult:
+        """
+        Compact history before a revision. With ``physical``, respond once it is freed.
+
+        There is nothing to validate, so the interceptor has already authorized it.
+        """
+        entry = encode_entry(_COMPACTION, request)
+        respond = partial(self._compaction_response, request)
+        return self._proposer.propose(caller, entry, respond)
+
+    def _compaction_response(
+        self, request: pb.CompactionRequest, result: ApplyResult
+    ) -> UnaryResult:
+        header = self._headers.encode_header_field(result.revision)
+        if not request.physical:
+            return header
+        return self._collector.when_freed(request.revision).addCallback(
+            lambda _: header
+        )
+
+
+def _ranges_if_read_only(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
+    """Return all ranges in a transaction, or None if it has any other operation."""
+    ranges: list[pb.RangeRequest] = []
+    for operation in txn_operations(txn):
+        kind = operation.WhichOneof("request")
+        if kind == "request_range":
+            ranges.append(operation.request_range)
+            continue
+        nested = (
+            _ranges_if_read_only(operation.request_txn)
+            if kind == "request_txn"
+            else None
+        )
+        if nested is None:
+            return None
+        ranges += nested
+    return ranges

@@ -1,0 +1,1 @@
+"""The Lease service, and the leader's clock that expires leases."""

@@ -1,0 +1,96 @@
+"""
+Passes lease deadlines to the next leader in a leadership transfer.
+
+Without them, the next leader has to restart every lease at its full TTL. A request is
+the former leader's term followed by lease IDs. The response has the milliseconds left
+for each lease, or -1 if the former leader does not know. All are 64-bit big-endian
+integers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import ceil
+from typing import Final
+
+from twisted.internet.defer import Deferred, succeed
+
+from kvd.errors import PeerError
+from kvd.frontend.v3.lease.batcher import decode_int64_list, encode_int64_list
+from kvd.frontend.v3.lease.deadlines import LeaseDeadlines
+from kvd.frontend.v3.lease.unapplied import UnappliedLeases
+from kvd.replica.node.node import Node
+
+TRANSFER_KIND: Final = "lease-handover"
+
+RETAIN_SECONDS: Final = 120.0
+"""Time for which a former leader keeps its deadlines; enough for a million leases."""
+
+_TERM_BYTES: Final = 8
+_UNKNOWN: Final = -1
+
+
+class FormerLeaderDeadlines:
+    """
+    A former leader's lease deadlines, kept after it has transferred leadership.
+
+    They reflect every renewal of its term.
+
+    :param unapplied: the lease requests that were unapplied when the term ended.
+    :param now: returns the time of the clock that the deadlines refer to.
+    """
+
+    def __init__(
+        self,
+        term: int,
+        deadlines: LeaseDeadlines,
+        unapplied: UnappliedLeases,
+        now: Callable[[], float],
+    ) -> None:
+        self._term = term
+        self._unapplied = unapplied
+        self._now = now
+        self.deadlines: Final = deadlines
+        self.retain_until: Final = now() + RETAIN_SECONDS
+
+    def respond(self, body: bytes) -> Deferred[bytes]:
+        """
+        Serve a new leader's request for the remaining lease TTLs.
+
+        :raises PeerError: the request is malformed, or is for another term.
+        """
+        if decode_int64_list(body[:_TERM_BYTES]) != [self._term]:
+            raise PeerError("this member has no lease deadlines of that term")
+        now, lease_ids = self._now(), decode_int64_list(body[_TERM_BYTES:])
+        left = [self._milliseconds_left(lease_id, now) for lease_id in lease_ids]
+        return succeed(encode_int64_list(left))
+
+    def _milliseconds_left(self, lease_id: int, now: float) -> int:
+        deadline = self.deadlines.get(lease_id)
+        # If the lease has an unapplied grant or revocation, its ID may now belong to a
+        # newer lease.
+        if deadline is None or lease_id in self._unapplied:
+            return _UNKNOWN
+        return max(0, ceil((deadline - now) * 1000))
+
+
+async def fetch_seconds_left(
+    member: Node, lease_ids: Sequence[int], *, former_leader: int, term: int
+) -> dict[int, float]:
+    """
+    Fetch the remaining time of up to 1,000 leases from the leader of ``term``.
+
+    :returns: seconds by lease ID, for the leases that it knows.
+    :raises PeerError: it is unreachable, runs kvd 1.0, or did not transfer leadership.
+    """
+    request = encode_int64_list([term, *lease_ids])
+    left = decode_int64_list(
+        await member.call_peer(former_leader, TRANSFER_KIND, request)
+    )
+    if len(left) != len(lease_ids):
+        raise PeerError(f"received {len(left)} deadlines for {len(lease_ids)} leases")
+    return {
+        lease_id: milliseconds / 1000
+        for lease_id, milliseconds in zip(lease_ids, left, strict=True)
+        if milliseconds >= 0
+    }

@@ -1,0 +1,1 @@
+"""The Maintenance service: alarms, status, hashes and snapshots."""

@@ -1,0 +1,1 @@
+"""The Watch service, which streams changes to keys."""

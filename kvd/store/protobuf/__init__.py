@@ -1,0 +1,1 @@
+"""The protobuf messages of the v3 API and its Raft log entries, and their encoding."""

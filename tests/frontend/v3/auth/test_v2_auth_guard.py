@@ -1,0 +1,122 @@
+"""While only v2 authentication is enabled, only v2 root users may write through v3."""
+
+from base64 import b64encode
+from types import SimpleNamespace
+
+import pytest
+from twisted.internet.defer import fail, succeed
+from twisted.internet.task import Clock
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.v3.auth.v2_auth_guard import V2_ROOT_REQUIRED, V2AuthGuard
+from kvd.frontend.v3.calls import READ_ONLY_TRAITS, Caller, Rpc, join_chunks
+from kvd.frontend.v3.failures import translate_error
+from kvd.store.mvcc.rpc_errors import RequestRejected, Status
+from kvd.store.protobuf import messages as pb
+from kvd.store.protobuf.messages import METHODS
+from tests.service_context import service_context
+
+ROOT = b"Basic " + b64encode(b"root:pw")
+PUT = "/etcdserverpb.KV/Put"
+AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
+
+
+class GuardedMethods:
+    """All v3 methods behind the guard. Each handler returns its method's path."""
+
+    def __init__(self, *, v2=True, v3=False, authenticate_root=None):
+        self.machine = SimpleNamespace(accounts=SimpleNamespace(enabled=v3), revision=7)
+        member = SimpleNamespace(member_id=1, cluster_id=2, term=3)
+        users = V2AuthGuard(
+            service_context(member, self.machine, Clock()),
+            SimpleNamespace(enabled=v2),
+            authenticate_root or (lambda proof, _: "root" if proof == ROOT else None),
+        )
+        self.rpcs = users.wrap_rpcs(
+            {
+                path: Rpc(path, unary=lambda _, __, path=path: path.encode())
+                for path in METHODS
+            }
+        )
+
+    def fetch(self, path, request=None, **metadata):
+        """Call a method, and return its response or its error."""
+        outcome = []
+        response = self.rpcs[path].unary(Caller(metadata=metadata), request)
+        if isinstance(response, bytes):
+            return response
+        response.addCallbacks(outcome.append, lambda why: outcome.append(why.value))
+        return outcome[0]
+
+
+def is_denied(response):
+    return (
+        isinstance(response, RequestRejected) and response.rejection == V2_ROOT_REQUIRED
+    )
+
+
+def test_only_v2_root_may_write_while_only_v2_auth_is_enabled():
+    guarded = GuardedMethods()
+    for path in METHODS.keys() - {AUTHENTICATE}:
+        changes = not METHODS[path].traits & READ_ONLY_TRAITS
+        assert is_denied(guarded.fetch(path)) == changes
+        assert guarded.fetch(path, authorization=ROOT) == path.encode()
+        assert guarded.fetch(path, token=ROOT) == path.encode()
+    assert V2_ROOT_REQUIRED.status == Status.PERMISSION_DENIED
+
+
+def test_any_client_may_list_alarms():
+    alarm = "/etcdserverpb.Maintenance/Alarm"
+    assert GuardedMethods().fetch(alarm, pb.AlarmRequest()) == alarm.encode()
+    assert is_denied(GuardedMethods().fetch(alarm, pb.AlarmRequest(action="ACTIVATE")))
+
+
+def test_membership_changes_need_v2_root_even_with_v3_auth():
+    guarded = GuardedMethods(v3=True)
+    for path, method in METHODS.items():
+        is_shared = "members" in method.traits
+        assert is_denied(guarded.fetch(path, token=b"abc.7")) == is_shared
+
+
+@pytest.mark.parametrize("v3", [False, True])
+def test_v3_requests_are_not_restricted_to_v2_root_while_v2_auth_is_disabled(v3):
+    guarded = GuardedMethods(v2=False, v3=v3)
+    for path in METHODS:
+        assert guarded.fetch(path) == path.encode()
+
+
+def test_streaming_methods_do_not_require_the_v2_root_user():
+    """
+    If clients could not keep their leases alive, the attached keys would be deleted.
+    """
+    path = "/etcdserverpb.Lease/LeaseKeepAlive"
+    rpc = Rpc(path, open_=lambda *_: None)
+    users = V2AuthGuard(None, None, None)
+    assert users.wrap_rpcs({path: rpc})[path] is rpc
+
+
+def test_v2_root_can_authenticate_and_use_the_token():
+    """This lets ``etcdctl --user`` create the v3 users."""
+    guarded = GuardedMethods()
+    request = pb.AuthenticateRequest(name="root", password="pw")
+    response = guarded.fetch(AUTHENTICATE, request)
+    token = pb.AuthenticateResponse.FromString(join_chunks(response)).token
+    assert guarded.fetch(PUT, token=token.encode()) == PUT.encode()
+
+
+def test_authenticate_for_users_other_than_v2_root_is_handled_by_v3_auth():
+    request = pb.AuthenticateRequest(name="ann", password="pw")
+    assert GuardedMethods().fetch(AUTHENTICATE, request) == AUTHENTICATE.encode()
+
+
+def test_v3_write_waits_for_the_result_of_the_v2_root_password_check():
+    assert (
+        GuardedMethods(authenticate_root=lambda *_: succeed("root")).fetch(PUT)
+        == PUT.encode()
+    )
+    assert is_denied(
+        GuardedMethods(authenticate_root=lambda *_: succeed(None)).fetch(PUT)
+    )
+    busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
+    response = GuardedMethods(authenticate_root=lambda *_: fail(busy)).fetch(PUT)
+    assert response.rejection == translate_error(busy)
