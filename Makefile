@@ -206,7 +206,7 @@ docs: $(TESTS) ## build the manual in docs/_build/html
 ##@ Long tests
 
 # Not part of make test-all, because it needs the Git history.
-upgrade: $(TESTS) ## upgrade a cluster of the previous release under load, member by member
+upgrade: $(TESTS) ## upgrade clusters of earlier releases under load, member by member
 	@$(PYTEST) tests/upgrade
 
 memory-limit: $(TESTS) ## write 20 times the quota to members in 512 MiB cgroups; needs root

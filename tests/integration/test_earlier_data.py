@@ -4,6 +4,7 @@ Tests that data directories written by earlier releases can be opened.
 Each archive in ``data`` holds a snapshot and the WAL after it, with the same keys.
 ``0.1`` was written by commit 2da07360, the last 0.1.0 commit without v3 users, and
 ``1.0.0`` by that release. ``1.0.0-backup`` is the output of its ``kvd backup``.
+``2.0.0`` was written by that release, from an empty directory.
 ``2.0.0-archive`` is an encrypted continuous backup that spans a restart.
 """
 
@@ -36,7 +37,8 @@ def value(member: MemberProcess, key: bytes, **fields: object) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("release", "motto_index"), [("0.1", 12), ("1.0.0", 17), ("1.0.0-backup", 17)]
+    ("release", "motto_index"),
+    [("0.1", 12), ("1.0.0", 17), ("1.0.0-backup", 17), ("2.0.0", 10)],
 )
 def test_data_directory_written_by_an_earlier_release_is_fully_readable(
     tmp_path, release, motto_index

@@ -1,7 +1,7 @@
 """
-A rolling upgrade from the previous release, under load. Run it with ``make upgrade``.
+Rolling upgrades from earlier releases, under load. Run them with ``make upgrade``.
 
-The previous release is taken from the Git history, and runs with today's dependencies.
+Each release is taken from its commit, and runs with today's dependencies.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Self
 
+import attrs
 import pytest
 
 from kvd.client import ClientError
@@ -26,25 +27,41 @@ from kvd.raft.messages import EntryKind, Propose
 from tests.servers import Implementation, Server, cluster, kill_all, start_all
 
 ROOT = Path(__file__).parents[2]
-PREVIOUS_COMMIT = "4b0cdd1bf3c257c2e2949f8935ad503342aefd82"  # 1.0.0
-PREVIOUS_MAIN = "kvd.command"
-PREVIOUS_FEATURE_LEVEL = 4
+# The commit, main module and highest feature level of each release.
+RELEASES = {
+    "1.0.0": ("4b0cdd1bf3c257c2e2949f8935ad503342aefd82", "kvd.command", 4),
+    "2.0.0": ("d24a7a5ffcfb26a85e8fdb6720d8c2a0d1bcbd99", "kvd.cli.command", 5),
+}
 # Enough for the previous release to compact its log while a member is stopped.
 WRITES_PER_STEP = 150
 SNAPSHOT_OPTIONS = {"snapshot-count": 50, "snapshot-catchup-entries": 10}
 
 
-class VersionedServer(Server):
-    """A member that runs the source in ``previous``, or else the current code."""
+@attrs.frozen
+class Release:
+    """An earlier release, unpacked in ``source``."""
 
-    previous: Path | None = None
+    version: str
+    source: Path
+    main: str
+    feature_level: int
+
+    def command(self, *arguments: object) -> list[str]:
+        """Return the command line that runs this release's ``kvd``."""
+        program = f"import sys; sys.path.insert(0, {str(self.source)!r}); "
+        program += f"from {self.main} import main; main()"
+        return [sys.executable, "-c", program, *map(str, arguments)]
+
+
+class VersionedServer(Server):
+    """A member that runs the release in ``previous``, or else the current code."""
+
+    previous: Release | None = None
 
     def _command(self, file: Path) -> list[str]:
         if self.previous is None:
             return super()._command(file)
-        program = f"import sys; sys.path.insert(0, {str(self.previous)!r}); "
-        program += f"from {PREVIOUS_MAIN} import main; main()"
-        return [sys.executable, "-c", program, "--config-file", str(file)]
+        return self.previous.command("--config-file", file)
 
     def metric(self, name: str) -> float | None:
         for line in self.fetch("/metrics")[2].decode().splitlines():
@@ -103,15 +120,15 @@ class Load:
         wait_until(lambda: len(self.revisions) >= goal)
 
 
-@pytest.fixture
-def previous(tmp_path) -> Path:
-    """The source of the previous release."""
-    command = ["git", "-C", ROOT, "archive", PREVIOUS_COMMIT, "kvd", "twisted"]
+@pytest.fixture(params=RELEASES)
+def previous(request, tmp_path) -> Release:
+    commit, main, feature_level = RELEASES[request.param]
+    command = ["git", "-C", ROOT, "archive", commit, "kvd", "twisted"]
     archive = subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout
     directory = tmp_path / "previous"
     directory.mkdir()
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
-    return directory
+    return Release(request.param, directory, main, feature_level)
 
 
 @pytest.fixture
@@ -128,7 +145,7 @@ def servers(tmp_path, previous) -> Iterator[list[VersionedServer]]:
     kill_all(servers)
 
 
-def restart(server: VersionedServer, previous: Path | None, load: Load) -> None:
+def restart(server: VersionedServer, previous: Release | None, load: Load) -> None:
     """Restart a member with another version, after the others have moved far ahead."""
     assert server.stop() == 0
     load.wait_for_more_writes()
@@ -173,10 +190,10 @@ def test_rolling_upgrade_under_load_loses_no_write_watch_event_or_lease(
                 (first, None),
             ]:
                 restart(server, version, load)
-                assert feature_levels(servers) == {PREVIOUS_FEATURE_LEVEL}
+                assert feature_levels(servers) == {previous.feature_level}
             restart(last, None, load)
             newest = last.metric("kvd_feature_level_max")
-            assert newest > PREVIOUS_FEATURE_LEVEL
+            assert newest > previous.feature_level
             wait_until(lambda: feature_levels(servers) == {newest})
             load.wait_for_more_writes()
 
@@ -203,38 +220,39 @@ def test_upgraded_cluster_returns_to_the_previous_release_with_its_backup(
     first, backup = servers[0], tmp_path / "before"
     with Client([first.url]) as client:
         client.put("key", "before")
-    command = [
-        sys.executable,
-        "-c",
-        f"from {PREVIOUS_MAIN} import main; main()",
-        "backup",
-    ]
-    command += ["--data-dir", first.options["data-dir"], "--backup-dir", backup]
-    subprocess.run(command, cwd=previous, check=True)
+    paths = ("--data-dir", first.options["data-dir"], "--backup-dir", backup)
+    subprocess.run(previous.command("backup", *paths), check=True)
     kill_all(servers)
     for server in servers:
         server.previous = None
     start_all(servers)
-    wait_until(lambda: PREVIOUS_FEATURE_LEVEL not in feature_levels(servers))
+    wait_until(lambda: previous.feature_level not in feature_levels(servers))
     kill_all(servers)
 
     first.previous = previous
-    first.options |= {"data-dir": str(backup), "force-new-cluster": True}
+    if previous.version == "1.0.0":
+        first.options |= {"data-dir": str(backup), "force-new-cluster": True}
+    else:
+        restored = first.options["data-dir"] = str(tmp_path / "restored")
+        command = previous.command("restore", backup, "--data-dir", restored)
+        subprocess.run(command, check=True)
     first.start()
     first.wait_ready()
     with Client([first.url]) as client:
         assert client.get("key").text == "before"
 
 
+@pytest.mark.parametrize("previous", ["1.0.0"], indirect=True)
 @pytest.mark.parametrize("term", [0, 7])
-def test_previous_release_rejects_only_proposals_that_are_bound_to_a_term(
-    previous, term
-):
+def test_kvd_1_0_rejects_only_proposals_that_are_bound_to_a_term(previous, term):
     """It would ignore the term, and the write could then be applied twice."""
     data = encode_message(Propose(1, 2, term, ((EntryKind.NORMAL, b"x"),)))
     program = f"from kvd.raft.codec import decode_message; decode_message({data!r})"
     done = subprocess.run(
-        [sys.executable, "-c", program], cwd=previous, capture_output=True, check=False
+        [sys.executable, "-c", program],
+        cwd=previous.source,
+        capture_output=True,
+        check=False,
     )
     assert done.returncode == bool(term)
     assert (b"bytes after the message" in done.stderr) == bool(term)
