@@ -18,14 +18,13 @@ HERE = Path(__file__).parent
 def version_suffix() -> str:
     """
     Return a local version suffix with the commit's time and hash, except for releases.
+
+    A release has no news fragments left. Tags would not do, as clones may lack them.
     """
-    if not (HERE / ".git").exists():
+    if not ((HERE / ".git").exists() and any(HERE.glob("newsfragments/*.rst"))):
         return ""
     git = ("git", "-C", str(HERE))
-    released = (*git, "describe", "--exact-match", "--tags")
     newest = (*git, "log", "-1", "--format=+%cd.g%h", "--date=format:%Y%m%d%H%M")
-    if not subprocess.run(released, capture_output=True, check=False).returncode:  # noqa: S603
-        return ""
     done = subprocess.run(newest, capture_output=True, text=True, check=False)  # noqa: S603
     return done.stdout.strip()
 

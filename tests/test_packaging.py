@@ -73,16 +73,39 @@ def test_wheel_is_named_txkvd_with_the_current_version(wheel):
     assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
 
 
-def test_version_includes_the_commit_in_a_git_checkout(source, tmp_path, monkeypatch):
-    """This applies to both the running version and a wheel built from the checkout."""
+def test_version_is_a_calendar_version():
+    """A leading zero would be dropped from the wheel's name, and rejected by Helm."""
+    assert re.fullmatch(r"[2-9]\d\.([1-9]|1[0-2])\.(0|[1-9]\d*)", kvd.__version__)
+
+
+def git(clone, *arguments):
+    author = ("-c", "user.name=a", "-c", "user.email=a@b.example")
+    command = ["git", "-C", clone, *author, *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+@pytest.fixture
+def clone(source, tmp_path):
+    """A Git checkout of the project, without tags or news fragments."""
     clone = tmp_path / "clone"
     shutil.copytree(source, clone)
-    git = ("git", "-C", str(clone), "-c", "user.name=a", "-c", "user.email=a@b.example")
-    run_command(*git, "init", "-q")
-    run_command(*git, "commit", "-q", "--allow-empty", "-m", "first")
-    commit = subprocess.run(
-        [*git, "rev-parse", "HEAD"], capture_output=True, text=True, check=True
-    ).stdout
+    (clone / "newsfragments").mkdir()
+    (clone / "newsfragments" / ".gitignore").touch()
+    git(clone, "init", "-q")
+    git(clone, "commit", "-q", "--allow-empty", "-m", "first")
+    return clone
+
+
+def test_release_has_a_plain_version_in_a_clone_without_tags(clone, tmp_path):
+    wheel = built("wheel", clone, tmp_path / "wheel")
+    assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
+
+
+def test_version_includes_the_commit_between_releases(clone, tmp_path, monkeypatch):
+    """This applies to both the running version and a wheel, whatever the tags are."""
+    (clone / "newsfragments" / "1.bugfix.rst").touch()
+    git(clone, "tag", kvd.__version__)
+    commit = git(clone, "rev-parse", "HEAD")
     monkeypatch.setattr(kvd, "__file__", str(clone / "kvd" / "__init__.py"))
     version_string.cache_clear()
     try:
