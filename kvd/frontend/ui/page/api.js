@@ -2,7 +2,7 @@
 import { query } from "./format.js";
 
 export class ApiError extends Error {
-  // code: an error code such as "not-found", or "no-answer" if the member is unreachable.
+  // code: an error code such as "not-found", or "no-response" if the member is unreachable.
   constructor(status, code, message, data = {}) {
     super(message);
     Object.assign(this, { status, code, data });
@@ -40,7 +40,7 @@ export async function request(address, options) {
     return await fetch(address, { cache: "no-store", ...options });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new ApiError(0, "no-answer", "The member is not responding.");
+    throw new ApiError(0, "no-response", "The member is not responding.");
   }
 }
 

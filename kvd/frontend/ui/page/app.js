@@ -200,7 +200,7 @@ function App() {
       setMe(answer);
       setGone(null);
     } catch (error) {
-      if (error.code === "no-answer") setGone((since) => since ?? Date.now());
+      if (error.code === "no-response") setGone((since) => since ?? Date.now());
       if (error.code !== "sign-in") setTimeout(look, 2000);
     }
   }, []);

@@ -36,7 +36,7 @@ async function get(path, params) {
     if (size > RESPONSE_MAX) throw new ApiError(413, "refused", `The listing is larger than ${format.bytes(RESPONSE_MAX)}. Open a key by its path.`);
   };
   for await (const { node } of readLines(response, count)) return { node, index: indexOf(response) };
-  throw new ApiError(0, "no-answer", "The member is not responding.");
+  throw new ApiError(0, "no-response", "The member is not responding.");
 }
 
 // Read a node. A directory that the user may not read shows the paths that lead to readable keys.
@@ -113,7 +113,7 @@ async function replay(path, params, after, signal) {
   const response = await send(path, { ...params, waitIndex: after + 1 }, { signal, headers: HEARTBEATS });
   if (response.headers.has("Kvd-Waiting")) return response.body.cancel().then(() => null);
   for await (const event of readLines(response)) return eventChange(event);
-  throw new ApiError(0, "no-answer", "The member is not responding.");
+  throw new ApiError(0, "no-response", "The member is not responding.");
 }
 
 // A streaming watch cannot start in the past, so earlier changes are fetched one by one.
