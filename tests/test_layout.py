@@ -79,3 +79,23 @@ def imported_packages(path: Path) -> set[str]:
 def test_each_specified_package_has_its_production_user(package, user):
     """ruff rejects unused imports, so a module that imports a package also uses it."""
     assert package in imported_packages(ROOT / "kvd" / user)
+
+
+def _imports_a_test_file(path):
+    text = path.read_text()
+    return re.search(r"\.test_|import.*test_|test_\w+,\n", text) and any(
+        re.search(r"\btest_", ast.unparse(node))
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Import | ast.ImportFrom)
+    )
+
+
+def test_tests_do_not_import_other_test_files():
+    """Shared code belongs in a helper module or in ``conftest.py``."""
+    tests = ROOT / "tests"
+    found = filter(_imports_a_test_file, tests.rglob("*.py"))
+    # These two run other files' tests again: with planted bugs, and in a stock site.
+    assert {str(path.relative_to(tests)) for path in found} == {
+        "raft/test_mutants.py",
+        "conformance/test_stock_site.py",
+    }

@@ -17,8 +17,8 @@ from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
 from kvd.replica.storage.disk import RealDisk
+from tests.replica.storage.disk_helpers import opened
 from tests.replica.storage.fakes import entries, meta_at, state
-from tests.replica.storage.test_disk import opened
 
 
 class BackupRunner:

@@ -21,43 +21,12 @@ from kvd.replica.storage.disk import RealDisk
 from kvd.store.bbolt import bolt_file
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.bolt_reader import BoltReader
-from kvd.store.bbolt.export import export_database
 from kvd.store.bbolt.restore import REVISION_MAX, database_to_snapshot
-from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
+from tests.cli.restore_helpers import DATA, database, populated_store
 from tests.store.mvcc.conftest import Subject, finished
-
-
-def database(subject):
-    file = export_database(subject.v3, ClusterMachine(), index=7, term=2)
-    finished(file.compute_layout())
-    return b"".join(file.pages())
-
-
-def populated_store():
-    """Return a store with history, leases and users."""
-    subject = Subject()
-    subject.grant(-7, 60)
-    for round_ in range(3):
-        for number in range(40):
-            subject.put(
-                b"%02d" % number, b"%d" % round_ * number, lease=-7 * (number < 2)
-            )
-        puts = [
-            pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"z", b"b")
-        ]
-        subject.txn(success=puts)
-        subject.delete(b"%02d" % round_, b"1")
-    subject.submit(user_add=pb.AuthUserAddRequest(name="ann", hashedPassword="$2a$"))
-    subject.submit(user_add=pb.AuthUserAddRequest(name="nop"))
-    subject.submit(role_add=pb.AuthRoleAddRequest(name="web"))
-    permission = pb.Permission(key=b"a", range_end=b"b", permType=2)
-    grant = pb.AuthRoleGrantPermissionRequest(name="web", perm=permission)
-    subject.submit(role_grant_permission=grant)
-    subject.submit(user_grant_role=pb.AuthUserGrantRoleRequest(user="ann", role="web"))
-    return subject
 
 
 def restore_store(data):
@@ -220,9 +189,6 @@ def test_restore_invalidates_earlier_auth_tokens():
     )()
     assert again.v3.accounts.enabled
     assert list(again.v3.accounts.users) == ["ann"]
-
-
-DATA = database(populated_store())
 
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow])

@@ -10,17 +10,16 @@ import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
+from tests.conformance.auth_helpers import SWITCH, USERS
+from tests.conformance.metrics_helpers import scrape_metrics
 from tests.conformance.rows import Row, names, row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
-from tests.conformance.test_metrics import scrape_metrics
 
 from .conftest import check
 
 # Use fewer examples, because etcd runs bcrypt for each request with a password.
 EXAMPLES = max(5, int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30")) // 10)
-USERS = "/v2/auth/users"
 ROLES = "/v2/auth/roles"
-SWITCH = "/v2/auth/enable"
 
 
 def user(name: str, **fields: str) -> str:

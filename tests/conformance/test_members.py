@@ -11,14 +11,14 @@ import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
-from tests.base.gocompat.test_json_struct import MISTAKES, TYPES
-from tests.base.gocompat.test_urls import INVALID_URLS, VALID_URLS
+from tests.base.gocompat.json_struct_helpers import MISTAKES, TYPES
+from tests.base.gocompat.urls_helpers import INVALID_URLS, VALID_URLS
 from tests.conformance.conftest import SUBJECT, check
 from tests.conformance.member_side import MemberSide
+from tests.conformance.random_helpers import EXAMPLES
 from tests.conformance.rows import JsonStep, Row, names
 from tests.conformance.side_by_side import ServerPair
-from tests.conformance.test_random import EXAMPLES
-from tests.frontend.v2.test_members import IDS
+from tests.frontend.v2.members_helpers import IDS
 from tests.servers import ADVERTISED_PEER_URL, Implementation, Server, free_ports
 
 pytestmark = pytest.mark.oracle

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.conformance.non_key_endpoints_helpers import COUNTED
 from tests.conformance.rows import names, row
 
 pytestmark = pytest.mark.oracle
@@ -71,108 +72,6 @@ BESIDE = [
     row("statistics about followers", "GET /v2/stats/leader"),
 ]
 
-# Every row also compares the store's counters. These rows cover unusual counters.
-COUNTED = [
-    row(
-        "gets are counted by outcome",
-        "PUT $/f value=1",
-        "GET $/f",
-        "GET $/no",
-        "GET $/f/x",
-        "HEAD $/f",
-        "HEAD $/no",
-        "GET $/f?quorum=true",
-        "GET $/no?quorum=true",
-    ),
-    row(
-        "sets are counted by outcome",
-        "PUT $/f value=1",
-        "PUT $/f value=2",
-        "PUT $/f/x value=1",
-        "PUT $ value=1",
-        "PUT /v2/keys value=1",
-        "PUT $/no refresh=true&ttl=5",
-    ),
-    row(
-        "creates are counted by outcome",
-        "PUT $/f?prevExist=false value=1",
-        "PUT $/f?prevExist=false value=2",
-        "PUT $/f/x?prevExist=false value=2",
-        "PUT /v2/keys?prevExist=false value=1",
-        "POST $/q value=1",
-        "POST $/f value=1",
-        "POST $/f/x value=1",
-    ),
-    row(
-        "updates are counted by outcome",
-        "PUT $/f value=1",
-        "PUT $/f?prevExist=true value=2",
-        "PUT $/no?prevExist=true value=2",
-        "PUT $?prevExist=true value=2",
-        "PUT $?prevExist=true",
-        "PUT /v2/keys?prevExist=true",
-        "PUT $/f/x?prevExist=true value=1",
-    ),
-    row(
-        "swaps are counted by outcome",
-        "PUT $/f value=1",
-        "PUT $/f?prevValue=1 value=2",
-        "PUT $/f?prevValue=1 value=3",
-        "PUT $/no?prevValue=1 value=3",
-        "PUT $?prevIndex=1 value=3",
-        "PUT /v2/keys?prevIndex=1 value=3",
-        "PUT $/f/x?prevIndex=1 value=3",
-    ),
-    row(
-        "deletes are counted by outcome",
-        "PUT $/d/f value=1",
-        "DELETE $/d/f",
-        "DELETE $/no",
-        "DELETE $/d",
-        "PUT $/d/f value=1",
-        "DELETE $/d?dir=true",
-        "DELETE /v2/keys",
-        "DELETE $/d/f/x",
-        "DELETE $/d?recursive=true",
-    ),
-    row(
-        "conditional deletes are counted by outcome",
-        "PUT $/f value=1",
-        "DELETE $/f?prevValue=2",
-        "DELETE $/no?prevValue=1",
-        "DELETE $?prevIndex=1",
-        "DELETE /v2/keys?prevIndex=1",
-        "DELETE $/f/x?prevIndex=1",
-        "DELETE $/f?prevValue=1",
-    ),
-    row(
-        "live and historical watches",
-        "PUT $/f value=1",
-        "GET $/f?wait=true&waitIndex=@1",
-        "w> GET $/f?wait=true",
-        "PUT $/f value=2",
-        "w<",
-        "GET $/f?wait=true&waitIndex=x",
-    ),
-    row(
-        "requests that fail to parse",
-        "PUT $/f?ttl=x value=1",
-        "GET $/f?recursive=x",
-        "PATCH $/f",
-        "OPTIONS $/f",
-        "GET /v2/keys//f",
-        "PUT $/f %zz",
-    ),
-    row(
-        "requests for other endpoints",
-        "GET /version",
-        "GET /health",
-        "GET /v2/members",
-        "GET /v2/machines",
-        "GET /v2/stats/self",
-        "GET /nowhere",
-    ),
-]
 
 ROWS = [*BESIDE, *COUNTED]
 

@@ -7,17 +7,15 @@ shrinks a failure to the shortest sequence, which can be pasted into a table.
 
 from __future__ import annotations
 
-import os
-
 import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
+from tests.conformance.random_helpers import EXAMPLES
 from tests.conformance.rows import Row
 
 pytestmark = [pytest.mark.oracle, pytest.mark.slow]
 
-EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))
 STEPS_MAX = 25
 
 # Keys and directories share names, so that they conflict.

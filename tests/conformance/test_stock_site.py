@@ -24,9 +24,9 @@ from tests.conformance import (
     test_non_key_endpoints,
     test_watch,
 )
+from tests.conformance.auth_helpers import SWITCH, USERS
 from tests.conformance.conftest import ALIKE, check
 from tests.conformance.side_by_side import ComparedServer, ServerPair
-from tests.conformance.test_auth import SWITCH, USERS
 from tests.conformance.wire import HOST, TlsPort
 from tests.servers import (
     Implementation,

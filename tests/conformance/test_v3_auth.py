@@ -3,16 +3,22 @@
 import pytest
 
 from tests.conformance.calls import CallPair
-from tests.conformance.test_v3_leases import ALIVE, ALL, DELETE, GRANT, LEFT, PUT, RANGE
+from tests.conformance.v3_auth_helpers import ALARM, DEFRAGMENT, HASH
+from tests.conformance.v3_leases_helpers import (
+    ALIVE,
+    ALL,
+    DELETE,
+    GRANT,
+    LEFT,
+    PUT,
+    RANGE,
+)
 
 pytestmark = pytest.mark.oracle
 
 TXN, COMPACT = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Compact"
 REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 LOCK, LEADER = "/v3lockpb.Lock/Lock", "/v3electionpb.Election/Leader"
-ALARM, DEFRAGMENT, HASH = (
-    f"/etcdserverpb.Maintenance/{name}" for name in ("Alarm", "Defragment", "HashKV")
-)
 ADD_MEMBER = "/etcdserverpb.Cluster/MemberAdd"
 READ, WRITE, READWRITE = 0, 1, 2
 

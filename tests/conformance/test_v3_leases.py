@@ -8,20 +8,22 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.conformance.calls import CallPair, CallSide
-from tests.conformance.test_metrics import scrape_metrics
+from tests.conformance.metrics_helpers import scrape_metrics
+from tests.conformance.v3_leases_helpers import (
+    ALIVE,
+    ALL,
+    DELETE,
+    GRANT,
+    LEFT,
+    PUT,
+    RANGE,
+    REVOKE,
+)
 from tests.polling import until
 
 pytestmark = pytest.mark.oracle
 EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))
 
-LEASE = "/etcdserverpb.Lease/"
-GRANT, REVOKE, ALIVE, LEFT, ALL = (
-    f"{LEASE}Lease{name}"
-    for name in ("Grant", "Revoke", "KeepAlive", "TimeToLive", "Leases")
-)
-PUT, RANGE, DELETE = (
-    f"/etcdserverpb.KV/{name}" for name in ("Put", "Range", "DeleteRange")
-)
 MOST = 2**63 - 1
 
 # Each table starts without leases or keys. A row is a method and its request.

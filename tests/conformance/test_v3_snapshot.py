@@ -8,8 +8,8 @@ import sys
 import pytest
 
 from tests.conformance.calls import CallSide
-from tests.conformance.test_v3_auth import HASH
-from tests.conformance.test_v3_leases import DELETE, GRANT, LEFT, PUT, RANGE
+from tests.conformance.v3_auth_helpers import HASH
+from tests.conformance.v3_leases_helpers import DELETE, GRANT, LEFT, PUT, RANGE
 from tests.servers import (
     ADVERTISED_PEER_URL,
     Implementation,

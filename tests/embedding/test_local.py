@@ -12,7 +12,7 @@ from kvd.embedding import local_client, v3_client
 from kvd.embedding.local import ENDPOINT
 from kvd.errors import StorageError
 from tests.client.cluster import is_pending, result
-from tests.server.test_service import CONFIG, THREE, MemberHarness, Reactor
+from tests.server.harness import CONFIG, THREE, MemberHarness, Reactor
 
 
 @pytest.fixture

@@ -7,88 +7,18 @@ import re
 
 import pytest
 from klein import Klein
-from twisted.internet.address import IPv4Address
 from twisted.internet.error import ConnectionDone
 from twisted.internet.task import Clock
-from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
 from kvd.embedding.mounted import MemberResource
 from kvd.net.http.call_queue import CallQueue
-from kvd.store.v2.commands import Command, Op, encode_command
-from tests.embedding.test_inprocess import EmbeddedMember
-
-
-class Transport(StringTransport):
-    """A fake transport that records its producer and whether it was closed."""
-
-    def __init__(self):
-        super().__init__(peerAddress=IPv4Address("TCP", "10.9.8.7", 6))
-        self.aborted = False
-
-    def abortConnection(self):
-        self.aborted = True
-
-
-class MountedMember(EmbeddedMember):
-    """A ``twisted.web`` site with a member mounted at ``/kvd`` or another path."""
-
-    def __init__(self, *, place="/kvd", calls=None, **options):
-        super().__init__(**options)
-        resource = MemberResource(calls or self.site)
-        for name in reversed(place.encode().split(b"/")[1:]):
-            above = Resource()
-            above.putChild(name, resource)
-            resource = above
-        self.place = place
-        self.web = Site(resource, reactor=Clock())
-
-    def connect(self):
-        channel = self.web.buildProtocol(IPv4Address("TCP", "10.9.8.7", 6))
-        transport = Transport()
-        channel.makeConnection(transport)
-        return channel, transport
-
-    def fetch(self, data):
-        """Send raw bytes to the site, and return its raw response."""
-        channel, transport = self.connect()
-        channel.dataReceived(data)
-        self.port.settle()
-        return transport.value()
-
-    def request_port(self, *request, **options):
-        """Send a request to the member's own port, and return the response."""
-        output, _ = self.port.fetch(_request("", *request, **options))
-        return _without_date(output)
-
-    def request_site(self, *request, **options):
-        """Send a request to the site under the mount point, and return the response."""
-        return _without_date(self.fetch(_request(self.place, *request, **options)))
-
-    def request_both(self, *request, **options):
-        return self.request_port(*request, **options), self.request_site(
-            *request, **options
-        )
-
-    def put(self, key, value):
-        command = Command(Op.SET, f"/{key}", value=value)
-        self.member.propose("v2", encode_command(command))
-        self.member.iterate()
-
-
-def _request(place, method, target, head="", body="", version="1.1"):
-    host = "" if "Host:" in head or version == "1.0" else "Host: kvd\r\n"
-    if body:
-        head += f"Content-Length: {len(body)}\r\n"
-    text = f"{method} {place}{target} HTTP/{version}\r\n{host}{head}\r\n{body}"
-    return text.encode("utf-8", "surrogateescape")
-
-
-def _without_date(output):
-    return re.sub(rb"Date: [^\r]+", b"Date: now", output)
-
+from tests.embedding.mounted_helpers import (
+    MountedMember,
+    _request,
+)
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 SAME = {

@@ -4,6 +4,7 @@ import pytest
 
 from kvd.frontend import backup
 from kvd.testing import InMemoryMember
+from tests.frontend.backup_helpers import enable_v2_auth, enable_v3_auth
 
 
 @pytest.fixture
@@ -18,24 +19,6 @@ def download(member, what="snapshot", user=None):
         member.http.get(f"{member.url}/backup/{what}", auth=auth)
     )
     return response.code, member.result_of(response.content())
-
-
-def enable_v2_auth(member):
-    auth = member.client().auth
-    member.result_of(auth.create_user("root", "v2"))
-    member.result_of(auth.create_user("ann", "v2"))
-    member.result_of(auth.enable())
-
-
-def enable_v3_auth(member):
-    client = member.v3_client()
-    for method, message in (
-        ("user/add", {"name": "root", "password": "v3"}),
-        ("user/add", {"name": "ann", "password": "v3"}),
-        ("user/grant", {"user": "root", "role": "root"}),
-        ("enable", {}),
-    ):
-        member.result_of(client.call(f"auth/{method}", message))
 
 
 @pytest.mark.parametrize("what", ["snapshot", "checksum"])

@@ -7,9 +7,6 @@ it. ``KVD_CONTENTION_OLD_PYTHON`` runs half of the workers with an earlier relea
 
 from __future__ import annotations
 
-import os
-import random
-
 import pytest
 
 from tests.integration.conftest import SUBJECT
@@ -24,14 +21,17 @@ from tests.integration.contention.checkers import (
 from tests.integration.contention.fault_injection import FAULTS, FaultInjectionRun
 from tests.integration.contention.history_recorder import read_history, read_values
 from tests.integration.contention.roles import ATTEMPTS_MAX, MEETING, POISON, TTL
+from tests.integration.contention_helpers import (
+    HERE,
+    REPRODUCE,
+    SECONDS,
+    SEED,
+    all_logged,
+)
 from tests.servers import cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
-SECONDS = float(os.environ.get("KVD_CONTENTION_SECONDS", "12"))
-SEED = int(os.environ.get("KVD_CONTENTION_SEED", random.randrange(1 << 32)))
-REPRODUCE = f"KVD_CONTENTION_SEED={SEED} KVD_CONTENTION_SECONDS={SECONDS:g}"
-HERE = "tests.integration.contention"
 ROLES = (
     "lock",
     "lead",
@@ -56,12 +56,6 @@ def members(tmp_path_factory):
         yield servers
     finally:
         kill_all(servers)
-
-
-def all_logged(record, *marks):
-    """Return whether every surviving process has logged each of these events."""
-    alive = {note.who for note in record.of("begun")} - set(record.killed)
-    return all(alive <= {note.who for note in record.of(mark)} for mark in marks)
 
 
 def has_enough_activity(record):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.conftest import SUBJECT, run
-from tests.integration.test_lost_data import start_expecting_exit
+from tests.integration.lost_data_helpers import start_expecting_exit
 from tests.polling import until
 from tests.servers import Implementation
 

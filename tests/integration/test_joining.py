@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.conftest import SUBJECT
-from tests.integration.test_lost_data import start_expecting_exit
+from tests.integration.lost_data_helpers import start_expecting_exit
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, Server, ServerLocation, free_ports, single_member
 

@@ -19,7 +19,7 @@ from tests.conformance.programs import (
 from tests.integration import nameserver
 from tests.integration.conftest import require
 from tests.integration.lan import ip
-from tests.integration.test_namespaces import namespaces_possible
+from tests.integration.namespaces_helpers import namespaces_possible
 from tests.polling import until
 from tests.servers import Implementation, Server, kill_all, missing_tools, single_member
 

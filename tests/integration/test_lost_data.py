@@ -6,18 +6,12 @@ import signal
 import time
 
 from tests.integration.conftest import SUBJECT
+from tests.integration.lost_data_helpers import start_expecting_exit
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import Implementation, Server
 
 BOOTSTRAPPED = "has already been bootstrapped"
 WAITS = "waiting for initial members"
-
-
-def start_expecting_exit(server: Server) -> tuple[int, str]:
-    """Start a member that is expected to exit, and return its exit status and log."""
-    server.start()
-    status = server._process.wait(WAIT_TIMEOUT_SECONDS)
-    return status, (server.location.directory / "log").read_text(encoding="utf-8")
 
 
 def values(servers, key):

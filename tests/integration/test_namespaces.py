@@ -1,9 +1,7 @@
 """Network partition tests, with three members at the addresses used in the guide."""
 
 import json
-import os
 import re
-import subprocess
 import sys
 import time
 from pathlib import Path
@@ -12,6 +10,7 @@ import pytest
 
 from tests.integration.conftest import require
 from tests.integration.lan import HOSTS, Lan
+from tests.integration.namespaces_helpers import namespaces_possible
 from tests.polling import until
 from tests.servers import missing_tools
 
@@ -34,18 +33,6 @@ KVD = [sys.executable, "-c", "from kvd.cli.command import main; main()"]
 ENDPOINTS = ",".join(f"http://10.10.0.{number}:2379" for number in HOSTS)
 
 pytestmark = pytest.mark.netns
-
-
-def namespaces_possible() -> bool:
-    if os.geteuid() != 0 or missing_tools("ip"):
-        return False
-    name = f"kvdt-probe-{os.getpid()}"
-    made = subprocess.run(
-        ["ip", "netns", "add", name], capture_output=True, check=False
-    )
-    if made.returncode == 0:
-        subprocess.run(["ip", "netns", "del", name], check=False)
-    return made.returncode == 0
 
 
 class Cluster:

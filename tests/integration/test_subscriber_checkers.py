@@ -15,7 +15,7 @@ from tests.integration.contention.subscriber_checkers import (
     converged,
     last_config,
 )
-from tests.integration.test_contention_checkers import LogBuilder
+from tests.integration.contention_checkers_helpers import LogBuilder
 
 TTL = 3
 

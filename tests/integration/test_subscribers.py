@@ -26,7 +26,13 @@ from tests.integration.contention.subscriber_checkers import (
     surviving_processes,
 )
 from tests.integration.contention.subscriber_roles import KEPT, SHORT
-from tests.integration.test_contention import HERE, REPRODUCE, SECONDS, SEED, all_logged
+from tests.integration.contention_helpers import (
+    HERE,
+    REPRODUCE,
+    SECONDS,
+    SEED,
+    all_logged,
+)
 from tests.servers import cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow

@@ -33,9 +33,9 @@ from kvd.raft.messages import (
 from kvd.raft.progress import Progress
 from kvd.raft.quorum import VoteResult, highest_value_on_quorum, majority
 from kvd.raft.state import State
+from tests.raft.random_helpers import run_random_removals, storm
 
 from . import test_election, test_membership, test_reads, test_replication
-from .test_random import run_random_removals, storm
 
 CAUGHT = (AssertionError, InvariantViolated, pytest.fail.Exception)
 

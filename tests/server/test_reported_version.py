@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from kvd.config.values import SemanticVersion
-from tests.server.test_service import CONFIG, METRICS, MemberHarness
+from tests.server.harness import CONFIG, METRICS, MemberHarness
 
 KUBEADM_MINIMUM = (3, 5, 24)  # kubeadm 1.34's preflight check for an external etcd
 VERSION = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -14,7 +14,7 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.role import MemberOrProxyService, ProcessRole, determine_role
 from kvd.testing.disk import SimulatedDisk
-from tests.server.test_service import Process, Reactor
+from tests.server.harness import Process, Reactor
 
 CONFIG = Config(data_dir="/data")
 PROXY = attrs.evolve(CONFIG, proxy="on")

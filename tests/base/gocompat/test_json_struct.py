@@ -10,91 +10,16 @@ from hypothesis import strategies as st
 
 from kvd.base.gocompat import json_struct
 from kvd.base.gocompat.json_struct import BadDocumentError, Struct
+from tests.base.gocompat.json_struct_helpers import MISTAKES, TYPES
 
 MEMBER: Struct = {"peerURLs": list}
 ROLE: Struct = {"role": str, "grant": {"read": list}}
-
-# etcd 3.4.23 rejected each of these.
-MISTAKES = [
-    b"",
-    b" \t\r\n",
-    b"{",
-    b"[",
-    b'"abc',
-    b'{"a"',
-    b'{"a":',
-    b'{"a":1',
-    b'{"a":["',
-    b"[1,]",
-    b"[,",
-    b"[1 2]",
-    b'{"a":[1}',
-    b'{"a" 1}',
-    b'{"a"}',
-    b'{"a":1 2}',
-    b'{"a":false1}',
-    b'{"a":}',
-    b"{1:2}",
-    b"{,",
-    b'{"a":1,}',
-    b"NaN",
-    b"Infinity",
-    b"-Infinity",
-    b"nul",
-    b"nulx",
-    b'{"a":tru}',
-    b"fAlse",
-    b"-",
-    b"-x",
-    b"1.",
-    b"1.x",
-    b"1.5.",
-    b"1e",
-    b"1ex",
-    b"1.5E+x",
-    b"1e5e5",
-    b"01",
-    b'"a"x',
-    b'"a""',
-    b'{"a":1}}',
-    b"{}x",
-    b"[] []",
-    b'{"a":[],"b":{}]',
-    b"[{},[]x]",
-    b"[1]]",
-    b'"a\\x"',
-    b'"\\\'"',
-    b'"\\',
-    b'"a\\u12g4"',
-    b'"\\u12',
-    b'"\x01"',
-    b'{"a":"\n"}',
-    b"'",
-    b"\x00",
-    b"\xff",
-    b"\xef\xbb\xbf{}",
-]
 
 
 @pytest.mark.parametrize("data", MISTAKES, ids=repr)
 def test_json_that_go_would_reject_is_also_rejected_by_kvd(data):
     with pytest.raises(BadDocumentError, match=r"^invalid JSON: "):
         json_struct.parse_json(data)
-
-
-TYPES = [
-    "[1]",
-    '"s"',
-    "1",
-    "true",
-    '{"peerURLs":1}',
-    '{"peerURLs":"s"}',
-    '{"peerURLs":false}',
-    '{"PEERurls":{}}',
-    '{"peerURLs":[1.5e999]}',
-    '{"peerURLs":["a",[]]}',
-    '{"peerURLs":[{}, 1]}',
-]
 
 
 @pytest.mark.parametrize("text", TYPES, ids=repr)

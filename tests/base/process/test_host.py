@@ -18,7 +18,7 @@ from kvd.base.process.host import Embedded, StallWatchdog, Standalone
 from kvd.base.process.logs import Logs, Outputs
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.errors import ConfigError
-from tests.base.process.test_descriptors import Descriptors
+from tests.base.process.descriptors_helpers import Descriptors
 
 
 def test_watchdog_measures_reactor_stalls():

@@ -23,7 +23,7 @@ from kvd.store.protobuf import messages as pb
 from tests.client_port import Client, parse_responses
 from tests.frontend.grpc.calls import framed
 from tests.net.http2.wire import block
-from tests.server.test_service import CONFIG, MemberHarness
+from tests.server.harness import CONFIG, MemberHarness
 
 KIB, MIB = 1 << 10, 1 << 20
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}

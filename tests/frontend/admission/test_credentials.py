@@ -7,7 +7,7 @@ from kvd.store.protobuf import messages as pb
 from tests.client_port import Port
 from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, grpc_status
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
-from tests.frontend.v3.test_audit import AuditedPort
+from tests.frontend.v3.audit_helpers import AuditedPort
 
 TXN = "/etcdserverpb.KV/Txn"
 

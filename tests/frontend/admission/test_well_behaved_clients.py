@@ -17,7 +17,7 @@ from tests.frontend.admission.member import (
     GrpcConnection,
     response_of,
 )
-from tests.frontend.v3.gateway.test_handler import chunks
+from tests.frontend.v3.gateway.handler_helpers import chunks
 from tests.fuzzer.runner import heap_bytes
 
 VALUE = Random(0).randbytes(MIB)

@@ -4,7 +4,6 @@ import base64
 import json
 
 import attrs
-from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
 from kvd.base.histogram import Histogram
@@ -19,7 +18,8 @@ from kvd.frontend.metrics.exposition import MetricsPage
 from kvd.frontend.metrics.table import ETCD
 from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
-from tests.server.test_service import MemberHarness
+from tests.frontend.metrics.collector_helpers import metrics_of
+from tests.server.harness import MemberHarness
 
 
 def test_certificate_and_gc_metrics_are_exported_only_if_available():
@@ -81,15 +81,6 @@ OF_EACH_CLIENT = {
 # These have dedicated metrics: kvd_history_first_index and
 # kvd_event_loop_longest_stall_seconds.
 OTHERWISE = {"event-history", "hang-timeout"}
-
-
-def metrics_of(house):
-    page = house.fetch(b"GET /metrics HTTP/1.0\r\n\r\n").decode()
-    return {
-        (sample.name, *sample.labels.values()): sample.value
-        for family in text_string_to_metric_families(page.partition("\r\n\r\n")[2])
-        for sample in family.samples
-    }
 
 
 def call(house, method, **fields):

@@ -9,8 +9,8 @@ import pytest
 from kvd.store.protobuf import messages as pb
 from tests.client_port import Client
 from tests.frontend.admission.conftest import start_member  # noqa: F401 -- a fixture
-from tests.frontend.metrics.test_collector import metrics_of
-from tests.frontend.v3.gateway.test_websocket import Socket
+from tests.frontend.metrics.collector_helpers import metrics_of
+from tests.frontend.v3.gateway.websocket_helpers import Socket
 
 WATCH = ("bidi_stream", "etcdserverpb.Watch", "Watch")
 PUT = ("unary", "etcdserverpb.KV", "Put")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.client_port import parse_responses
-from tests.embedding.test_mounted import MountedMember
+from tests.embedding.mounted_helpers import MountedMember
 from tests.frontend.ui.page import add_page
 
 

@@ -15,6 +15,7 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import decode_record, encode_record
 from kvd.store.membership.members import MemberRecord
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
+from tests.frontend.v2.members_helpers import IDS
 
 CLUSTER_ID = "d141b266ca1a82cc"
 SECONDS = "1700000000"
@@ -340,27 +341,6 @@ def test_put_or_delete_without_a_member_id_returns_405(port, method, target):
     assert response.status == 405
     assert response["Allow"] is None
     assert response["X-Etcd-Cluster-Id"] == CLUSTER_ID
-
-
-# An invalid ID is echoed unchanged, and a valid one in canonical form.
-IDS = [
-    ("xyz", "xyz"),
-    ("0x1", "0x1"),
-    ("+1", "+1"),
-    ("-1", "-1"),
-    ("1_0", "1_0"),
-    ("10000000000000000", "10000000000000000"),
-    ("FFFFFFFFFFFFFFFF", "ffffffffffffffff"),
-    ("0001", "1"),
-    ("00", "0"),
-    ("%31", "1"),
-    ("%201", " 1"),
-    ("1%0a", "1\n"),
-    ("a1/", "a1/"),
-    ("a1/x", "a1/x"),
-    ("leader", "leader"),
-    ("%EF%BC%91", "１"),
-]
 
 
 @pytest.mark.parametrize(("given", "shown"), IDS)

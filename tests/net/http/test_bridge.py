@@ -20,8 +20,8 @@ from kvd.net.http.resources import (
 )
 from tests.audit_lines import AuditLines
 from tests.client_port import Port, parse_responses
-from tests.embedding.test_mounted import MountedMember
-from tests.frontend.v3.gateway.test_handler import LOCK, FakeUnaryHandler, post
+from tests.embedding.mounted_helpers import MountedMember
+from tests.frontend.v3.gateway.handler_helpers import LOCK, FakeUnaryHandler, post
 
 
 class Nested:

@@ -18,7 +18,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import MemoryReactorClock
 
 from kvd.net.listeners.listeners import ListenerGroup, endpoint
-from tests.base.gocompat.test_urls import VALID_URLS
+from tests.base.gocompat.urls_helpers import VALID_URLS
 
 
 class Port:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
-from tests.net.listeners.test_tcp import PollSetHarness, Recorder
+from tests.net.listeners.tcp_helpers import PollSetHarness, Recorder
 
 _CONNECTIONS = 3
 _numbers = st.integers(0, _CONNECTIONS - 1)

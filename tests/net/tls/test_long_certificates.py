@@ -10,7 +10,7 @@ from OpenSSL import SSL, crypto
 from kvd.net.certificate_names import display_name, normalize_name
 from kvd.net.tls.rejections import VerifiedConnection
 from kvd.net.tls.trust import Trust
-from tests.net.tls.test_same_name_issuer import NOW
+from tests.net.tls.helpers import NOW
 from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 SELF_SIGNED_ERROR = SSL.X509VerificationCodes.ERR_DEPTH_ZERO_SELF_SIGNED_CERT

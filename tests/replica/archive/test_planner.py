@@ -4,29 +4,8 @@ import pytest
 
 from kvd.replica.archive.claims import DIRECTORY
 from kvd.replica.archive.planner import LATEST, RecoveryTarget, plan_restore
-from kvd.replica.archive.timelines import (
-    BaseSnapshotWriter,
-    Position,
-    upload_log_entries,
-)
-from tests.replica.archive.test_replay import CLAIM, SECOND
-
-
-def at(second, index=None, claim=CLAIM.id):
-    index, time_ns = second if index is None else index, (second + 1) * SECOND
-    return Position(index, second * 1000, 1, index, 0, time_ns, time_ns - 1, claim)
-
-
-def add_timeline(store, positions, *, cluster_id=1, has_base=True):
-    store.put(DIRECTORY, CLAIM.name, b"")
-    base = BaseSnapshotWriter(store, positions[0], cluster_id=cluster_id, nonce=0)
-    if has_base:
-        base.write([b"snapshot"])
-        base.finish()
-    link = base.link
-    for position in positions[1:]:
-        link = upload_log_entries(store, base.timeline, link, (), position)
-    return base.timeline
+from tests.replica.archive.planner_helpers import add_timeline, at
+from tests.replica.archive.replay_helpers import SECOND
 
 
 @pytest.mark.parametrize(

@@ -20,8 +20,7 @@ from kvd.replica.archive.timelines import (
     upload_log_entries,
 )
 from tests.replica.archive.conftest import checksum, read_timelines
-
-SECOND = 10**9
+from tests.replica.archive.replay_helpers import CLAIM, SECOND
 
 
 def test_restore_can_stop_just_before_a_mass_delete_in_the_middle_of_a_log_segment(
@@ -198,9 +197,6 @@ def test_restore_does_not_choose_between_saved_backups_of_different_histories(
     save_snapshot(store, RestorePoint(5, index, SECOND), cluster_id, [b""])
     with pytest.raises(ArchiveError, match="different histories"):
         store.recover()
-
-
-CLAIM = ArchiveClaim("0001.00000001.a", NO_CLAIM, 1, 0)
 
 
 def stored(store, start, end, *, has_base=True, claim=CLAIM.id):

@@ -6,14 +6,13 @@ import pytest
 from kvd.cli import restore
 from kvd.replica.archive.encryption import load_key
 from kvd.server.bootstrap.restore import Source, load_backup
-from tests.cli.test_restore import DATA
-from tests.replica.archive import test_commands
+from tests.cli.restore_helpers import DATA
+from tests.replica.archive.commands_helpers import URL, capture, kvctl, live
 from tests.replica.archive.conftest import checksum
-from tests.replica.archive.test_commands import URL, capture, kvctl
-from tests.server.bootstrap.test_revision_bump import post, write
-from tests.server.test_service import CONFIG, MemberHarness
+from tests.server.bootstrap.revision_bump_helpers import post, write
+from tests.server.harness import CONFIG, MemberHarness
 
-live = test_commands.live
+__all__ = ["live"]  # a fixture
 
 
 @pytest.fixture(autouse=True)

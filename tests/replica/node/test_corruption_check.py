@@ -8,7 +8,7 @@ from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_rep
 from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.node.corruption_check import REPORT_TIMEOUT_SECONDS
 from tests.replica.node.fakes import World
-from tests.replica.node.test_node import put
+from tests.replica.node.node_helpers import put
 
 PERIOD = 60.0  # The check interval, kept short because tests run every tick of it.
 LONG_PERIOD = (

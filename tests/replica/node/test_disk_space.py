@@ -31,9 +31,9 @@ from kvd.store.v2.auth_codec import (
     encode_auth_request,
 )
 from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
+from tests.replica.node.node_helpers import learner_9, put
 
 from .fakes import FakeMember, World
-from .test_node import learner_9, put
 
 RESERVE = 64 << 20
 PUT = pb.RequestOp(request_put=pb.PutRequest(key=b"k"))

@@ -10,7 +10,7 @@ from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.replica.node.leader_requests import PENDING_MAX, LeaderRequests
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.replica.node.fakes import World
-from tests.replica.node.test_node import value_or_none
+from tests.replica.node.node_helpers import value_or_none
 
 
 def with_leader_rpc(

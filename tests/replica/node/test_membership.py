@@ -13,9 +13,9 @@ from kvd.replica.node.membership import (
     REPORTS_BEFORE_LOG,
 )
 from kvd.store.membership.codec import encode_record
+from tests.replica.node.node_helpers import put
 
 from .fakes import FakeMember, World
-from .test_node import put
 
 TICK_SECONDS = 0.1
 

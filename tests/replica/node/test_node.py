@@ -47,15 +47,8 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import IncrementalApply
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.replica.node.fakes import SYNC_SECONDS, FakeMember, World
+from tests.replica.node.node_helpers import learner_9, put, value_of, value_or_none
 from tests.store.v2.states import state_of
-
-
-def put(one: FakeMember, path: str, value: str):
-    return one.node.propose("v2", encode_command(Command(Op.SET, path, value)))
-
-
-def value_of(one: FakeMember, path: str) -> str:
-    return one.v2.get(path, recursive=False, sorted=False).node.value
 
 
 def test_single_member_cluster_applies_a_write():
@@ -1098,13 +1091,6 @@ def test_timed_out_proposals_and_reads_are_counted():
     assert leader.node.reads.expired == 1
 
 
-def value_or_none(one: FakeMember, path: str) -> str | None:
-    try:
-        return value_of(one, path)
-    except RequestError:
-        return None
-
-
 def test_leader_expires_keys_on_all_members_through_the_log():
     world = World(3).start()
     now = int((1_700_000_000 + world.clock.seconds()) * 1e9)
@@ -1172,11 +1158,6 @@ def test_leader_change_callbacks_receive_the_new_leader():
     world.run(5.0)
     assert 0 in seen
     assert seen[-1] == world.leader.member_id
-
-
-def learner_9(**fields):
-    record = MemberRecord(9, "", ("http://peer-9:2380",), (), learner=True, **fields)
-    return record, ConfigChange(ConfigChangeKind.ADD_LEARNER, 9, encode_record(record))
 
 
 def test_a_learner_joins_and_is_promoted_by_the_leader():

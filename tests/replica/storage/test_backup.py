@@ -18,6 +18,8 @@ from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.records import SEGMENT_HEADER_BYTES
 from kvd.replica.storage.snapshots import SnapshotDirectory
+from tests.replica.storage.backup_helpers import run
+from tests.replica.storage.crash_model import RandomWorkload
 from tests.replica.storage.fakes import (
     IDENTITY,
     SNAP,
@@ -31,20 +33,9 @@ from tests.replica.storage.fakes import (
     seeded,
     state,
 )
-from tests.replica.storage.test_crash_model import RandomWorkload
 
 TARGET = "/backups/one"
 NEW = Identity(member_id=0x1234, cluster_id=0x5678)
-
-
-def run(steps):
-    """Run a generator to completion, and return its result and the lines it yielded."""
-    lines = []
-    while True:
-        try:
-            lines.append(next(steps))
-        except StopIteration as end:
-            return end.value, lines
 
 
 def back_up_machine(machine, *, target=TARGET, wal="", pause=lambda _: None, **given):

@@ -10,13 +10,12 @@ import sys
 from contextlib import suppress
 
 import pytest
-from twisted.internet.defer import Deferred
 
 from kvd.errors import StorageError
 from kvd.replica.storage.data_dir import take_lock
 from kvd.replica.storage.disk import RealDisk
-from kvd.replica.storage.open import StorageSettings, open_storage
-from tests.replica.storage.fakes import IDENTITY, FakeWorker, entries, meta_at, state
+from tests.replica.storage.disk_helpers import opened
+from tests.replica.storage.fakes import entries, meta_at, state
 
 JOURNALLED = {"ext4/sdx1/journal_task": "417\n"}
 
@@ -455,21 +454,6 @@ def test_directory_lock_names_its_holder_and_excludes_other_processes(disk, path
 
 
 # -- Storage on a real disk ------------------------------------------------------------
-
-
-def opened(tmp_path, disk=None, **settings):
-    worker = FakeWorker()
-    opening: Deferred = open_storage(
-        disk=disk or RealDisk(),
-        worker=worker,
-        settings=StorageSettings(data_dir=str(tmp_path / "d"), **settings),
-        random_bytes=os.urandom,
-        progress=print,
-    )
-    found = worker.finish(opening)
-    if found.recovered.identity is None:
-        worker.finish(found.persistence.initialize(IDENTITY))
-    return found.persistence, found.recovered, worker
 
 
 def test_storage_recovers_its_data_on_a_real_file_system(tmp_path, disk):

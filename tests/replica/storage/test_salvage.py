@@ -7,6 +7,17 @@ import pytest
 from kvd.errors import StorageError
 from kvd.raft.messages import EntryKind
 from kvd.replica.storage.salvage import read_intact_data
+from tests.replica.storage.backup_helpers import run
+from tests.replica.storage.corruption_helpers import (
+    LAST_SAVES,
+    clone,
+    corrupt_value,
+    files,
+    history,
+    member,
+    started,
+    with_snapshot,
+)
 from tests.replica.storage.fakes import (
     DATA_DIR,
     IDENTITY,
@@ -18,17 +29,6 @@ from tests.replica.storage.fakes import (
     entry,
     meta_at,
     state,
-)
-from tests.replica.storage.test_backup import run
-from tests.replica.storage.test_corruption import (
-    LAST_SAVES,
-    clone,
-    corrupt_value,
-    files,
-    history,
-    member,
-    started,
-    with_snapshot,
 )
 
 COMPLETE = "no log entries were left out"

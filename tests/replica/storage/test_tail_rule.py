@@ -31,6 +31,7 @@ from tests.replica.storage.fakes import (
     seeded,
     state,
 )
+from tests.replica.storage.tail_rule_helpers import offsets
 from tests.simulator.disks import FaultyDisk
 
 SAVES = 4  # The number of two-entry saves after the first save.
@@ -47,17 +48,6 @@ def unclosed_wal():
         machine.save(state(term=1, commit=first - 1), entries(first, first + 1))
     (path,) = machine.segments()
     return machine, path, offsets(machine.bytes_of(path))
-
-
-def offsets(data):
-    """Return the offset of each record in a WAL segment, and of the end of the last."""
-    _, salt = decode_segment_header(bytes(data[:SEGMENT_HEADER_BYTES]))
-    found, at = [], SEGMENT_HEADER_BYTES
-    while at < len(data):
-        header = decode_record_header(bytes(data[at : at + RECORD_HEADER_BYTES]), salt)
-        found.append(at)
-        at += RECORD_HEADER_BYTES + header.length
-    return [*found, at]
 
 
 def salt_and_chain(data, starts):

@@ -14,7 +14,7 @@ from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PeerIdentity
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 from tests.replica.transport.network import FEATURE_LEVEL, World, directory_id_of
-from tests.replica.transport.test_hello import RawPeerClient
+from tests.replica.transport.raw_peer import RawPeerClient
 
 INITIAL_MEMBERS = {1: directory_id_of(1), 2: directory_id_of(2)}
 

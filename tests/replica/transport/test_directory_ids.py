@@ -7,7 +7,7 @@ from kvd.raft.messages import Heartbeat
 from kvd.replica.transport.commands import ConnectionPurpose
 from kvd.replica.transport.inbound_connection import HelloFields
 from tests.replica.transport.network import World, directory_id_of
-from tests.replica.transport.test_hello import RawPeerClient
+from tests.replica.transport.raw_peer import RawPeerClient
 
 
 def published_cluster():

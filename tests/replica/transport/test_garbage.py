@@ -26,14 +26,9 @@ from kvd.replica.transport.message_stream import (
     frame_message,
 )
 from kvd.replica.transport.settings import PeerSettings
+from tests.replica.transport.garbage_helpers import box
 from tests.replica.transport.network import World
-from tests.replica.transport.test_hello import RawPeerClient
-
-
-def box(**values):
-    return amp.AmpBox(
-        {key.encode(): value for key, value in values.items()}
-    ).serialize()
+from tests.replica.transport.raw_peer import RawPeerClient
 
 
 def garbage_boxes():

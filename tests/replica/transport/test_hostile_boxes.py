@@ -24,7 +24,7 @@ from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION
 from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
 from tests.replica.transport.network import Stream, World
-from tests.replica.transport.test_hello import RawPeerClient
+from tests.replica.transport.raw_peer import RawPeerClient
 
 READ = 64 << 10  # The size of one read from a TCP transport.
 ONE = struct.pack(">Q", 1)

@@ -19,7 +19,7 @@ from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.members import MemberRecord
 from tests.replica.transport.network import World
-from tests.replica.transport.test_hello import RawPeerClient
+from tests.replica.transport.raw_peer import RawPeerClient
 
 RECORDS = (
     MemberRecord(1, "one", ("http://m1:2380",), ("http://m1:2379",)),

@@ -6,8 +6,8 @@ from twisted.internet.defer import Deferred, fail, succeed
 from kvd.errors import PeerError
 from kvd.replica.transport.commands import RPC_BYTES_MAX, RPCS_IN_FLIGHT_MAX
 from kvd.replica.transport.message_connection import UNREAD_MAX
+from tests.replica.transport.garbage_helpers import box
 from tests.replica.transport.network import World
-from tests.replica.transport.test_garbage import box
 
 
 def connected(count=2):

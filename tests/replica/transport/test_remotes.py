@@ -21,7 +21,7 @@ from kvd.replica.transport.message_connection import UNREAD_MAX
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.network import BUFFER_BYTES, META, World, directory_id_of
-from tests.replica.transport.test_hello import RawPeerClient
+from tests.replica.transport.raw_peer import RawPeerClient
 
 NOBODY = 0
 HEARTBEAT = Heartbeat(2, 1, 5, 0, 1)

@@ -9,9 +9,9 @@ from twisted.protocols import amp
 from kvd.errors import PeerError
 from kvd.replica.transport.box_connection import BOX_KEYS_MAX, REQUESTS_PER_READ_MAX
 from kvd.replica.transport.commands import BytesReceived, GenericRpc, Ping, RpcDeclined
+from tests.replica.transport.garbage_helpers import box
 from tests.replica.transport.network import World
-from tests.replica.transport.test_garbage import box
-from tests.replica.transport.test_hello import RawPeerClient
+from tests.replica.transport.raw_peer import RawPeerClient
 
 
 def connected():

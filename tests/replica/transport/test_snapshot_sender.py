@@ -19,7 +19,7 @@ from kvd.replica.transport.commands import (
 )
 from kvd.replica.transport.snapshot_receiver import IncomingSnapshot
 from tests.replica.transport.network import META, World
-from tests.replica.transport.test_hello import RawPeerClient
+from tests.replica.transport.raw_peer import RawPeerClient
 
 CONTENT = random.Random(1).randbytes(3 * CHUNK_BYTES * CHUNKS_IN_FLIGHT_MAX + 17)
 INSTALL_SNAPSHOT = InstallSnapshot(2, 1, 8, META)

@@ -10,7 +10,7 @@ from kvd.config import Config
 from kvd.replica.archive.uploader import HEARTBEAT_SECONDS
 from kvd.server.autopilot import archives
 from tests.replica.archive.conftest import MemoryStore
-from tests.replica.archive.test_planner import add_timeline, at
+from tests.replica.archive.planner_helpers import add_timeline, at
 
 
 @pytest.mark.parametrize("is_alive", [False, True])

@@ -16,7 +16,7 @@ from kvd.server.discovery.srv import SrvTarget, peer_urls_in_dns
 from kvd.server.options.load import load
 from kvd.store.membership.members import MemberRecord
 from kvd.testing.disk import SimulatedDisk
-from tests.server.discovery.test_srv import FakeDns
+from tests.server.discovery.fake_dns import FakeDns
 
 MUTUAL_TLS = {
     "listen_peer_urls": ("https://0.0.0.0:2380",),

@@ -24,8 +24,8 @@ from kvd.server.discovery.failures import (
     DuplicateName,
 )
 from kvd.store.membership.members import derive_member_id
+from tests.server.discovery.fake_dns import FakeDns
 from tests.server.discovery.service import URL, FakeDiscoveryService
-from tests.server.discovery.test_srv import FakeDns
 
 A, B = "a=http://10.0.0.1:2380", "b=http://10.0.0.2:2380"
 ME = Config(

@@ -10,9 +10,9 @@ from twisted.internet.task import Clock
 
 from kvd.server.bootstrap.discover import InitialMemberDiscovery
 from kvd.server.discovery.srv import SrvTarget
+from tests.server.discovery.fake_dns import HTTP, FakeDns
 from tests.server.discovery.service import URL, FakeDiscoveryService
-from tests.server.discovery.test_srv import HTTP, FakeDns
-from tests.server.test_service import CONFIG, MemberHarness, recording_log
+from tests.server.harness import CONFIG, MemberHarness, recording_log
 
 DISCOVERED = attrs.evolve(CONFIG, discovery=URL, initial_cluster=())
 

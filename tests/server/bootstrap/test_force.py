@@ -8,9 +8,7 @@ from random import Random
 
 import attrs
 import pytest
-from twisted.internet.defer import Deferred
 
-from kvd.config import Config
 from kvd.errors import ConfigError, StorageError, UpgradeRequired
 from kvd.raft.codec import encode_config_change
 from kvd.raft.messages import (
@@ -31,13 +29,10 @@ from kvd.replica.apply.request import (
     encode_request,
 )
 from kvd.replica.storage.backup import back_up
-from kvd.replica.storage.data_dir import Identity, StorageSettings
-from kvd.replica.storage.open import OpenedStorage
+from kvd.replica.storage.data_dir import StorageSettings
 from kvd.replica.transport.commands import ConnectionPurpose, RejectionCode
 from kvd.replica.transport.inbound_connection import HelloFields
-from kvd.server.bootstrap.force import force_new_cluster
 from kvd.server.bootstrap.forced_log import replay_membership
-from kvd.server.bootstrap.identity import bootstrap_log
 from kvd.store.membership.cluster_info import decode_cluster_info
 from kvd.store.membership.codec import (
     encode_feature_level_request,
@@ -46,8 +41,8 @@ from kvd.store.membership.codec import (
 )
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.membership.members import MemberRecord, derive_member_id
-from tests.replica.apply.conftest import NOW, Machines
+from kvd.store.membership.members import derive_member_id
+from tests.replica.apply.conftest import Machines
 from tests.replica.storage.fakes import (
     IDENTITY,
     PowerCut,
@@ -55,7 +50,16 @@ from tests.replica.storage.fakes import (
     entry,
     seeded,
 )
-from tests.server.test_service import (
+from tests.server.bootstrap.force_helpers import (
+    BACKUP,
+    ME,
+    RESTORED,
+    back_up_member,
+    bootstrapped_storage,
+    forced,
+    three_member_records,
+)
+from tests.server.harness import (
     CONFIG,
     GET,
     PUT,
@@ -66,28 +70,13 @@ from tests.server.test_service import (
     skip_bootstrap_agreement,
 )
 
-ME = IDENTITY.member_id
 NEWER = NEWEST + 1  # the feature level of a future release
 BUMP_ENTRIES = 3  # two that raise the feature level, and the revision bump
-BACKUP = Identity(0x1234, 0x5678)
-RESTORED = attrs.evolve(CONFIG, data_dir="/backup", force_new_cluster=True)
 
 
 @pytest.fixture
 def harness():
     yield from recording_log(MemberHarness(), "kvd.")
-
-
-def back_up_member(harness, directory="/backup"):
-    steps = back_up(
-        harness.disk,
-        member=StorageSettings(data_dir="/data"),
-        backup=StorageSettings(data_dir=directory),
-        identity=BACKUP,
-        random_bytes=os.urandom,
-        pause=lambda _: None,
-    )
-    return list(steps)
 
 
 def members(harness):
@@ -400,30 +389,6 @@ def test_backup_contains_every_write_acknowledged_before_it_started(harness, see
 # -- tests on the storage alone --------------------------------------------------------
 
 
-def three_member_records():
-    urls = {ME: "http://127.0.0.1:2380", 2: "http://10.0.0.2:2380", 3: "http://c:1"}
-    return [MemberRecord(id_, f"m{id_:x}", (url,), ()) for id_, url in urls.items()]
-
-
-def bootstrapped_storage(*, snapshot=False):
-    """Return the storage of one of three members, with two uncommitted entries."""
-    machine = StorageFixture().open()
-    state, entries = bootstrap_log(three_member_records())
-    machine.save(state, entries)
-    machine.save(HardState(term=2, vote=2, commit=5), [entry(4, 2), entry(5, 2)])
-    if snapshot:
-        machines = Machines()
-        for member in three_member_records():
-            change = ConfigChange(
-                ConfigChangeKind.ADD_VOTER, member.member_id, encode_record(member)
-            )
-            machines.change(change)
-        meta = SnapshotMeta(3, 1, Configuration(frozenset({ME, 2, 3})))
-        machine.write_snapshot(meta, b"".join(machines.applier.snapshot()))
-    machine.save(None, [entry(6, 2), entry(7, 2)])
-    return machine
-
-
 def storage_with_committed_snapshot():
     """Return the storage of one of three members, with a fully committed snapshot."""
     machine = bootstrapped_storage(snapshot=True)
@@ -440,17 +405,6 @@ def storage_with_committed_snapshot():
     meta = SnapshotMeta(7, 2, Configuration(frozenset({ME, 2, 3})))
     machine.write_snapshot(meta, b"".join(machines.applier.snapshot()))
     return machine
-
-
-def forced(machine, time_ns=NOW, **options):
-    opened = OpenedStorage(machine.persistence, machine.recovered)
-    identity = machine.recovered.identity
-    config = Config(data_dir=machine.settings.data_dir, **options)
-    return machine.do(
-        Deferred.fromCoroutine(
-            force_new_cluster(opened, identity, config, time_ns=time_ns)
-        )
-    )
 
 
 def final_member_ids(machine):

@@ -1,6 +1,5 @@
 """A restore never lowers the v3 revision or v2 index, or lets a watch skip changes."""
 
-import json
 from itertools import permutations
 
 import attrs
@@ -13,13 +12,14 @@ from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from tests.replica.apply.conftest import NOW, SECOND
-from tests.server.bootstrap.test_force import (
+from tests.server.bootstrap.force_helpers import (
     RESTORED,
     back_up_member,
     bootstrapped_storage,
     forced,
 )
-from tests.server.test_service import CONFIG, GET, PUT, MemberHarness
+from tests.server.bootstrap.revision_bump_helpers import document, post, write
+from tests.server.harness import CONFIG, GET, PUT, MemberHarness
 
 
 @pytest.fixture
@@ -33,23 +33,6 @@ def harness(monkeypatch):
     write(harness)
     yield harness
     harness.stop()
-
-
-def post(harness, method, **message):
-    body = json.dumps(message).encode()
-    head = b"POST /v3/%b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-    return harness.fetch(head % (method, len(body)) + body)
-
-
-def document(response):
-    return json.loads(response.partition(b"\r\n\r\n")[2])
-
-
-def write(harness):
-    """Write through both APIs; return the v2 index and the v3 revision."""
-    index = document(harness.fetch(PUT))["node"]["modifiedIndex"]
-    header = document(post(harness, b"kv/put", key="YQ=="))["header"]
-    return index, int(header["revision"])
 
 
 def restart(harness, config):

@@ -5,7 +5,7 @@ import pytest
 from kvd.cli.tap import split_flags
 from kvd.config import Config
 from kvd.config.options import BY_NAME, DEPRECATED_NAMES
-from tests.server.options.test_load import load_config
+from tests.server.options.load_helpers import load_config
 
 
 def variable(name):

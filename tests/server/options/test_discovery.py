@@ -14,7 +14,7 @@ from kvd.config.discovery_values import (
     SrvSuffix,
 )
 from kvd.server.options.advertised_urls import replace_localhost_defaults
-from tests.server.options.test_load import load_config, problems
+from tests.server.options.load_helpers import load_config, problems
 
 TOKEN = "http://d.example:2379/v2/keys/_etcd/registry/1"
 

@@ -15,7 +15,7 @@ import pytest
 from kvd.cli.tap import split_flags
 from kvd.config import Config
 from kvd.server.options.load import current_option_name
-from tests.server.options.test_load import (
+from tests.server.options.load_helpers import (
     OPTION_PAIRS,
     REQUIRED_SETTINGS,
     load_config,

@@ -16,25 +16,12 @@ from kvd.server.options.unsupported_options import (
     UNSUPPORTED,
     UNSUPPORTED_BY_NAME,
 )
-
-
-def load_config(file="", *, flags=(), environ=None, new=True):
-    def read_file(path):
-        assert path == "kvd.yml"
-        return file.encode()
-
-    return load(
-        flags=[*([("config", "kvd.yml")] if file else []), *flags],
-        environ=environ or {},
-        read_file=read_file,
-        is_new=lambda _: new,
-    )
-
-
-def problems(file="", **others):
-    with pytest.raises(ConfigError) as caught:
-        load_config(file, **others)
-    return list(caught.value.problems)
+from tests.server.options.load_helpers import (
+    OPTION_PAIRS,
+    REQUIRED_SETTINGS,
+    load_config,
+    problems,
+)
 
 
 def test_default_config_is_a_single_member_on_localhost():
@@ -708,24 +695,6 @@ def test_every_default_is_a_value_that_the_option_accepts(option):
     assert option.kind.parse(option.kind.format(default)) == default
     assert option.meaning
     assert option.kind.metavar
-
-
-# Additional settings that some options require.
-REQUIRED_SETTINGS = {
-    "cert-file": "c",
-    "key-file": "k",
-    "trusted-ca-file": "a",
-    "peer-cert-file": "c",
-    "peer-key-file": "k",
-    "peer-trusted-ca-file": "a",
-}
-# Options that are valid only together.
-OPTION_PAIRS = [
-    {"discovery-endpoints": "a:1,https://b:2", "discovery-token": "t"},
-    {"discovery-cert": "c", "discovery-key": "k"},
-    {"autopilot": "true", "autopilot-peers": "http://a:1", "cluster-size": "3"},
-    {"peer-client-cert-file": "c", "peer-client-key-file": "k"},
-]
 
 
 @pytest.mark.parametrize("option", OPTIONS, ids=lambda option: option.name)

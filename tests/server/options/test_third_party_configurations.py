@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from kvd.cli.tap import split_flags
-from tests.server.options.test_load import load_config, problems
+from tests.server.options.load_helpers import load_config, problems
 
 SERVER = "--cert-file=/pki/server.crt --key-file=/pki/server.key "
 PEER = "--peer-cert-file=/pki/peer.crt --peer-key-file=/pki/peer.key "

@@ -15,9 +15,9 @@ from kvd.base.process.descriptors import ConnectionLimits
 from kvd.config import Config
 from kvd.errors import ConfigError, KvdError
 from kvd.server.proxy.service import ProxyService
+from tests.server.harness import Process as MemberProcess
+from tests.server.harness import Reactor, Worker, recording_log
 from tests.server.proxy.wires import Wire
-from tests.server.test_service import Process as MemberProcess
-from tests.server.test_service import Reactor, Worker, recording_log
 from tests.simulator.disks import FaultyDisk
 
 CONFIG = Config(

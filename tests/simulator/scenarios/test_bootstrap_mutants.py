@@ -9,8 +9,7 @@ from kvd.server.bootstrap import start
 from kvd.server.bootstrap.join import ClusterJoiner
 from kvd.store.membership.directory_ids import InitialMembers
 from tests.simulator.member import Factories
-
-from .test_mutants import expect
+from tests.simulator.scenarios.mutants_helpers import expect
 
 
 def test_simulator_finds_bootstrap_entries_that_differ_between_members(monkeypatch):

@@ -4,9 +4,8 @@ import pytest
 
 from kvd.replica.storage import recovery, segments
 from kvd.replica.storage.tail import START
+from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
 from tests.simulator.simulation import plan_of, simulate
-
-from .test_seeds import ENOUGH_TO_COUNT
 
 pytestmark = pytest.mark.slow
 

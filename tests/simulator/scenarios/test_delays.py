@@ -13,7 +13,7 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.leader_contact import LeaderContact
 from kvd.replica.node.node import Node
 from kvd.store.v2.commands import Op
-from tests.simulator.scenarios.test_seeds import ENOUGH_TO_COUNT
+from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
 from tests.simulator.scenarios.world import World
 from tests.simulator.simulation import plan_of, simulate
 

@@ -16,10 +16,10 @@ from kvd.replica.node.snapshots import Snapshotter
 from kvd.replica.storage import persistence
 from kvd.store.membership.codec import encode_record
 from kvd.store.v2.commands import Op
+from tests.simulator.scenarios.mutants_helpers import NO_SNAPSHOTS, expect
 from tests.simulator.simulated_member import record_of
 from tests.simulator.upgrades import SECOND_RELEASE
 
-from .test_mutants import NO_SNAPSHOTS, expect
 from .world import World
 
 FROZEN = ("frozen_disk",)

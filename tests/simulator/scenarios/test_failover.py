@@ -13,9 +13,13 @@ from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.node import Node
 from kvd.replica.node.proposals import ProposalTracker
 from kvd.store.v2.commands import Op
+from tests.simulator.scenarios.mutants_helpers import (
+    MANY_SNAPSHOTS,
+    NO_SNAPSHOTS,
+    expect,
+)
 from tests.simulator.upgrades import FIRST_RELEASE, SECOND_RELEASE
 
-from .test_mutants import MANY_SNAPSHOTS, NO_SNAPSHOTS, expect
 from .world import World
 
 TWICE = "took effect more than once"

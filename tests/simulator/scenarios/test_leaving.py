@@ -6,89 +6,14 @@ rarely do. The seed chooses the timing, the disk speeds and the affected member,
 is usually the leader.
 """
 
-from random import Random
-
 import pytest
 
-from kvd.raft.messages import ConfigChange, ConfigChangeKind
-from kvd.raft.quorum import majority
-from kvd.replica.node.interfaces import AppliedResult
-from kvd.store.membership.codec import encode_record
-from kvd.store.membership.members import MemberRecord
-from kvd.store.v2.commands import Op
-from tests.simulator.simulated_member import record_of
-
-from .world import World
+from tests.simulator.scenarios.leaving_helpers import (
+    survives_faults_during_removal,
+    survives_loss_after_removal,
+)
 
 SEEDS = 20
-DISKS = ((0.0002, 0.002), (0.05, 0.002), (0.0002, 0.05))
-"""Disk speeds, as the seconds before a job starts and the seconds per fsync."""
-
-
-class RemovalScenario:
-    """
-    A cluster in which one member, the ``victim``, is removed or demoted.
-
-    With four members, one is down, so that the change needs all of the others.
-    """
-
-    def __init__(self, seed, members, **how):
-        self.random = random = Random(f"{members} members, {seed}")
-        self.world = world = World(members, seed=f"leaving {members} {seed}", **how)
-        leader = world.lead()
-        world.put(leader, "/k", "before")
-        world.settle()
-        others = world.others(leader)
-        if members == 4:
-            self.switch_off(others.pop().machine)
-            world.run(2.0)
-        for machine in world.cluster.machines.values():
-            machine.disk.job_seconds, machine.disk.sync_seconds = random.choice(DISKS)
-        self.victim = random.choice([leader, leader, leader, *others]).machine
-        self.requester = random.choice([leader, *others])
-
-    def switch_off(self, machine):
-        """Stop a machine, and prevent its automatic restart."""
-        self.world.cluster.kill(machine)
-        machine.removed = True
-
-    def submit(self, then=None):
-        """
-        Request the victim's removal, or sometimes its demotion to a learner.
-
-        :param then: called at the moment when the change is acknowledged.
-        """
-        victim = self.victim.member_id
-        change = ConfigChange(ConfigChangeKind.REMOVE, victim)
-        if self.random.random() < 0.3:
-            record = encode_record(record_of(victim, learner=True))
-            change = ConfigChange(ConfigChangeKind.ADD_LEARNER, victim, record)
-
-        def responded(outcome):
-            done = isinstance(outcome, AppliedResult)
-            if done and isinstance(outcome.value, MemberRecord) and then is not None:
-                self.world.timeline.after(0, then)
-
-        def begin():
-            requested = self.requester.node.reconfigure(change)
-            requested.addErrback(lambda failure: failure.value).addCallback(responded)
-
-        self.requester.process.after(0, begin)
-
-    def becomes_available(self):
-        """Return True if a leader that can commit a write emerges soon."""
-        world = self.world
-        for machine in world.cluster.machines.values():
-            machine.disk.job_seconds, machine.disk.sync_seconds = DISKS[0]
-        for _ in range(30):
-            world.run(1.0)
-            leader = world.cluster.leader()
-            if leader is not None:
-                results = world.begin(leader, Op.SET, "/k", "after")
-                world.run(1.0)
-                if results and isinstance(results[0], AppliedResult):
-                    return True
-        return False
 
 
 @pytest.mark.parametrize("members", [2, 3, 4, 5])
@@ -97,72 +22,7 @@ def test_any_quorum_of_remaining_members_works_once_a_removal_is_acknowledged(me
         assert survives_loss_after_removal(seed, members), f"seed {seed}"
 
 
-def survives_loss_after_removal(seed, members, **how):
-    scenario = RemovalScenario(seed, members, **how)
-    cluster = scenario.world.cluster
-    struck = []
-
-    def strike():
-        """Cut the power; only a majority of the remaining members ever comes back."""
-        struck.append(True)
-        cluster.destroy(scenario.victim)
-        rest = [m for m in cluster.machines.values() if m is not scenario.victim]
-        needed = scenario.random.sample(rest, majority(len(rest)))
-        for machine in rest:
-            machine.removed = machine not in needed
-            if machine.up:
-                cluster.power_cut(machine)
-            else:
-                cluster.timeline.after(0.5, cluster.start, machine)
-
-    scenario.submit(then=strike)
-    scenario.world.run(10.0)
-    return not struck or scenario.becomes_available()
-
-
 @pytest.mark.parametrize("members", [2, 3, 4, 5])
 def test_cluster_survives_faults_during_a_member_removal(members):
     for seed in range(SEEDS):
         assert survives_faults_during_removal(seed, members), f"seed {seed}"
-
-
-def survives_faults_during_removal(seed, members, **how):
-    scenario = RemovalScenario(seed, members, **how)
-    random, cluster = scenario.random, scenario.world.cluster
-    slow = max(
-        m.disk.job_seconds + m.disk.sync_seconds for m in cluster.machines.values()
-    )
-    scenario.submit()
-    for _ in range(random.choice((1, 1, 2))):
-        scenario.world.run(random.random() * 4 * slow)
-        machine = random.choice(
-            [scenario.victim, scenario.victim, scenario.requester.machine]
-        )
-        strike(random, cluster, machine)
-    return scenario.becomes_available()
-
-
-def strike(random, cluster, machine):
-    """Kill, stop or power off a member, or transfer its leadership, at random."""
-    run = machine.run
-    if run is None or not run.ready:
-        return
-    way = random.choice(("kill", "power", "all", "stop", "hand over", "transfer"))
-    if way == "kill":
-        cluster.kill(machine)
-    elif way == "power":
-        cluster.power_cut(machine)
-    elif way == "all":
-        for item in cluster.machines.values():
-            if item.up:
-                cluster.power_cut(item)
-    elif way == "stop":
-        run.process.after(0, cluster.stop, run)
-    else:
-
-        def hand_over():
-            done = run.node.transfer_leadership(run.node.best_leadership_successor())
-            if way == "hand over":
-                done.addCallback(lambda _: cluster.stop(run))
-
-        run.process.after(0, hand_over)

@@ -9,7 +9,6 @@ that an unrelated failure does not count as finding the bug.
 import contextlib
 import itertools
 import math
-import re
 
 import attrs
 import pytest
@@ -61,71 +60,34 @@ from kvd.testing.worker import SimulatedWorker
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.invariants import Violated
 from tests.simulator.member import CheckedRun, Factories
-from tests.simulator.simulated_member import Tuning
-from tests.simulator.simulation import Simulation, plan_of
-from tests.simulator.transport import DialingTransport
-
-from .test_leaving import survives_faults_during_removal, survives_loss_after_removal
-from .test_named_members import (
+from tests.simulator.scenarios.leaving_helpers import (
+    survives_faults_during_removal,
+    survives_loss_after_removal,
+)
+from tests.simulator.scenarios.mutants_helpers import (
+    MANY_SNAPSHOTS,
+    NO_SNAPSHOTS,
+    expect,
+)
+from tests.simulator.scenarios.named_members_helpers import (
     everybody_else_is_replaced,
     everybody_moves,
     removed_member_comes_back,
     slow_newcomer,
     two_changes_at_once,
 )
-from .test_named_raft import (
+from tests.simulator.scenarios.named_raft_helpers import (
     _only_out,
     _ring,
     core_breaks,
     leader_dies_before_it_commits,
     partial_connectivity,
 )
-from .test_named_storage import single_node, slow_fsync
+from tests.simulator.scenarios.named_storage_helpers import single_node, slow_fsync
+from tests.simulator.simulated_member import Tuning
+from tests.simulator.transport import DialingTransport
+
 from .world import World
-
-SEEDS_MAX = 60
-
-
-def search(*, first=0, seeds=SEEDS_MAX, factories=None, members=3, faults, **plan):
-    """
-    Run seeds until one fails, and return its problem and the number of seeds run.
-
-    For a rare bug, ``first`` is a seed that is known to fail, and later seeds are the
-    fallback. The problem lists all base classes of the error, so that the pattern
-    ``StorageError`` also matches subclasses.
-    """
-    for seed in range(first, first + seeds):
-        changed = attrs.evolve(
-            plan_of(seed, members),
-            faults=faults,
-            **{
-                "pause_seconds": 0.3,
-                "think_seconds": 0.1,
-                "wire": False,
-                "upgrades": False,
-                "forced": "",
-                "lasting": False,
-                "delays": False,
-                "failovers": False,
-                "single_faults": False,
-                "has_replica": False,
-                "has_quota": False,
-                "has_short_log": False,
-                **plan,
-            },
-        )
-        report = Simulation(changed, factories=factories).run()
-        if report.problem:
-            kinds = " ".join(kind.__name__ for kind in type(report.error).__mro__)
-            return f"{report.problem} ({kinds})", seed - first + 1
-    return "", seeds
-
-
-def expect(pattern, **how):
-    problem, seeds = search(**how)
-    assert problem, f"not found in {seeds} seeds"
-    assert re.search(pattern, problem), problem
-    print(f"{seeds} seeds: {problem[:150]}")
 
 
 def slow_jobs(seconds):
@@ -140,8 +102,6 @@ def slow_jobs(seconds):
 
 
 CRASHES = ("power_cut", "power_cut_all", "crash_soon")
-MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
-NO_SNAPSHOTS = Tuning(snapshot_count=10_000)
 
 
 # -- memory --------------------------------------------------------------------------

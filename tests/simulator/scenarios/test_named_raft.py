@@ -3,33 +3,21 @@
 import pytest
 
 from kvd.errors import Unavailable
-from kvd.raft.core import Raft
 from kvd.raft.messages import AppendResponse, VoteResponse
 from kvd.store.v2.commands import Op
-from tests.simulator.member import Factories
+from tests.simulator.scenarios.named_raft_helpers import (
+    _only_out,
+    _ring,
+    core_breaks,
+    leader_dies_before_it_commits,
+    partial_connectivity,
+)
 
 from .world import World
 
 
 def test_new_leaders_noop_entry_commits_entries_of_previous_terms():
     leader_dies_before_it_commits()
-
-
-def leader_dies_before_it_commits():
-    """Check that a dead leader's replicated entries are applied without new writes."""
-    world = World(3)
-    leader = world.lead()
-    world.settle()
-    world.cluster.restarts = False
-    others = world.others(leader)
-    logs = [world.cluster.invariants.logs[run.member_id] for run in others]
-    last = logs[0].last
-    for run in others:  # the acknowledgments arrive too late
-        world.network.link(run.member_id, leader.member_id).seconds = 1.0
-    world.begin(leader, Op.SET, "/k", "v")
-    world.until(lambda: all(log.last > last for log in logs))
-    world.cluster.kill(leader.machine)
-    world.until(lambda: all(world.value(run, "/k") == "v" for run in others), 5.0)
 
 
 def elections(world, times, before_each=lambda leader: None):
@@ -102,20 +90,8 @@ def test_appended_entries_are_fsynced_before_they_are_acknowledged():
     assert max(seen) >= 20
 
 
-def _ring(network):
-    for one in range(1, 6):
-        for other in range(1, 6):
-            if (one - other) % 5 in {2, 3}:
-                network.isolate([one], [other])
-
-
 def _bridge(network):
     network.isolate([2, 3], [4, 5])
-
-
-def _only_out(network):
-    for other in range(2, 6):
-        network.cut(other, 1)
 
 
 def _only_in(network):
@@ -127,25 +103,6 @@ def _only_in(network):
 @pytest.mark.parametrize("first", [1, 2, 4])
 def test_partially_connected_cluster_elects_and_keeps_a_leader(cut, first):
     partial_connectivity(cut, first)
-
-
-def partial_connectivity(cut, first):
-    """Cut links while ``first`` leads, and check that a stable leader emerges."""
-    world = World(5)
-    leader = world.lead()
-    if leader.member_id != first:
-        world.submit(leader, lambda run: run.node.transfer_leadership(first))
-        leader = world.lead(among=[first])
-    world.settle()
-    cut(world.network)
-    world.run(6.0)
-    leader = world.lead()
-    world.put(leader, "/k", "reached")
-    term = leader.raft.term
-    world.run(10.0)
-    assert world.cluster.leader() is leader
-    assert leader.raft.term == term
-    world.put(leader, "/k", "kept")
 
 
 def test_linearizable_read_waits_until_its_read_index_is_applied():
@@ -281,39 +238,3 @@ def test_follower_behind_the_compacted_log_receives_a_snapshot(seconds):
 
 def test_exception_in_raft_core_is_fatal():
     core_breaks()
-
-
-def core_breaks():
-    class Broken(RuntimeError):
-        pass
-
-    class Clumsy(Raft):
-        broken = 0
-
-        def report_applied(self, index):
-            if Clumsy.broken == self.status().member_id:
-                raise Broken("half done")
-            super().report_applied(index)
-
-    world = World(3, factories=Factories(raft=Clumsy))
-    leader = world.lead()
-    world.put(leader, "/k", "before")
-    failed = []
-    world.cluster.failed = lambda run, error: failed.append((run, error))
-    Clumsy.broken = leader.member_id
-    response = world.begin(leader, Op.SET, "/k", "after")
-    world.until(lambda: failed)
-    assert failed[0][0] is leader
-    assert isinstance(failed[0][1], Broken)
-    Clumsy.broken = 0
-    applied = leader.node.applied_index
-    sent = world.network.counts.delivered
-    world.until(lambda: response)
-    assert isinstance(response[0], Unavailable)
-    assert response[0].may_take_effect
-    # The failed member applies nothing more, and another member takes over.
-    other = world.lead(among=[run.member_id for run in world.others(leader)])
-    assert world.put(other, "/k", "later").node.value == "later"
-    assert leader.node.applied_index == applied
-    assert world.network.counts.delivered > sent
-    assert len(failed) == 1

@@ -7,7 +7,7 @@ from twisted.logger import capturedLogs, formatEvent
 from kvd.errors import Unavailable
 from kvd.replica.node.node import Node
 from tests.simulator.operators import Operator
-from tests.simulator.scenarios.test_mutants import expect
+from tests.simulator.scenarios.mutants_helpers import expect
 from tests.simulator.scenarios.world import World
 
 REPLICA = 4

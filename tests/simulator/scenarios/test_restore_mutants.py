@@ -9,9 +9,8 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.v2.machine import V2
 from tests.simulator.faults import FORCED
 from tests.simulator.member import Factories
+from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
 from tests.simulator.simulation import plan_of, simulate
-
-from .test_seeds import ENOUGH_TO_COUNT
 
 
 def expect(pattern, *, factories=None, faults=FORCED):

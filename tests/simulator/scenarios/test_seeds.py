@@ -6,9 +6,9 @@ import pytest
 
 from tests.simulator import __main__ as simulator
 from tests.simulator.__main__ import COUNTED, Tally, describe, run_seeds
+from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
 from tests.simulator.simulation import Report, plan_of
 
-ENOUGH_TO_COUNT = 250
 SEEDS = int(os.environ.get("KVD_SIMULATION_SEEDS", ENOUGH_TO_COUNT))
 
 

@@ -11,9 +11,8 @@ from kvd.store.mvcc.store import Store, WatcherRetention
 from kvd.store.mvcc.watchers import NEVER
 from kvd.store.protobuf.messages import WatchResponse
 from tests.simulator.member import Factories
+from tests.simulator.scenarios.mutants_helpers import expect
 from tests.simulator.simulated_member import Tuning
-
-from .test_mutants import expect
 
 MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
 

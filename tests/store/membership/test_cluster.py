@@ -25,23 +25,9 @@ from kvd.store.membership.members import (
     derive_member_id,
 )
 from kvd.store.state_machine import run_to_completion
+from tests.store.membership.cluster_helpers import add, apply_request, cluster, record
 
-
-def record(n: int, **fields: object) -> MemberRecord:
-    return attrs.evolve(MemberRecord(n, "", (f"http://h{n}:2380",), ()), **fields)
-
-
-def add(cluster, member, kind=ConfigChangeKind.ADD_VOTER):
-    return cluster.change(ConfigChange(kind, member.member_id, encode_record(member)))
-
-
-@pytest.fixture
-def cluster() -> ClusterMachine:
-    machine = ClusterMachine()
-    for n in (3, 1, 2):
-        add(machine, record(n))
-    machine.take_v2_writes()
-    return machine
+__all__ = ["cluster"]  # a fixture
 
 
 def writes(cluster) -> list[tuple[str, str]]:
@@ -74,10 +60,6 @@ def only_writes(cluster):
 def rejection_reason(value: object) -> RejectionReason:
     assert isinstance(value, RejectedChange)
     return value.reason
-
-
-def apply_request(cluster, body: bytes) -> object:
-    return cluster.apply(index=1, time_ns=0, body=body)
 
 
 def test_member_and_cluster_ids_match_etcd():

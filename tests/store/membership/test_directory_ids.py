@@ -15,7 +15,7 @@ from kvd.store.membership.codec import encode_publish_request
 from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds, InitialMembers
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import run_to_completion
-from tests.store.membership.test_cluster import apply_request, cluster, record
+from tests.store.membership.cluster_helpers import apply_request, cluster, record
 
 __all__ = ["cluster"]  # a fixture
 

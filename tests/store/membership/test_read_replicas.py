@@ -8,7 +8,7 @@ from kvd.store.membership import codec
 from kvd.store.membership.feature_level import READ_REPLICAS
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
-from tests.store.membership.test_cluster import add, record
+from tests.store.membership.cluster_helpers import add, record
 
 
 def cluster_with_learner(feature_level=READ_REPLICAS, **fields):

@@ -11,9 +11,9 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
+from tests.store.mvcc.accounts_helpers import READ, READWRITE, Guarded
 
 from .conftest import finished
-from .test_accounts import READ, READWRITE, Guarded
 
 LEASE = 7
 ANNS_PUT = pb.PutRequest(key=b"/ann/session", lease=LEASE)

@@ -8,7 +8,6 @@ from random import Random
 import attrs
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.task import deferLater
 
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move.clients import ClusterClients
@@ -19,6 +18,7 @@ from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.client import Limits, RequestRejected
 from kvd.client.v3 import Delete, Put
 from kvd.testing.disk import SimulatedDisk
+from tests.cli.kvctl.move.move_helpers import slow_down_reads
 from tests.cli.kvctl.move.two_clusters import Cluster, TwoClusters
 
 UNUSUAL_KEYS = {
@@ -393,20 +393,6 @@ def test_migration_of_a_large_store_is_reported_as_unequal_if_a_write_is_rejecte
     only.target = RejectingTarget(target.side, LeaseMirror(source.side, target.side))
     clusters.run_migration(move, delete_others=True)
     assert not move.is_equal
-
-
-def slow_down_reads(store, clock, seconds):
-    """Add a delay to each key that the store reads."""
-
-    class SlowStore(type(store)):
-        __slots__ = ()
-
-        async def records(self, only=None):
-            async for item in super().records(only):
-                yield item
-                await deferLater(clock, seconds)
-
-    store.__class__ = SlowStore
 
 
 @pytest.mark.parametrize(

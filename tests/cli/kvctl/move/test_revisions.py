@@ -20,7 +20,7 @@ from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.client import RequestRejected
 from kvd.client.v2 import EventIndexCleared, KeyNotFound
 from kvd.client.v3 import Compacted, Put, prefix
-from tests.cli.kvctl.move.test_move import slow_down_reads
+from tests.cli.kvctl.move.move_helpers import slow_down_reads
 from tests.cli.kvctl.move.two_clusters import STEP_SECONDS
 
 pytestmark = pytest.mark.slow

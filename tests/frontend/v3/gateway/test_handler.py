@@ -25,10 +25,16 @@ from kvd.store.mvcc.rpc_errors import (
 )
 from kvd.store.protobuf import messages as pb
 from tests.admission import assert_nothing_is_charged, step_clock
+from tests.frontend.v3.gateway.handler_helpers import (
+    LOCK,
+    FakeUnaryHandler,
+    chunks,
+    post,
+    split_chunks,
+)
 
 RANGE = "/etcdserverpb.KV/Range"
 PUT = "/etcdserverpb.KV/Put"
-LOCK = "/v3lockpb.Lock/Lock"
 WATCH = "/etcdserverpb.Watch/Watch"
 OBSERVE = "/v3electionpb.Election/Observe"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -37,28 +43,6 @@ HEADERS = [
     ("Content-Type", "application/json"),
     ("Grpc-Metadata-Content-Type", "application/grpc"),
 ]
-
-
-class FakeUnaryHandler:
-    """A fake unary handler that returns ``result`` and records its calls."""
-
-    def __init__(self):
-        self.calls = []
-        self.result = b""
-        self.cancelled = 0
-
-    def __call__(self, caller, request):
-        self.calls.append((caller, request))
-        if isinstance(self.result, Exception):
-            raise self.result
-        return self.result
-
-    def wait(self):
-        self.result = Deferred(self._cancel)
-        return self.result
-
-    def _cancel(self, _waiting):
-        self.cancelled += 1
 
 
 class FakeStream:
@@ -124,12 +108,6 @@ def port(make_port, service, streams):
     for path in (WATCH, OBSERVE, KEEP_ALIVE):
         rpcs[path] = Rpc(path, open_=streams)
     return make_port(rpcs=rpcs)
-
-
-def post(path, body, headers=""):
-    data = body.encode() if isinstance(body, str) else body
-    head = f"POST {path} HTTP/1.1\r\nHost: kvd\r\nContent-Length: {len(data)}\r\n"
-    return f"{head}{headers}\r\n".encode() + data
 
 
 def call(port, path, body, headers=""):
@@ -481,23 +459,6 @@ def test_shutdown_cancels_a_waiting_in_process_lock_request(port, service):
 
 
 # -- streams ---------------------------------------------------------------------------
-
-
-def chunks(data):
-    """Return the chunks of an HTTP response body, which may be incomplete."""
-    head, _, rest = data.partition(b"\r\n\r\n")
-    assert head.startswith(b"HTTP/1.1 200 OK\r\n")
-    return split_chunks(rest)
-
-
-def split_chunks(rest):
-    found = []
-    while rest:
-        size, _, rest = rest.partition(b"\r\n")
-        length = int(size, 16)
-        found.append(rest[:length])
-        rest = rest[length + 2 :]
-    return found
 
 
 def test_each_stream_response_is_one_json_line_in_its_own_http_chunk(port, streams):

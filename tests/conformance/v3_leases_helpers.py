@@ -1,0 +1,10 @@
+"""Helpers that ``test_v3_leases.py`` shares with other tests."""
+
+LEASE = "/etcdserverpb.Lease/"
+GRANT, REVOKE, ALIVE, LEFT, ALL = (
+    f"{LEASE}Lease{name}"
+    for name in ("Grant", "Revoke", "KeepAlive", "TimeToLive", "Leases")
+)
+PUT, RANGE, DELETE = (
+    f"/etcdserverpb.KV/{name}" for name in ("Put", "Range", "DeleteRange")
+)

@@ -1,0 +1,17 @@
+"""Helpers that ``test_contention.py`` shares with other tests."""
+
+from __future__ import annotations
+
+import os
+import random
+
+SECONDS = float(os.environ.get("KVD_CONTENTION_SECONDS", "12"))
+SEED = int(os.environ.get("KVD_CONTENTION_SEED", random.randrange(1 << 32)))
+REPRODUCE = f"KVD_CONTENTION_SEED={SEED} KVD_CONTENTION_SECONDS={SECONDS:g}"
+HERE = "tests.integration.contention"
+
+
+def all_logged(record, *marks):
+    """Return whether every surviving process has logged each of these events."""
+    alive = {note.who for note in record.of("begun")} - set(record.killed)
+    return all(alive <= {note.who for note in record.of(mark)} for mark in marks)

@@ -1,0 +1,11 @@
+"""Helpers that ``test_backup.py`` shares with other tests."""
+
+
+def run(steps):
+    """Run a generator to completion, and return its result and the lines it yielded."""
+    lines = []
+    while True:
+        try:
+            lines.append(next(steps))
+        except StopIteration as end:
+            return end.value, lines

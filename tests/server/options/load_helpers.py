@@ -1,0 +1,45 @@
+"""Helpers that ``test_load.py`` shares with other tests."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.errors import ConfigError
+from kvd.server.options.load import load
+
+
+def load_config(file="", *, flags=(), environ=None, new=True):
+    def read_file(path):
+        assert path == "kvd.yml"
+        return file.encode()
+
+    return load(
+        flags=[*([("config", "kvd.yml")] if file else []), *flags],
+        environ=environ or {},
+        read_file=read_file,
+        is_new=lambda _: new,
+    )
+
+
+def problems(file="", **others):
+    with pytest.raises(ConfigError) as caught:
+        load_config(file, **others)
+    return list(caught.value.problems)
+
+
+# Additional settings that some options require.
+REQUIRED_SETTINGS = {
+    "cert-file": "c",
+    "key-file": "k",
+    "trusted-ca-file": "a",
+    "peer-cert-file": "c",
+    "peer-key-file": "k",
+    "peer-trusted-ca-file": "a",
+}
+# Options that are valid only together.
+OPTION_PAIRS = [
+    {"discovery-endpoints": "a:1,https://b:2", "discovery-token": "t"},
+    {"discovery-cert": "c", "discovery-key": "k"},
+    {"autopilot": "true", "autopilot-peers": "http://a:1", "cluster-size": "3"},
+    {"peer-client-cert-file": "c", "peer-client-key-file": "k"},
+]
