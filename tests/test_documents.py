@@ -80,27 +80,27 @@ def variables(name: str, *, ours: bool) -> str:
 
 
 def file_key(name: str) -> str:
-    """Return an option's configuration file key, including any etcd section."""
+    """Return a sentence with an option's key in a section of etcd's file, if any."""
     for section, keys in SECTIONS.items():
         for key, option in keys.items():
             if option == name:
-                return literal(f"{section}: {key}")
-    return literal(name)
+                return f" In a file, also ``{section}: {key}``."
+    return ""
 
 
 def options_table() -> str:
     return list_table(
-        "18 20 18 14 40",
-        ("Option", "Variable", "File key", "Default", "Description"),
+        "20 22 14 44",
+        ("Option", "Variable", "Default", "Description"),
         *(
             (
                 " or ".join(map(literal, (option.name, *option.old_names))),
                 variables(option.name, ours=option.kvd_only),
-                file_key(option.name),
                 literal(option.default_text),
                 sentence(option.meaning)
                 + (" *(kvd only)*" if option.kvd_only else "")
-                + (f" {sentence(option.difference)}" if option.difference else ""),
+                + (f" {sentence(option.difference)}" if option.difference else "")
+                + file_key(option.name),
             )
             for option in OPTIONS
         ),
@@ -109,16 +109,14 @@ def options_table() -> str:
 
 def unhonored_table() -> str:
     return list_table(
-        "20 22 22 12 10 24",
-        ("Option", "Variable", "File key", "Default in etcd", "If changed", "Reason"),
+        "28 14 12 46",
+        ("Option", "Default in etcd", "If changed", "Reason"),
         *(
             (
                 literal(option.name),
-                variables(option.name, ours=False),
-                file_key(option.name),
                 literal(etcd_default(option)),
                 if_changed(option),
-                prose(option.why),
+                prose(option.why) + "." + file_key(option.name),
             )
             for option in UNSUPPORTED
         ),
@@ -127,13 +125,11 @@ def unhonored_table() -> str:
 
 def limits_table() -> str:
     return list_table(
-        "22 30 14 34",
-        ("Option", "Limit", "Default", "When it is reached"),
+        "30 70",
+        ("Option", "When it is reached"),
         *(
             (
                 literal(option.name),
-                sentence(option.meaning),
-                literal(option.default_text),
                 prose(option.reached),
             )
             for option in OPTIONS
