@@ -68,13 +68,6 @@ NOT_TYPED: dict[tuple[str, str], str] = {
         "kvctl move --only 3 \\",
     ): "needs a Kubernetes cluster",
     (
-        "docs/reference/differences.rst",
-        (
-            "etcdctl backup --data-dir etcd-1.etcd --backup-dir backup "
-            "[--wal-dir W] [--backup-wal-dir BW]"
-        ),
-    ): "shows which flags there are",
-    (
         "docs/operations/upgrades.rst",
         "kvctl cluster-health",
     ): "after an upgrade by two packages",
