@@ -1,1 +1,5 @@
-"""The Watch service, which streams changes to keys."""
+"""
+The Watch service, which streams changes to keys.
+
+This package may import the rest of ``frontend.v3``, and what that package may import.
+"""
