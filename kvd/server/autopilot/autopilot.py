@@ -50,6 +50,9 @@ SURVEY_SECONDS: Final = 0.5
 LOG_INTERVAL_SECONDS: Final = 30.0
 """How often autopilot logs again why it is waiting, if the reason is unchanged."""
 
+LEAVE_FILE: Final = "leave"
+"""A file in the data directory that makes a member give up its vote when it stops."""
+
 _QUORUM_ELECTIONS: Final = 3
 _MEMBER_IDS: Final = (1 << 64) - 1
 # The errors that describe the process or the volume, rather than one damaged file.
@@ -89,6 +92,7 @@ class Autopilot:
         self._clock = environment.reactor
         self._disk = disk
         self._settings = storage_settings(config)
+        self._leave_path = f"{self._settings.data_dir}/{LEAVE_FILE}"
         self._create_worker = create_worker
         self._peer_ports = peer_ports
         self._on_waiting = on_waiting
@@ -108,6 +112,7 @@ class Autopilot:
             clock=environment.reactor,
             connect=environment.connect,
             key=derive_shared_key(config, disk),
+            reload_key=partial(derive_shared_key, config, disk),
             requires_tls=not config.autopilot_secret_file,
             find_peers=partial(find_peer_urls, config, environment.reactor),
             report=lambda _: StatusReport(record=self._record, has_data=True),
@@ -302,6 +307,8 @@ class Autopilot:
         """
         Start autopilot's periodic tasks. Call this before accepting peer connections.
         """
+        if self._disk.exists(self._leave_path):
+            self._disk.remove(self._leave_path)
         self._manager = manager = MembershipManager(
             components=components,
             record=attrs.evolve(
@@ -350,11 +357,11 @@ class Autopilot:
         """
         Stop autopilot's tasks.
 
-        In a graceful stop, first give the leader time to demote this member to a
-        learner.
+        A member that is leaving first gives the leader time to demote it to a learner.
         """
-        if is_graceful and self._manager is not None and not self._manager.is_removed:
-            await self._manager.wait_for_demotion()
+        manager = self._manager if is_graceful else None
+        if manager and not manager.is_removed and self._disk.exists(self._leave_path):
+            await manager.wait_for_demotion()
         self._is_stopped = True
         self._port.close()
         for task in self._tasks:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 import attrs
 from twisted.logger import Logger
@@ -19,6 +20,13 @@ from kvd.store.membership.members import (
     MemberRecord,
     derive_cluster_id,
     derive_member_id,
+)
+
+_ALL_DATA_LOST: Final = (
+    "no voter has any data, and initial-cluster-state is existing. Check the list of "
+    "peers, attach the data volumes, or restore a backup. To start without data, set "
+    "initial-cluster-state to new (with the Helm chart, see "
+    "docs/operations/helm.rst, Recover from the loss of all volumes)"
 )
 
 
@@ -106,7 +114,9 @@ class NewMemberStartup:
             if isinstance(result, str) and not (
                 survey.problems or self._may_cluster_exist(survey)
             ):
-                return await self._archives.why_not_bootstrap() or result
+                return await self._archives.why_not_bootstrap() or (
+                    result if config.read_replica else _ALL_DATA_LOST
+                )
             return result
         return await self._propose_bootstrap_list(survey)
 

@@ -24,7 +24,7 @@ from kvd.store.membership.feature_level import AUTOPILOT
 from kvd.store.membership.members import MemberRecord
 
 DEMOTION_ELECTIONS: Final = 4
-"""How many election timeouts a stopping voter waits to be demoted to a learner."""
+"""How many election timeouts a leaving voter waits to be demoted to a learner."""
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -233,9 +233,7 @@ class MembershipManager:
             self._log_waiting(decision.reason)
 
     async def wait_for_demotion(self) -> None:
-        """
-        Before a shutdown, wait to be demoted to a learner if enough voters remain.
-        """
+        """Before leaving, wait to be demoted to a learner if enough voters remain."""
         components = self._components
         clock, settings = components.environment.reactor, components.settings
         deadline = (

@@ -19,13 +19,10 @@ the same name or peer URL may replace it.
 """
 
 ABSENT_ELECTIONS: Final = 10
-"""A voter that is unresponsive for this many election timeouts may be demoted."""
+"""A member that is unresponsive for this many election timeouts counts as absent."""
 
 VOTERS_MIN: Final = 3
-"""
-Autopilot does not demote an unreachable or stopping voter if fewer than this many
-voters would remain.
-"""
+"""The smallest number of voters that tolerates a failure."""
 
 
 @attrs.frozen
@@ -46,7 +43,7 @@ def describe_member(record: MemberRecord) -> str:
 
 
 def minimum_voters(cluster_size: int) -> int:
-    """Return how many voters must remain when unreachable voters are demoted."""
+    """Return how many voters must remain when a voter leaves."""
     return min(cluster_size, VOTERS_MIN)
 
 
@@ -82,6 +79,13 @@ class MembershipPolicy:
 
     def should_promote(self, learner: MemberRecord) -> bool:
         """Return whether a learner should be promoted once it has caught up."""
+        available = sum(
+            not (it.is_permanent_learner or self._is_unresponsive(it))
+            for it in self.members
+        )
+        # Two voters are less available than one, so the second waits for a third.
+        if len(self._voters) == 1 and available < minimum_voters(self.cluster_size):
+            return False
         present = [
             voter
             for voter in self._voters
@@ -108,8 +112,10 @@ class MembershipPolicy:
             reverse=True,
         )
         for voter in filter(self._is_stopping_or_unreachable, managed):
-            if len(voters) > minimum_voters(size):
-                why = "it is stopping" if voter.is_stopping else "it is unreachable"
+            # An absent voter may return, and be needed for a quorum. It keeps its vote
+            # unless it is surplus, or has announced that it is leaving.
+            if len(voters) > (minimum_voters(size) if voter.is_stopping else size):
+                why = "it is leaving" if voter.is_stopping else "it is unreachable"
                 yield self._remove_or_demote(ConfigChangeKind.ADD_LEARNER, voter, why)
         for applicant in applicants:
             yield self._decide_join_request(applicant)

@@ -13,6 +13,7 @@ import hashlib
 import hmac
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -47,6 +48,7 @@ status request.
 """
 
 _SECRET_BYTES_MAX: Final = 4096
+_KEY_SECONDS: Final = 5.0
 _NONCE_BYTES: Final = 12
 _REQUEST: Final = b"request"
 _MALFORMED: Final = (RequestError, LookupError, TypeError, ValueError)
@@ -208,6 +210,7 @@ class PeerSurveyor:
     7).
 
     :param key: encrypts and authenticates requests and responses.
+    :param reload_key: returns the current key, or raises ``ConfigError``.
     :param requires_tls: True if the key is not secret, so only TLS authenticates peers.
     :param find_peer_urls: returns the configured peers' URLs, or raises ``PeerError``.
     :ivar report: returns this process's report, given the member ID of the caller.
@@ -216,6 +219,7 @@ class PeerSurveyor:
     _clock: IReactorTime
     _connect: Connect
     _key: bytes = attrs.field(repr=False)
+    _reload_key: Callable[[], bytes]
     _requires_tls: bool
     _find_peers: Callable[[], Awaitable[Sequence[str]]]
     report: Callable[[int], StatusReport]
@@ -225,6 +229,7 @@ class PeerSurveyor:
     # The peer URLs of the voters named in the latest status reports. They are queried
     # in the next round, in order to reach the leader.
     _voter_urls: Sequence[str] = attrs.field(default=(), init=False)
+    _key_expires_at: float = attrs.field(default=0.0, init=False)
 
     def handle_request(self, request: bytes) -> bytes:
         """
@@ -316,13 +321,21 @@ class PeerSurveyor:
         except (InvalidTag, *_MALFORMED):
             return "the response is not authentic"
 
+    def _cipher(self) -> AESGCM:
+        """Follow changes to the secret, but keep the old one while it is unreadable."""
+        if (now := self._clock.seconds()) >= self._key_expires_at:
+            self._key_expires_at = now + _KEY_SECONDS
+            with suppress(ConfigError):
+                self._key = self._reload_key()
+        return AESGCM(self._key)
+
     def _encrypt(self, data: bytes, context: bytes) -> bytes:
         nonce = os.urandom(_NONCE_BYTES)
-        return nonce + AESGCM(self._key).encrypt(nonce, data, context)
+        return nonce + self._cipher().encrypt(nonce, data, context)
 
     def _decrypt(self, data: bytes, context: bytes) -> bytes:
         nonce, ciphertext = data[:_NONCE_BYTES], data[_NONCE_BYTES:]
-        return AESGCM(self._key).decrypt(nonce, ciphertext, context)
+        return self._cipher().decrypt(nonce, ciphertext, context)
 
 
 def _deduplicate_reports(results: Iterable[StatusReport | str]) -> list[StatusReport]:

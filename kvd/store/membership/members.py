@@ -26,7 +26,7 @@ class MemberRecord:
         :class:`kvd.store.membership.directory_ids.DirectoryIds`.
     :ivar feature_level: the highest feature level that it supported at its last start.
     :ivar cluster_size: its ``cluster-size`` option, or 0 if it does not run autopilot.
-    :ivar is_stopping: True if it has announced a shutdown, and has not started since.
+    :ivar is_stopping: True if it has announced that it leaves, and not started since.
     :ivar is_read_replica: True for a learner that serves all client requests and is
         never promoted. It excludes ``stays_learner``.
     """

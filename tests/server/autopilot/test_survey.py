@@ -96,6 +96,7 @@ def surveyor(number, *, requires_tls=False):
         clock=Clock(),
         connect=None,
         key=bytes(32),
+        reload_key=lambda: bytes(32),
         requires_tls=requires_tls,
         find_peers=lambda: succeed(["http://m2:1"]),
         report=lambda _: StatusReport(record=record),

@@ -175,6 +175,14 @@ class Machine(Host):
                 0, lambda: service.stopService().addCallback(lambda _: self.kill())
             )
 
+    def leave(self) -> None:
+        """Stop the member for good, as the Helm chart does with a surplus pod."""
+        self.is_enabled = False
+        if self.parts and self.disk.crash_after < 0:
+            with suppress(FileExistsError):
+                self.disk.create("/data/leave").close()
+        self.stop()
+
     def resolveHostName(self, receiver, name, *_):
         for machine in self.cluster.enabled() if self.dns is None else self.dns:
             receiver.addressResolved(IPv4Address("TCP", machine.address, 0))
@@ -317,6 +325,10 @@ class AutopilotCluster(World):
         link = frozenset((own, target.member_id))
         if is_removal and now - self._unreachable_at.get(link, now) > 8:
             self.problems.append(Violated(f"rule 4: {target.name} was responding"))
+        is_demotion = not (is_removal or target.is_stopping)
+        sizes = [it.cluster_size for it in leader.cluster.members() if it.cluster_size]
+        if is_demotion and len(leader.raft.configuration.voters) <= min(sizes):
+            self.problems.append(Violated(f"rule 5: {target.name} is not surplus"))
         rest = leader.raft.configuration.voters - {target.member_id}
         reachable = [
             voter

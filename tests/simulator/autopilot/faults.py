@@ -125,7 +125,7 @@ class Scenario:
             machine.disk.crash_after = self.random.randrange(30)
 
     def outage(self) -> None:
-        """Keep a machine down for long enough to lose its vote."""
+        """Keep a machine down for long enough that a standby takes its vote."""
         machine = self._pick()
         machine.is_enabled = False
         machine.kill()
@@ -181,7 +181,7 @@ class Scenario:
         for machine in cluster.machines[3:]:
             machine.is_enabled = cluster.size == 5
             if not machine.is_enabled:
-                self.random.choice((machine.stop, machine.kill))()
+                self.random.choice((machine.leave, machine.stop, machine.kill))()
         for machine in reversed(cluster.machines[:3]):
             machine.stop()
             cluster.run(self.random.uniform(0, 2))

@@ -114,13 +114,13 @@ def a_second_host_has_the_name_of_a_running_member(waiting):
     assert cluster.outsider.parts is None
 
 
-def a_member_stops_while_two_of_five_are_down(waiting):
+def a_member_leaves_while_two_of_five_are_down(waiting):
     cluster = running_cluster(5, strict_reconfig_check=False)
     one, other, stopping, _ = (m for m in cluster.machines if m is not cluster.leader())
     switch_off(one)
     switch_off(other)
     cluster.run(3)
-    stopping.stop()
+    stopping.leave()
     cluster.run(2)
     assert "the other voters would have no quorum" in waiting()
     assert len(cluster.voters()) == 5
@@ -173,7 +173,7 @@ SCENARIOS = {
     "agree-twice": (dns_offers_a_second_group_during_bootstrap, "rules 1 and 2"),
     "reuse-id": (a_member_loses_its_disk, "rule 3"),
     "replace-live-member": (a_second_host_has_the_name_of_a_running_member, "rule 4"),
-    "ignore-quorum": (a_member_stops_while_two_of_five_are_down, "rule 5"),
+    "ignore-quorum": (a_member_leaves_while_two_of_five_are_down, "rule 5"),
     "set-aside-without-leader": (two_of_three_wals_are_corrupt, "rule 6"),
     "delete-data": (one_wal_is_corrupt, "rule 6"),
     "ignore-secret": (a_host_without_the_secret_applies, "rule 7"),
@@ -339,9 +339,10 @@ def test_autopilot_keeps_a_quorum_when_scaling_in_during_a_rolling_restart():
     cluster.start(5)
     assert cluster.settle()
     cluster.size = 3
-    for machine in cluster.machines[2:]:
-        machine.is_enabled = False
-        machine.stop()
+    cluster.machines[2].is_enabled = False
+    cluster.machines[2].stop()
+    for machine in cluster.machines[3:]:
+        machine.leave()
     assert cluster.run_while(lambda: any(m.service for m in cluster.machines[2:]), 5)
     cluster.check_writes()
     for machine in reversed(cluster.machines[:3]):
@@ -352,6 +353,75 @@ def test_autopilot_keeps_a_quorum_when_scaling_in_during_a_rolling_restart():
     cluster.run(8)
     assert cluster.voters() == ["m1", "m2", "m3"]
     assert len(cluster.newest.members()) == 3
+
+
+@pytest.mark.parametrize("pause_seconds", [0, 15])
+@pytest.mark.parametrize("how", ["stop", "kill"])
+def test_any_majority_has_a_quorum_after_all_members_were_down(how, pause_seconds):
+    cluster = running_cluster(5)
+    for machine in reversed(cluster.machines):
+        machine.is_enabled = False
+        getattr(machine, how)()
+        cluster.run(pause_seconds)
+    assert cluster.run_while(lambda: any(m.service for m in cluster.machines), 30)
+    for machine in cluster.machines[2:]:
+        machine.start()
+    cluster.check_writes()
+    assert len(cluster.voters()) == 5
+
+
+def test_member_that_left_and_returned_keeps_its_vote_at_the_next_stop():
+    cluster = running_cluster(5)
+    machine = cluster.machines[4]
+    machine.leave()
+    cluster.run(5)
+    assert len(cluster.voters()) == 4
+    machine.start()
+    assert cluster.settle()
+    machine.is_enabled = False
+    machine.stop()
+    cluster.run(15)
+    assert len(cluster.voters()) == 5
+
+
+def test_cluster_shrinks_even_if_the_surplus_members_just_vanish():
+    cluster = running_cluster(5)
+    cluster.size = 3
+    for machine in cluster.machines[3:]:
+        switch_off(machine)
+    for machine in cluster.machines[:3]:
+        machine.stop()
+        cluster.run(5)
+    assert cluster.settle()
+
+
+def test_single_voter_survives_the_rollback_of_a_growth_that_got_stuck():
+    cluster = running_cluster(1)
+    cluster.size = 3
+    _, second = cluster.start(2)
+    cluster.run(10)
+    assert second.is_serving
+    switch_off(second)
+    cluster.run(3)
+    cluster.check_writes()
+    cluster.start(3)
+    assert cluster.settle()
+
+
+def test_running_members_admit_a_new_one_after_the_secret_has_changed():
+    cluster = running_cluster()
+    lose_disk(cluster.machines[2])
+    for machine in cluster.machines:
+        machine.disk.append_to("/secret").append(b" and more")
+    assert cluster.settle()
+
+
+def test_running_members_keep_the_secret_if_its_file_disappears():
+    cluster = running_cluster()
+    lose_disk(cluster.machines[2])
+    for machine in cluster.machines[:2]:
+        machine.disk.remove("/secret")
+    assert cluster.settle()
 
 
 def test_autopilot_does_not_make_surplus_initial_members_voters():
@@ -511,10 +581,13 @@ def test_autopilot_does_not_bootstrap_alone_if_dns_has_only_its_own_record(waiti
     assert not cluster.cluster_id
 
 
-def test_autopilot_does_not_bootstrap_if_initial_cluster_state_is_set_to_existing():
+def test_autopilot_does_not_bootstrap_if_initial_cluster_state_is_set_to_existing(
+    waiting,
+):
     cluster = AutopilotCluster(initial_cluster_state="existing")
     cluster.start(3)
     cluster.run(5)
+    assert "no voter has any data" in waiting()
     assert not cluster.cluster_id
 
 
