@@ -29,12 +29,15 @@ RUN apt-get update && apt-get install --no-install-recommends -y ca-certificates
     && useradd --system --uid 999 --gid kvd --create-home --home-dir /var/lib/kvd \
         --shell /usr/sbin/nologin kvd
 COPY --from=build /opt/kvd /opt/kvd
+# Manifests that were written for etcd's image name these commands.
+RUN ln -s /opt/kvd/bin/kvd /usr/local/bin/etcd && ln -s /opt/kvd/bin/kvctl /usr/local/bin/etcdctl
+# Every flag, variable and configuration file overrides these defaults.
 ENV PATH=/opt/kvd/bin:$PATH \
-    KVD_DATA_DIR=/var/lib/kvd/data \
-    KVD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
-    KVD_ADVERTISE_CLIENT_URLS=http://localhost:2379 \
-    KVD_LISTEN_PEER_URLS=http://0.0.0.0:2380 \
-    KVD_LISTEN_METRICS_URLS=http://0.0.0.0:2381
+    KVD_DEFAULT_DATA_DIR=/var/lib/kvd/data \
+    KVD_DEFAULT_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
+    KVD_DEFAULT_ADVERTISE_CLIENT_URLS=http://localhost:2379 \
+    KVD_DEFAULT_LISTEN_PEER_URLS=http://0.0.0.0:2380 \
+    KVD_DEFAULT_LISTEN_METRICS_URLS=http://0.0.0.0:2381
 # Kubernetes can verify runAsNonRoot only for a numeric user.
 USER 999:999
 WORKDIR /var/lib/kvd

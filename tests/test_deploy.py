@@ -175,7 +175,7 @@ def test_compose_members_listen_for_peers_only_on_the_internal_network():
 
 
 def test_docker_image_can_be_health_checked_from_outside_the_container():
-    assert IMAGE_ENVIRONMENT["KVD_LISTEN_METRICS_URLS"] == "http://0.0.0.0:2381"
+    assert IMAGE_ENVIRONMENT["KVD_DEFAULT_LISTEN_METRICS_URLS"] == "http://0.0.0.0:2381"
 
 
 def test_helm_chart_matches_the_docker_image_and_has_the_projects_alerting_rules():

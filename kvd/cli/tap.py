@@ -122,9 +122,12 @@ class Options(usage.Options):
                 _print_and_exit(version_text())
             twistd: dict[str, Any] = self.parent or {}  # Any, as in usage.Options
             run_dir = twistd.get("rundir", ".")
+            flags = [flag for flag in flags if flag[0] != "check-config"]
             self.loaded = load_on_this_machine(
                 flags=flags, environ=os.environ, run_dir=run_dir
             )
+            if "check-config" in names:
+                _report_check_and_exit(self.loaded)
             # With --uid, twistd switches to another user later, so do not check who
             # owns the data directory.
             if not twistd.get("uid"):
@@ -151,6 +154,7 @@ class Options(usage.Options):
             value = f"[={option.kind.metavar}]" if option.boolean else ""
             flag = f"--{option.name}{value or f' {option.kind.metavar}'}"
             described[flag] = f"{option.meaning} [{option.default_text}]"
+        described["--check-config"] = "validate the options and exit; unknown ones fail"
         described["--version"] = "print kvd's version and exit"
         described["--help"] = "print the common options and exit"
         described["--help-all"] = "print this help and exit"
@@ -187,7 +191,7 @@ def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
 
 def _takes_value(name: str) -> bool:
     name = _SHORT.get(name, name)
-    if name in {"help", "help-all", "version"}:
+    if name in {"check-config", "help", "help-all", "version"}:
         return False
     is_switch = _IS_BOOLEAN_FLAG.get(current_option_name(name))
     if is_switch is None:
@@ -254,6 +258,13 @@ def makeService(options: Options) -> IService:
 def _print_and_exit(text: str) -> NoReturn:
     sys.stdout.write(text)
     raise SystemExit(0)
+
+
+def _report_check_and_exit(loaded: Loaded) -> NoReturn:
+    if loaded.has_unknown_options:
+        _exit_with_errors(loaded.warnings, _EXIT_BAD_CONFIGURATION)
+    sys.stderr.writelines(f"kvd: warning: {line}\n" for line in loaded.warnings)
+    _print_and_exit("kvd: the options are valid\n")
 
 
 def check_data_dir_owner(

@@ -257,6 +257,25 @@ def test_version_flag_prints_etcd_kvd_twisted_and_python_versions(capsys):
     assert len(lines) == 4
 
 
+@pytest.mark.parametrize(
+    ("text", "expected", "message"),
+    [
+        ("name: a", 0, "the options are valid"),
+        ("request-bytes-max: 100000", 0, "warning: option request-bytes-max"),
+        ("snapshot-count: many", 1, "snapshot-count: expected"),
+        ("snapshot-cuont: 1", 1, "did you mean snapshot-count?"),
+    ],
+)
+def test_check_config_validates_without_starting(
+    capsys, tmp_path, text, expected, message
+):
+    (tmp_path / "kvd.yml").write_text(text)
+    status, out, err = parse_and_exit(capsys, "--check-config", "--config", "kvd.yml")
+    assert status == expected
+    assert message in out + err
+    assert os.listdir(tmp_path) == ["kvd.yml"]
+
+
 def test_help_fits_one_screen_and_says_how_to_see_all_options(capsys):
     status, out, err = parse_and_exit(capsys, "--name", "x", "--help")
     assert (status, err) == (0, "")

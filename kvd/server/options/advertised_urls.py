@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 from typing import Any, Final
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 import attrs
 
@@ -26,7 +26,7 @@ def replace_localhost_defaults(
     :param default_host: returns the address of the default route, or an empty string.
     :return: the new configuration, and warnings to log.
     """
-    ports: dict[str, int | None] = {}
+    ports: dict[str, SplitResult] = {}
     for listen, advertised in (
         ("listen_peer_urls", "initial_advertise_peer_urls"),
         ("listen_client_urls", "advertise_client_urls"),
@@ -34,7 +34,7 @@ def replace_localhost_defaults(
         first = urlsplit(next(iter(getattr(config, listen)), ""))
         by_default = getattr(config, advertised) == getattr(_DEFAULTS, advertised)
         if first.hostname == _ALL_INTERFACES and by_default:
-            ports[advertised] = first.port
+            ports[advertised] = first
     if not ports:
         return config, []
     host = default_host()
@@ -48,7 +48,7 @@ def replace_localhost_defaults(
         return config, [line]
     # Any, because the dictionary holds values for options of different types.
     urls: dict[str, Any] = {
-        name: (f"http://{host}:{port}",) for name, port in ports.items()
+        name: (f"{url.scheme}://{host}:{url.port}",) for name, url in ports.items()
     }
     shown = " and ".join(url for (url,) in urls.values())
     own = urls.get("initial_advertise_peer_urls")

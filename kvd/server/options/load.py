@@ -1,8 +1,8 @@
 """
 Loads the configuration from flags, the environment, a file and the defaults.
 
-That is also the order of precedence. This module does no I/O: the caller supplies the
-environment and a function that reads files.
+That is also the order of precedence. ``KVD_DEFAULT_*`` variables replace the defaults.
+This module does no I/O: the caller supplies the environment and a file reader.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from kvd.server.options.checks import (
 )
 from kvd.server.options.config_file import parse_config_file
 from kvd.server.options.memory_limit import fit_memory_limit
-from kvd.server.options.schemes import scheme_warnings
+from kvd.server.options.schemes import scheme_warnings, secure_default_urls
 from kvd.server.options.setting import Setting, format_problem, quote_for_log
 from kvd.server.options.unsupported_options import (
     NO_SUCH_FEATURE,
@@ -45,6 +45,7 @@ FILE_FLAGS: Final = ("config", "config-file")
 _FILE_VARIABLES: Final = ("KVD_CONFIG_FILE", "KVD_CONFIG", "ETCD_CONFIG_FILE")
 _OTHER_VARIABLES: Final = frozenset({*_FILE_VARIABLES, "ETCD_UNSUPPORTED_ARCH"})
 _PREFIXES: Final = ("ETCD_", "KVD_")
+_DEFAULT_PREFIX: Final = "KVD_DEFAULT_"
 _SERVICE_LINK: Final = re.compile(
     r"\w{1,70}_(SERVICE_(HOST|PORT(_\w{1,70})?)=.*|PORT=(tcp|udp|sctp)://.*"
     r"|PORT_\d{1,5}_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=.*)"
@@ -70,12 +71,14 @@ class Loaded:
     :ivar warnings: messages to log. They do not prevent the member from starting.
     :ivar file: the name of the configuration file, or an empty string.
     :ivar given: the settings that were given explicitly, by option name.
+    :ivar has_unknown_options: True if a warning reports an unknown option.
     """
 
     config: Config
     warnings: tuple[str, ...]
     file: str
     given: Mapping[str, Setting]
+    has_unknown_options: bool = False
 
 
 def load(
@@ -115,7 +118,7 @@ def load(
     collector.add_environment(environ)
     collector.add_flags(flags, are_keywords=is_embedded)
     config = _build_config(collector, _NO_PORTS if is_embedded else {})
-    config = _expand_paths(config, expand_path)
+    config = secure_default_urls(_expand_paths(config, expand_path), collector.given)
     given, unreliable = collector.given, collector.options_with_unknown_value()
     config, lines = replace_localhost_defaults(config, given, default_host)
     collector.warnings.extend(lines)
@@ -128,11 +131,11 @@ def load(
     collector.warnings.extend(scheme_warnings(config))
     if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
         first_start_problems = [*bootstrap_problems(config, given, unreliable)]
-        # Up to 2.0, an embedded member's default did not depend on its name.
-        if is_embedded and "data-dir" not in given and not is_new(_DEFAULTS.data_dir):
+        former = _former_data_dir(given, environ, is_embedded=is_embedded)
+        if former and not is_new(former):
             first_start_problems.append(
-                f"data-dir: must be set, because {_DEFAULTS.data_dir} may hold this "
-                f"member's data, and the default is now {config.data_dir}"
+                f"data-dir: {config.data_dir} is empty, but {former} may hold this "
+                f"member's data; set data-dir to {former}, or move that directory"
             )
         collector.problems.extend(first_start_problems)
         collector.is_transient |= bool(first_start_problems)
@@ -147,7 +150,21 @@ def load(
             is_transient=collector.is_transient,
         )
     config, lines = fit_memory_limit(config, given, memory_limit_bytes)
-    return Loaded(config, (*collector.warnings, *lines), path, collector.given)
+    collector.warnings.extend(lines)
+    return Loaded(config, (*collector.warnings,), path, given, collector.has_unknown)
+
+
+def _former_data_dir(
+    given: Mapping[str, Setting], environ: Mapping[str, str], *, is_embedded: bool
+) -> str:
+    """Return the directory that kvd 2.0 used instead of the configured one, if any."""
+    if "data-dir" not in given:
+        # An embedded member's default did not depend on its name.
+        return _DEFAULTS.data_dir if is_embedded else ""
+    if given["data-dir"].flag or environ.get("KVD_DATA_DIR"):
+        return ""
+    # The image's default overrode the configuration file and ETCD_DATA_DIR.
+    return environ.get(f"{_DEFAULT_PREFIX}DATA_DIR", "")
 
 
 class _SettingsCollector:
@@ -164,6 +181,7 @@ class _SettingsCollector:
         self.unread = False
         # True if the error may be temporary, such as a disk that is not mounted yet.
         self.is_transient = False
+        self.has_unknown = False  # True if an option's name is unknown.
         self._ignored: dict[str, Setting] = {}
 
     def options_with_unknown_value(self) -> frozenset[str]:
@@ -211,7 +229,9 @@ class _SettingsCollector:
                 or _SERVICE_LINK.fullmatch(f"{variable}={environ[variable]}")
             ):
                 continue
-            name = rest.lower().replace("_", "-")
+            is_default = variable.startswith(_DEFAULT_PREFIX)
+            name = rest.removeprefix("DEFAULT_") if is_default else rest
+            name = name.lower().replace("_", "-")
             option = BY_NAME.get(current_option_name(name))
             where = f"environment variable {variable}"
             if option is not None and option.kvd_only and prefix == "ETCD":
@@ -220,7 +240,8 @@ class _SettingsCollector:
                     f"KVD_{rest} instead"
                 )
             else:
-                self._add_setting(name, Setting(environ[variable], where))
+                given = Setting(environ[variable], where, is_default=is_default)
+                self._add_setting(name, given)
 
     def add_flags(
         self, flags: Sequence[tuple[str, str]], *, are_keywords: bool
@@ -260,12 +281,15 @@ class _SettingsCollector:
         name = current_option_name(name)
         if name in BY_NAME:
             before = self.given.get(name)
-            if before is not None and "variable" in before.where:
+            if given.is_default and before and (before.text or before.nested):
+                return
+            if before and "variable" in before.where and not before.is_default:
                 self.warnings.append(f"{name}: {given.where} overrides {before.where}")
             self.given[name] = given
         elif name in UNSUPPORTED_BY_NAME:
             self._add_unsupported(UNSUPPORTED_BY_NAME[name], given)
         else:
+            self.has_unknown = True
             self.warnings.append(_unknown_option_warning(name, given))
 
     def _add_unsupported(self, option: UnsupportedOption, given: Setting) -> None:

@@ -4,12 +4,34 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 from urllib.parse import urlsplit
+
+import attrs
 
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.config import Config
 from kvd.net.tls.settings import TlsSettings, tls_settings
 from kvd.server.options.setting import Setting, format_problem
+
+
+def secure_default_urls(config: Config, given: Mapping[str, Setting]) -> Config:
+    """Switch ``KVD_DEFAULT_*`` URLs to https if their port has TLS options."""
+    clients, peers = tls_settings(config)
+    # Any, because the dictionary holds values for options of different types.
+    urls: dict[str, Any] = {}
+    for name, tls in (
+        ("listen-client-urls", clients),
+        ("advertise-client-urls", clients),
+        ("listen-peer-urls", peers),
+    ):
+        wants_tls = tls.has_certificate or tls.requires_client_certificates
+        if wants_tls and name in given and given[name].is_default:
+            field = name.replace("-", "_")
+            urls[field] = tuple(
+                url.replace("http://", "https://") for url in getattr(config, field)
+            )
+    return attrs.evolve(config, **urls)
 
 
 def scheme_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:

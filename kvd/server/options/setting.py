@@ -22,6 +22,7 @@ class Setting:
     :ivar flag: True if the value came from the command line.
     :ivar number: the value in plain digits if it was an integer in a file, otherwise an
         empty string.
+    :ivar is_default: True if the value came from a ``KVD_DEFAULT_*`` variable.
     """
 
     text: str
@@ -29,6 +30,7 @@ class Setting:
     nested: bool = False
     flag: bool = False
     number: str = ""
+    is_default: bool = False
 
 
 def format_problem(
