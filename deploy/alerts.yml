@@ -12,6 +12,42 @@ groups:
           description: >-
             Check the server log of this member and the health of the others. A
             three-member cluster tolerates one failure, but not two.
+      # A Pending pod has no address, so Prometheus has no "up" series for it.
+      - alert: KvdVoterUnreachable
+        expr: kvd_unreachable_members{role="voter"} > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} voters do not respond to the leader {{ $labels.instance }}"
+          description: >-
+            Run kvctl status to see which. Start or replace them before another fails.
+      - alert: KvdReadReplicaUnreachable
+        expr: kvd_unreachable_members{role="read-replica"} > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} read replicas do not respond to the leader {{ $labels.instance }}"
+          description: >-
+            Start them, or run kvctl member remove if they are gone for good.
+      - alert: KvdClusterMissing
+        expr: >-
+          group by (namespace, service) (last_over_time(up{job="kvd"}[1d])) unless
+          group by (namespace, service) (up{job="kvd"})
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "No member of {{ $labels.namespace }}/{{ $labels.service }} is left to scrape"
+          description: >-
+            Check why no pod is running. If the cluster was deleted on purpose, silence
+            this alert for a day.
+      - alert: KvdAlarm
+        expr: kvd_alarm == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} is rejecting writes because of a {{ $labels.type }} alarm"
+          description: >-
+            Run kvctl alarm list, and check the server log of the member that raised it.
       - alert: KvdTooFewVoters
         expr: count without (peer_urls) (kvd_voter) < kvd_cluster_size
         for: 10m

@@ -104,11 +104,25 @@ def test_membership_alerts_fire_only_for_the_affected_member(tmp_path):
         'kvd_voter{instance="shrunk",peer_urls="b"}': "1x10",
         'kvd_cluster_id{instance="new",cluster_id="2"}': "1x10",
         'kvd_cluster_id{instance="new",cluster_id="3"}': "_x40 1x20",
+        'kvd_unreachable_members{instance="healthy",role="voter"}': "0x57 1x2",
+        'kvd_unreachable_members{instance="healthy",role="learner"}': "1x60",
+        'kvd_unreachable_members{instance="pending",role="voter"}': "1x60",
+        'kvd_alarm{instance="healthy",type="NOSPACE"}': "0x60",
+        'kvd_alarm{instance="full",type="NOSPACE"}': "1x60",
+        'up{job="kvd",namespace="healthy",instance="a"}': "1x60",
+        'up{job="kvd",namespace="healthy",instance="b"}': "1x10",
+        'up{job="kvd",namespace="gone",instance="a"}': "1x10",
     }
     check = {
         "expr": 'count by (alertname, instance) (ALERTS{alertstate="firing"})',
         "eval_time": "1h",
         "exp_samples": [
+            {
+                "labels": '{alertname="KvdVoterUnreachable",instance="pending"}',
+                "value": 1,
+            },
+            {"labels": '{alertname="KvdAlarm",instance="full"}', "value": 1},
+            {"labels": '{alertname="KvdClusterMissing"}', "value": 1},
             {"labels": '{alertname="KvdTooFewVoters",instance="shrunk"}', "value": 1},
             {"labels": '{alertname="KvdClusterIdChanged",instance="new"}', "value": 1},
         ],

@@ -13,6 +13,7 @@ from kvd.base.histogram import Histogram
 from kvd.base.process.host import StallWatchdog
 from kvd.base.process.logs import version_string
 from kvd.frontend.admin.audit_log import AuditLog
+from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.admin.versions import cluster_version
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.metrics.exposition import (
@@ -148,9 +149,19 @@ class MemberCollector(Collector):
             kvd_cluster_size=config.intended_voters,
         )
         yield Sample("kvd_cluster_id", 1, (f"{node.cluster_id:x}",))
+        silent = {it.member_id for it in raft.progress if not it.recently_active} - {me}
+        unreachable = dict.fromkeys(("voter", "learner", "read-replica"), 0)
         for record in cluster.members():
+            role = "read-replica" if record.is_read_replica else "learner"
             if not record.learner:
+                role = "voter"
                 yield Sample("kvd_voter", 1, (",".join(record.peer_urls),))
+            unreachable[role] += record.member_id in silent
+        for role, count in unreachable.items():
+            yield Sample("kvd_unreachable_members", count, (role,))
+        raised = {kind for _, kind in self.site.member.v3.alarms}
+        for kind, name in ALARMS.items():
+            yield Sample("kvd_alarm", kind in raised, (name,))
         yield Sample("etcd_server_id", 1, (f"{me:x}",))
         yield Sample("etcd_server_version", 1, (config.reported_etcd_version,))
         if version := cluster_version(cluster, config):

@@ -110,6 +110,8 @@ gauge     kvd_feature_level_max                               Highest feature le
 gauge     kvd_raft_term                                       Current Raft term
 gauge     kvd_cluster_id{cluster_id}                          Always 1; the label is the ID of this member's cluster
 gauge     kvd_cluster_size                                    Intended number of voters (cluster-size), or 0 without autopilot
+gauge     kvd_unreachable_members{role}                       Members that do not respond to this leader, by role: voter, learner or read-replica
+gauge     kvd_alarm{type}                                     1 while any member has raised this v3 alarm: NOSPACE or CORRUPT
 gauge     kvd_voter{peer_urls}                                Always 1; one series for each voting member that this member knows of
 gauge     kvd_follower_lag_entries{To}                        Replication lag of a follower in Raft entries; reported only by the leader
 histogram kvd_event_loop_lag_seconds                          Delay with which the event loop runs a timer, sampled 10 times per second

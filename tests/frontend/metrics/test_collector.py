@@ -17,6 +17,7 @@ from kvd.frontend.metrics.collector import (
 from kvd.frontend.metrics.exposition import MetricsPage
 from kvd.frontend.metrics.table import ETCD
 from kvd.store.protobuf import messages as pb
+from kvd.testing import InMemoryCluster
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
 from tests.frontend.metrics.collector_helpers import metrics_of
 from tests.server.harness import MemberHarness
@@ -180,3 +181,20 @@ def test_admission_control_counters_are_exported_before_their_first_increment():
     house.run()
     assert metrics_of(house)[series] == 1
     house.stop()
+
+
+def test_metrics_report_an_unreachable_voter_and_an_alarm():
+    with InMemoryCluster(3) as cluster:
+        leader = cluster.wait_for_leader()
+
+        def scrape():
+            cluster.advance(3)
+            response = cluster.run(cluster.http.get(f"{leader.url}/metrics"))
+            return cluster.run(response.text())
+
+        names = ('kvd_unreachable_members{role="voter"}', 'kvd_alarm{type="CORRUPT"}')
+        assert all(f"{name} 0.0" in scrape() for name in names)
+        next(member for member in cluster.members if member is not leader).kill()
+        alarm = {"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": 1}
+        cluster.run(cluster.http.post(f"{leader.url}/v3/maintenance/alarm", json=alarm))
+        assert all(f"{name} 1.0" in scrape() for name in names)
