@@ -1,4 +1,7 @@
-# A three-member kvd cluster: docker compose -f deploy/compose.yml up
+# A three-member kvd cluster. Only the first start sets STATE, so that members which have
+# lost all their volumes do not start an empty cluster:
+#
+#     STATE=new docker compose -f deploy/compose.yml up
 #
 # Containers on the "clients" network connect to http://kvd1:2379 and so on. Applications
 # on the host use http://localhost:2379, :22379 and :32379. Peer traffic is not encrypted,
@@ -11,11 +14,12 @@ x-member: &member
     context: ..
     dockerfile: deploy/Dockerfile
   image: kvd
-  restart: on-failure
+  restart: unless-stopped
 
 x-cluster: &cluster
   KVD_INITIAL_CLUSTER: kvd1=http://172.29.238.11:2380,kvd2=http://172.29.238.12:2380,kvd3=http://172.29.238.13:2380
   KVD_INITIAL_CLUSTER_TOKEN: compose
+  KVD_INITIAL_CLUSTER_STATE: ${STATE:-existing}
 
 services:
   kvd1:

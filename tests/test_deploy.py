@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
+import signal
 import subprocess
 import sys
 from ipaddress import ip_address, ip_network
@@ -166,8 +168,38 @@ def test_example_config_files_bootstrap_one_cluster(directory):
     assert_one_cluster([load_config({}, path) for path in files])
 
 
+def compose_file(state=None):
+    """Parse the Compose file with this value of its variable ``STATE``."""
+    text = (DEPLOY / "compose.yml").read_text(encoding="utf-8")
+    return yaml.safe_load(re.sub(r"\${STATE:-(\w+)}", state or r"\1", text))
+
+
+def test_compose_members_return_after_a_reboot_but_do_not_bootstrap_again():
+    for service in compose_file()["services"].values():
+        assert service["restart"] == "unless-stopped"
+        member = load_config(IMAGE_ENVIRONMENT | service["environment"])
+        assert member.initial_cluster_state == "existing"
+
+
+def test_unit_reloads_with_nothing_but_a_shell():
+    unit = (DEPLOY / "kvd.service").read_text(encoding="utf-8")
+    (line,) = re.findall(r"ExecReload=(.*)", unit)
+    with subprocess.Popen(
+        ["env", "--default-signal=HUP", "cat"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+    ) as member:
+        member.stdin.write(b"started\n")
+        member.stdout.readline()
+        command = shlex.split(line.replace("${MAINPID}", str(member.pid)))
+        assert command[0] == "/bin/sh"
+        subprocess.run(command, env={"PATH": "/nowhere"}, check=True)
+    assert member.returncode == -signal.SIGHUP
+
+
 def test_compose_services_bootstrap_one_cluster():
-    document = yaml.safe_load((DEPLOY / "compose.yml").read_text(encoding="utf-8"))
+    document = compose_file("new")
     members = []
     for service in document["services"].values():
         assert (DEPLOY / service["build"]["context"]).resolve() == ROOT
@@ -177,7 +209,7 @@ def test_compose_services_bootstrap_one_cluster():
 
 
 def test_compose_members_listen_for_peers_only_on_the_internal_network():
-    document = yaml.safe_load((DEPLOY / "compose.yml").read_text(encoding="utf-8"))
+    document = compose_file("new")
     network = document["networks"]["members"]
     assert network["internal"]
     for service in document["services"].values():

@@ -9,6 +9,7 @@ listen-peer-urls: https://0.0.0.0:2380
 initial-advertise-peer-urls: https://kvd3:2380
 initial-cluster: kvd1=https://kvd1:2380,kvd2=https://kvd2:2380,kvd3=https://kvd3:2380
 initial-cluster-token: kvd
+# Change this to existing once the cluster runs, so that it never starts again empty.
 initial-cluster-state: new
 client-transport-security:
   cert-file: /etc/kvd/certificates/server.pem

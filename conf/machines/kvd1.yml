@@ -10,4 +10,5 @@ listen-peer-urls: http://0.0.0.0:2380
 initial-advertise-peer-urls: http://kvd1:2380
 initial-cluster: kvd1=http://kvd1:2380,kvd2=http://kvd2:2380,kvd3=http://kvd3:2380
 initial-cluster-token: kvd
+# Change this to existing once the cluster runs, so that it never starts again empty.
 initial-cluster-state: new
