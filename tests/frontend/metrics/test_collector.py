@@ -189,12 +189,14 @@ def test_metrics_report_an_unreachable_voter_and_an_alarm():
 
         def scrape():
             cluster.advance(3)
-            response = cluster.run(cluster.http.get(f"{leader.url}/metrics"))
-            return cluster.run(response.text())
+            response = cluster.result_of(cluster.http.get(f"{leader.url}/metrics"))
+            return cluster.result_of(response.text())
 
         names = ('kvd_unreachable_members{role="voter"}', 'kvd_alarm{type="CORRUPT"}')
         assert all(f"{name} 0.0" in scrape() for name in names)
         next(member for member in cluster.members if member is not leader).kill()
         alarm = {"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": 1}
-        cluster.run(cluster.http.post(f"{leader.url}/v3/maintenance/alarm", json=alarm))
+        cluster.result_of(
+            cluster.http.post(f"{leader.url}/v3/maintenance/alarm", json=alarm)
+        )
         assert all(f"{name} 1.0" in scrape() for name in names)
