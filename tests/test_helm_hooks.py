@@ -1,13 +1,22 @@
 """The decisions of the Helm chart's hooks. ``make kubernetes`` runs them in Jobs."""
 
+import sys
+from pathlib import Path
+
 import pytest
 
-from deploy.helm.kvd.files.hooks import Pod, Target, change_problem, health_problem
+from deploy.helm.kvd.files.hooks import (
+    Pod,
+    Target,
+    change_problem,
+    health_problem,
+    option_problem,
+)
 
 
 def target(size, *, scheme="http", restores=False):
     urls = [f"{scheme}://kvd-{ordinal}:2380" for ordinal in range(7)]
-    return Target("kvd", 2, size, urls, restores, 1)
+    return Target("kvd", size, urls, restores, 1)
 
 
 def pods(states):
@@ -32,7 +41,7 @@ def pods(states):
     [
         *[("V", 1), ("V", 3), ("V--", 1), ("VVV", 3), ("VVV", 7), ("VVx", 3)],
         *[("vxx", 3), ("xVVVV", 5), ("--VVV", 5), ("VVVxx", 5), ("VVVVV", 3)],
-        *[("VVV--", 3), ("VVVV-", 3), ("VVVVVVV", 5), ("VVV----", 3)],
+        *[("VVV--", 3), ("VVVV-", 3), ("VVVVVVV", 5), ("VVV----", 3), ("VL-", 1)],
     ],
 )
 def test_preflight_allows_a_change_that_cannot_cost_the_quorum(states, size):
@@ -75,6 +84,18 @@ def test_preflight_ignores_the_outdated_voters_of_a_pod_that_is_not_ready():
 def test_preflight_allows_a_restore_only_if_all_pods_are_waiting():
     assert change_problem(target(3, restores=True), pods("eee")) is None
     assert change_problem(target(3, restores=True), pods("eex"))
+
+
+@pytest.mark.parametrize("states", ["xxx", "eex"])
+def test_preflight_allows_any_repair_of_a_cluster_that_never_started(states):
+    assert change_problem(target(1), pods(states), has_run=False) is None
+
+
+@pytest.mark.slow
+def test_preflight_validates_options_with_kvd():
+    environ = {"PATH": str(Path(sys.executable).parent), "KVD_CONFIG": "/not/mounted"}
+    assert option_problem(environ | {"KVD_SNAPSHOT_COUNT": "5"}) is None
+    assert "expected" in option_problem(environ | {"KVD_SNAPSHOT_COUNT": "many"})
 
 
 def test_helm_test_requires_the_ready_voters_of_one_cluster():

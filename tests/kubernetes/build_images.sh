@@ -35,9 +35,17 @@ cat > "$out/pip.conf" <<END
 cert = /run/ca.crt
 ${PIP_INDEX_URL:+index-url = $PIP_INDEX_URL}
 END
-echo "building the kvd image; see $out/build.log"
-buildah build --layers --pull-never --isolation chroot --format docker \
-    --volume "${PIP_CERT:-/etc/ssl/certs/ca-certificates.crt}:/run/ca.crt:ro" \
-    --volume "$out/pip.conf:/etc/pip.conf:ro" --build-arg "NATIVE=${IMAGE_NATIVE:-no}" \
-    --tag kvd --file deploy/Dockerfile . > "$out/build.log" 2>&1
-save kvd
+build() {
+    echo "building the image $1; see $out/build.log"
+    buildah build --layers --pull-never --isolation chroot --format docker \
+        --volume "${PIP_CERT:-/etc/ssl/certs/ca-certificates.crt}:/run/ca.crt:ro" \
+        --volume "$out/pip.conf:/etc/pip.conf:ro" --build-arg "NATIVE=${IMAGE_NATIVE:-no}" \
+        --tag "$1" --file "$2/deploy/Dockerfile" "$2" > "$out/build.log" 2>&1
+    save "$1"
+}
+# The upgrade test starts from the image and the chart of 2.0.0.
+if [ ! -e "$out/kvd-2.0.0.tar" ]; then
+    git archive --prefix=2.0.0/ d24a7a5ffcfb26a85e8fdb6720d8c2a0d1bcbd99 | tar -x -C "$out"
+    IMAGE_NATIVE=no build kvd-2.0.0 "$out/2.0.0"
+fi
+build kvd .

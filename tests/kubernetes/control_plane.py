@@ -102,6 +102,7 @@ class ControlPlane:
         ]
         self.spawn("scheduler", ["kube-scheduler", *flags])
         flags.append("--flex-volume-plugin-dir=/run/volume-plugins")
+        flags.append(f"--root-ca-file={PKI}/ca.crt")
         self.spawn("controllers", ["kube-controller-manager", *flags])
 
     def start_api_server(self, etcd_url=None):

@@ -73,7 +73,7 @@ class Node:
         config = _write("/run/containerd.toml", _CONTAINERD)
         spawn("containerd", ["containerd", "--config", config])
         wait_for(_SOCKET.exists, "containerd")
-        for image in ("pause", "kvd"):
+        for image in ("pause", "kvd", "kvd-2.0.0"):
             ctr("images", "import", ROOT / f"build/kubernetes/{image}.tar")
         config = _write("/run/kubelet.json", json.dumps(_KUBELET))
         login = f"--kubeconfig={KUBECONFIG}"

@@ -97,9 +97,16 @@ class Release:
     def helm(self, *words, check=True):
         return run("helm", "-n", self.namespace, *words, check=check)
 
-    def install(self, values="replicaCount=3"):
+    def values(self, more):
+        """Return the argument of ``--set`` for a new release on the test node."""
         local = f"podAntiAffinity=preferred,persistence.storageClass={self.namespace}"
-        self.helm("install", "kvd", CHART, "--set", f"{BASE},{local},{values}")
+        return f"{BASE},{local},{more}"
+
+    def install(self, values="replicaCount=3", chart=CHART):
+        self.helm("install", "kvd", chart, "--set", self.values(values))
+
+    def apply(self, manifests):
+        run("kubectl", "-n", self.namespace, "apply", "--filename=-", stdin=manifests)
 
     def upgrade(self, values, *, check=True):
         command = ["upgrade", "kvd", CHART, "--reuse-values", "--set", values]
@@ -229,7 +236,7 @@ class Intruder(_Client):
     accepted = denied = 0
 
     def run(self):
-        while not self.stopping.wait(0.5):
+        while not self.stopping.wait(0.2):
             for address in {it.address for it in self._release.pods().values()} - {
                 None
             }:
@@ -297,6 +304,8 @@ def create_certificates(release, directory):
     """
     Issue the certificate that the chart would request from cert-manager.
 
+    It goes into the Secret ``tls``. That in ``one-way`` cannot authenticate a client.
+
     :return: the TLS context of a client whose certificate names the user root.
     """
     values = "tls.certManager.issuerRef.name=ca"
@@ -308,10 +317,16 @@ def create_certificates(release, directory):
     names = ",".join(f"DNS:{name}" for name in spec["dnsNames"])
     signed = ["-CA", directory / "ca.crt", "-CAkey", directory / "ca.key"]
     signed += ["-addext", "basicConstraints=CA:FALSE"]
+    member = [*signed, "-addext", f"subjectAltName={names}"]
     for file, name, options in (
         ("ca", "ca", ["-addext", "keyUsage=keyCertSign"]),
-        ("tls", spec["commonName"], [*signed, "-addext", f"subjectAltName={names}"]),
+        ("tls", spec["commonName"], member),
         ("root", "root", signed),
+        (
+            "one-way",
+            spec["commonName"],
+            [*member, "-addext", "extendedKeyUsage=serverAuth"],
+        ),
     ):
         run(
             "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes",
@@ -319,8 +334,11 @@ def create_certificates(release, directory):
             "-keyout", directory / f"{file}.key", "-out", directory / f"{file}.crt",
         )  # fmt: skip
     create = ["create", "secret", "generic"]
-    files = [f"--from-file={directory / it}" for it in ("ca.crt", "tls.crt", "tls.key")]
-    release.kubectl(*create, "tls", *files)
+    for secret in ("tls", "one-way"):
+        files = [
+            f"--from-file=tls.{it}={directory / secret}.{it}" for it in ("crt", "key")
+        ]
+        release.kubectl(*create, secret, f"--from-file={directory}/ca.crt", *files)
     tls = ssl.create_default_context(cafile=directory / "ca.crt")
     tls.check_hostname = False  # kvctl checks the names.
     tls.load_cert_chain(directory / "root.crt", directory / "root.key")

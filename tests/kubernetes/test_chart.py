@@ -23,7 +23,10 @@ CUSTOM = (
 
 def render(values):
     text = run("helm", "template", "kvd", CHART, "--set", BASE, "--set", values)
-    return {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all(text)}
+    objects = list(yaml.safe_load_all(text))
+    by_name = {(it["kind"], it["metadata"]["name"]): it for it in objects}
+    assert len(by_name) == len(objects)
+    return by_name
 
 
 @pytest.mark.parametrize("values", ["replicaCount=1", BUILT_IN, CUSTOM], ids=range(3))
@@ -87,7 +90,7 @@ def test_api_server_accepts_the_chart_in_a_restricted_namespace(control_plane):
 @pytest.mark.parametrize(
     ("values", "name", "value"),
     [
-        ("replicaCount=3", "KVD_AUTO_COMPACTION_RETENTION", "1h"),
+        ("replicaCount=3", "KVD_DEFAULT_AUTO_COMPACTION_RETENTION", "1h"),
         ("config.auto-compaction-retention=0", "KVD_AUTO_COMPACTION_RETENTION", "0"),
         (BUILT_IN, "KVD_QUOTA_BACKEND_BYTES", "8589934592"),
     ],
@@ -105,3 +108,27 @@ def test_pod_labels_reach_all_pods_but_do_not_change_selectors():
             labels = it["spec"]["template"]["metadata"]["labels"]
             assert labels.pop("team") == "a"
             assert kind == "Job" or it["spec"]["selector"]["matchLabels"] == labels
+
+
+@pytest.mark.parametrize("prefix", ["KVD", "ETCD"])
+def test_extra_variable_replaces_an_option_that_the_chart_sets(prefix):
+    variable = {"name": f"{prefix}_TRUSTED_CA_FILE", "value": "/own"}
+    values = ",".join(f"extraEnv[0].{key}={value}" for key, value in variable.items())
+    pod = render(f"{BUILT_IN},{values}")["StatefulSet", "kvd"]["spec"]["template"][
+        "spec"
+    ]
+    variables = pod["containers"][0]["env"]
+    assert [it for it in variables if "D_TRUSTED_CA" in it["name"]] == [variable]
+
+
+def test_fullname_override_renames_all_objects():
+    objects = render(f"{BUILT_IN},fullnameOverride=store")
+    assert all(name.startswith("store") for _, name in objects)
+
+
+def test_pods_get_no_api_access_without_rbac():
+    objects = render("rbac.create=false")
+    pod = objects["StatefulSet", "kvd"]["spec"]["template"]["spec"]
+    assert ("Role", "kvd") not in objects
+    assert not pod["automountServiceAccountToken"]
+    assert "httpGet" in pod["containers"][0]["startupProbe"]

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import time
 from base64 import b64decode
 from contextlib import contextmanager
@@ -11,11 +12,12 @@ from http.client import HTTPException
 import pytest
 import yaml
 
-from tests.kubernetes.control_plane import ADDRESS, run, wait_for
+from tests.kubernetes.control_plane import ADDRESS, ROOT, run, wait_for
 from tests.kubernetes.node import IMAGE, Node, ctr
 from tests.kubernetes.release import (
     BASE,
     CHART,
+    ELECTION_SECONDS,
     PASSWORD,
     Intruder,
     Release,
@@ -131,6 +133,12 @@ def test_default_release_keeps_its_secret_and_rejects_unsafe_upgrades(
         with nothing_changes(release):
             output = release.upgrade("replicaCount=1", check=False)
             assert "removing kvd-1, kvd-2 would cost the quorum" in output
+            for values, reason in (
+                ("config.snapshot-count=many", "snapshot-count: expected"),
+                ("config.snapshot-cuont=1", "did you mean snapshot-count"),
+                (f"image.repository={IMAGE}-2.0.0", "26.12.0 or later"),
+            ):
+                assert reason in release.upgrade(values, check=False)
             for values in ("tls.existingSecret=tls", "clusterDomain=example.org"):
                 assert "has the peer URL" in release.upgrade(values, check=False)
         with release.pending("kvd-0"), nothing_changes(release):
@@ -144,11 +152,9 @@ def test_default_release_keeps_its_secret_and_rejects_unsafe_upgrades(
 
 def test_preflight_passes_before_the_first_installation_as_argo_cd_requires(release):
     objects = yaml.safe_load_all(release.helm("template", "kvd", CHART, "--set", BASE))
-    (job,) = (it for it in objects if it["metadata"]["name"] == "kvd-preflight")
+    (job,) = (it for it in objects if it["metadata"]["name"].endswith("-preflight"))
     run("kubectl", "create", "--filename=-", stdin=json.dumps(job))
-    release.kubectl(
-        "wait", "--for=condition=Complete", "--timeout=2m", "job/kvd-preflight"
-    )
+    release.kubectl("wait", "--for=condition=Complete", "--timeout=2m", "jobs", "--all")
 
 
 def test_rollback_may_undo_a_broken_upgrade_but_not_return_to_one_member(release):
@@ -160,12 +166,11 @@ def test_rollback_may_undo_a_broken_upgrade_but_not_return_to_one_member(release
         with nothing_changes(release):
             output = release.helm("rollback", "kvd", "1", check=False)
             assert "would cost the quorum" in output
-            release.helm(
-                "rollback", "kvd", "2", "--no-hooks"
-            )  # Clears pending-rollback.
+            pending = "--selector=owner=helm,name=kvd,status=pending-rollback"
+            release.kubectl("delete", "secret", pending)
         with writer.step("broken upgrade and rollback"):
-            release.upgrade("config.snapshot-count=many")
-            release.wait_for_log("kvd-2", "many")
+            release.upgrade("config.audit-log=/missing/audit.log")
+            release.wait_for_log("kvd-2", "/missing")
             release.helm("rollback", "kvd", "2")
             release.settle(3)
 
@@ -179,8 +184,59 @@ def test_shrinking_is_rejected_until_the_remaining_pods_are_voters(release):
             assert "not ready voters: kvd-0, kvd-1" in output
         release.settle(5)
         with release.pending("kvd-3", "kvd-4"):
+            assert "member remove" in release.upgrade("replicaCount=3", check=False)
+            for member in release.members():
+                if member["name"] in {"kvd-3", "kvd-4"}:
+                    remove = ("member", "remove", f"{int(member['ID']):x}")
+                    wait_for(lambda: "removed" in release.kvctl(*remove), "the removal")
             release.upgrade("replicaCount=3")
             release.settle(3)
+
+
+def test_any_three_of_five_pods_have_a_quorum_after_scaling_to_zero(release):
+    release.install("replicaCount=5")
+    release.settle(5)
+    release.kubectl("scale", "statefulset/kvd", "--replicas=0")
+    wait_for(lambda: not release.pods(), "all pods to stop")
+    for name in ("kvd-0", "kvd-1"):
+        release.node.set_volume_available(release.volume(name).name, is_available=False)
+    release.kubectl("scale", "statefulset/kvd", "--replicas=5")
+    members = wait_for(release.members, "a quorum")
+    assert [it.get("isLearner") for it in members] == [None] * 5
+
+
+def test_growth_that_gets_stuck_at_two_pods_can_be_rolled_back(release):
+    release.kubectl("create", "quota", "two", "--hard=persistentvolumeclaims=2")
+    release.install("replicaCount=1")
+    with Writer(release) as writer, writer.step("stuck growth"):
+        release.upgrade("replicaCount=3")
+        wait_for(
+            lambda: sum(it.is_ready for it in release.pods().values()) == 2, "kvd-1"
+        )
+        release.helm("rollback", "kvd", "1")
+        release.settle(1)
+
+
+def test_upgrade_repairs_an_installation_that_never_started(release):
+    release.install("replicaCount=1,image.tag=missing")
+    release.upgrade("image.tag=test")
+    release.settle(1)
+
+
+def test_rollout_of_a_one_way_certificate_stops_at_the_first_pod(release, tmp_path):
+    release.tls = create_certificates(release, tmp_path)
+    release.install("tls.existingSecret=tls")
+    release.settle(3)
+    before = release.pods()
+    with Writer(release) as writer, writer.step("one-way certificate"):
+        release.upgrade("tls.existingSecret=one-way")
+        wait_for(lambda: release.pods().get("kvd-2") != before["kvd-2"], "a new pod")
+        release.wait_for_log("kvd-2", "starting member")
+        time.sleep(10 * ELECTION_SECONDS)
+        ready = [pod for pod in release.pods().values() if pod.is_ready]
+        assert ready == [before["kvd-0"], before["kvd-1"]]
+        release.helm("rollback", "kvd", "1")
+        release.settle(3)
 
 
 def test_read_replicas_join_behind_their_own_service_and_never_vote(release, tmp_path):
@@ -295,14 +351,107 @@ def test_survivor_of_a_lost_quorum_rebuilds_the_cluster_with_authentication(rele
 
 def test_release_without_a_backup_bootstraps_only_once(release):
     release.install("replicaCount=1,readReplicaCount=1,auth.rootPasswordSecret=root")
+    release.settle(1)
     release.wait_for_log("kvd-replica-0", "joining the cluster")
     with Intruder(release), release.pending("kvd-replica-0"):
         release.lose_volumes("kvd-0")
-        release.wait_for_log("kvd-0", "no leader has responded")
+        release.wait_for_log("kvd-0", "no voter has any data")
     release.helm("uninstall", "kvd")
     release.kubectl("delete", "pvc", "--all")
     release.install("replicaCount=1")
+    release.settle(1)
     assert release.kvctl("put", "color", "red") == "OK\n"
+
+
+def with_kubectl_apply(release, values, _):
+    release.apply(release.helm("template", "kvd", CHART, "--set", values))
+
+
+def with_kustomize(release, values, directory):
+    rendered = release.helm("template", "kvd", CHART, "--set", values)
+    (directory / "kvd.yaml").write_text(rendered)
+    (directory / "kustomization.yaml").write_text("resources: [kvd.yaml]")
+    release.kubectl("apply", "--server-side", "--kustomize", directory)
+
+
+def as_a_subchart_under_a_quota(release, values, directory):
+    if not (directory / "charts").exists():
+        hard = "limits.cpu=4,limits.memory=2Gi,requests.cpu=1,requests.memory=2Gi"
+        release.kubectl("create", "quota", "all", f"--hard={hard}")
+        shutil.copytree(CHART, directory / "charts/kvd")
+    dependency = {"name": "kvd", "version": "*", "condition": "kvd.enabled"}
+    chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0"}
+    (directory / "Chart.yaml").write_text(
+        json.dumps(chart | {"dependencies": [dependency]})
+    )
+    values += ",enabled=true,fullnameOverride=kvd"
+    values += ",resources.limits.cpu=1,resources.limits.memory=512Mi"
+    nested = ",".join(f"kvd.{value}" for value in values.split(","))
+    release.helm("upgrade", "--install", "shop", directory, "--set", nested)
+
+
+def assert_waits_after_losing_all_volumes(release):
+    release.lose_volumes(*VOTERS)
+    for name in VOTERS:
+        release.wait_for_log(name, "no voter has any data")
+    assert not any(pod.is_ready for pod in release.pods().values())
+
+
+@pytest.mark.parametrize(
+    "deploy", [with_kubectl_apply, with_kustomize, as_a_subchart_under_a_quota]
+)
+def test_cluster_is_never_open_or_silently_empty(release, deploy, tmp_path):
+    release.password = PASSWORD
+    values = release.values("auth.rootPasswordSecret=root")
+    with Intruder(release):
+        deploy(release, values, tmp_path)
+        release.settle(3)
+        with Writer(release) as writer, writer.step("second deployment"):
+            deploy(release, f"{values},config.log-level=info", tmp_path)
+            release.settle(3)
+        assert_waits_after_losing_all_volumes(release)
+        # The guide's way to start without data.
+        patch = '{"data": {"initial-cluster-state": null}}'
+        release.kubectl("patch", "configmap/kvd-state", "--patch", patch)
+        release.kubectl("delete", "pod", *VOTERS)
+        release.settle(3)
+
+
+def test_release_of_the_2_0_0_chart_upgrades_under_load(release):
+    release.password = PASSWORD
+    chart = ROOT / "build/kubernetes/2.0.0/deploy/helm/kvd"
+    release.install(
+        f"auth.rootPasswordSecret=root,image.repository={IMAGE}-2.0.0", chart
+    )
+    release.settle(3)
+    with Intruder(release):
+        with Writer(release) as writer, writer.step("upgrade from 2.0.0"):
+            release.upgrade(f"image.repository={IMAGE}")
+            release.settle(3)
+        state = release.api.get(f"{release.path}/configmaps/kvd-state")["data"]
+        assert state["initial-cluster-state"] == "existing"
+        assert_waits_after_losing_all_volumes(release)
+
+
+def test_image_replaces_etcd_in_an_ordinary_statefulset(release):
+    release.password = PASSWORD
+    manifests = (ROOT / "tests/kubernetes/etcd.yaml").read_text()
+    manifests = manifests.replace("NAMESPACE", release.namespace)
+    with Intruder(release):
+        release.apply(manifests)
+        release.settle(3)
+        with Writer(release) as writer, writer.step("new pods"):
+            release.kubectl(
+                "set", "env", "statefulset/kvd", "ETCD_INITIAL_CLUSTER_STATE=existing"
+            )
+            release.settle(3)
+        assert (release.volume("kvd-0") / "default.etcd/member").exists()
+        release.kubectl(
+            "exec", "kvd-0", "--", "etcdctl", f"--user=root:{PASSWORD}", "get", "a"
+        )
+        release.lose_volumes(*VOTERS)
+        for name in VOTERS:
+            release.wait_for_log(name, "cannot fetch cluster info")
 
 
 @pytest.fixture

@@ -1,5 +1,8 @@
 # docs/operations/helm.rst explains how to use these values.
 
+# The name of all objects, by default derived from the release. Never change it later.
+fullnameOverride: ""
+
 # The number of voting members: 1, 3, 5 or 7. Change it with helm upgrade, not with
 # kubectl scale. An upgrade can remove two members at a time, down to three.
 replicaCount: 3
@@ -23,11 +26,8 @@ imagePullSecrets: []
 electionTimeout: 1000
 
 # More kvd options, by their names in docs/reference/configuration.rst. They override the options
-# that the chart sets.
-config:
-  enable-v2: false
-  # Without compaction, old revisions eventually fill the store. "0" keeps them all.
-  auto-compaction-retention: 1h
+# that the chart sets, including its defaults enable-v2: false and auto-compaction-retention: 1h.
+config: {}
 
 # Additions to the members' pods, in the syntax of a Pod's spec.
 extraEnv: []
@@ -35,9 +35,16 @@ extraVolumes: []
 extraVolumeMounts: []
 
 preflight:
-  # A Job rejects an upgrade or a rollback that could cost the quorum. To skip it for one
-  # upgrade, set this to the Helm revision that the upgrade will create.
+  # A Job rejects an upgrade or a rollback with invalid options, or that could cost the
+  # quorum. To skip it once, set this to the Helm revision that the upgrade will create.
   skipRevision: 0
+  # Replaces the Jobs' requests (50m, 128Mi) and limits (500m, 256Mi).
+  resources: {}
+
+rbac:
+  # Lets the pods get and patch one ConfigMap. Without that, set config.initial-cluster-state
+  # to existing after the installation, and expect short outages while the cluster shrinks.
+  create: true
 
 # The client Services of the voters and the read replicas. Other fields of a Service's
 # spec, such as loadBalancerSourceRanges or trafficDistribution, are passed on.
@@ -62,8 +69,7 @@ resources:
 
 autopilot:
   # A Secret whose key "secret" admits members to the cluster. If this is empty, the
-  # chart generates one. Set it if you deploy with helm template or Argo CD, which would
-  # generate a different secret each time.
+  # chart generates one. Set it with Argo CD, which would report each new one as drift.
   existingSecret: ""
 
 # Set one of these two sources to use TLS for both clients and peers.
@@ -77,8 +83,8 @@ tls:
   clientCertAuth: true
 
 auth:
-  # A Secret with the key "password". If this is set, a Job creates the v3 user root and
-  # enables authentication.
+  # A Secret with the key "password". If this is set, the members create the user root and
+  # enable authentication before they serve any client.
   rootPasswordSecret: ""
 
 backup:

@@ -1,13 +1,15 @@
 """
 The checks that the chart's hooks run in the kvd image (docs/design/helm.rst).
 
-Usage: hooks.py preflight|bootstrap|test TARGET, where TARGET is a :class:`Target` as
+Usage: hooks.py preflight|test TARGET, where TARGET is a :class:`Target` as
 JSON. The checks read only the pods' metrics ports, which need no credentials.
 """
 
 import json
+import os
 import re
 import socket
+import subprocess
 import sys
 import time
 from collections.abc import Iterable, Mapping
@@ -16,7 +18,7 @@ from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from typing import NamedTuple
 
-# Autopilot takes the vote from a stopping member only if this many voters remain.
+# Autopilot takes the vote from a leaving member only if this many voters remain.
 VOTERS_MIN = 3
 # A StatefulSet stops all surplus pods at once, and each must hand over its vote.
 REMOVALS_MAX = 2
@@ -33,7 +35,6 @@ class Target(NamedTuple):
     """
 
     name: str
-    revision: int
     size: int
     peer_urls: list[str]
     restores: bool
@@ -88,12 +89,30 @@ def query_pods(target: Target) -> dict[int, Pod]:
     return {ordinal: pod for ordinal, pod in enumerate(pods) if pod is not None}
 
 
-def change_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
+def option_problem(environ: Mapping[str, str]) -> str | None:
+    """Return kvd's objections to the options in these variables, or None."""
+    # The Job lacks the members' volumes, so it cannot read a configuration file.
+    no_file = dict.fromkeys(("KVD_CONFIG", "KVD_CONFIG_FILE", "ETCD_CONFIG_FILE"), "")
+    done = subprocess.run(
+        ["kvd", "--check-config"],  # noqa: S607 -- the image sets PATH
+        env={**environ, **no_file},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if "check-config" in done.stderr:
+        return "this chart needs an image of kvd 26.12.0 or later. Set image.tag"
+    return done.stderr.strip() if done.returncode else None
+
+
+def change_problem(
+    target: Target, pods: Mapping[int, Pod], *, has_run: bool = True
+) -> str | None:
     """Return why deploying ``target`` could cost the quorum, or None if it is safe."""
     ready = {ordinal for ordinal, pod in pods.items() if pod.is_ready}
     urls = {url for ordinal in ready or pods for url in pods[ordinal].voter_urls}
     if not urls:
-        if target.restores and pods.keys() == set(range(target.size)):
+        if not has_run or (target.restores and pods.keys() == set(range(target.size))):
             return None
         return (
             "no pod reports the cluster's members. Check the pods' logs, and that no "
@@ -115,8 +134,8 @@ def change_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
 
 def _removal_problem(target: Target, voters: set[int], ready: set[int]) -> str | None:
     kept = set(range(target.size))
-    # A ready learner may be promoted at any moment.
-    removed = (voters | ready) - kept
+    # A ready learner may be promoted at any moment, except as the second voter.
+    removed = (voters | ready if len(voters | ready) >= VOTERS_MIN else voters) - kept
     if not removed:
         return None
     if target.size < VOTERS_MIN or len(removed) > REMOVALS_MAX:
@@ -128,7 +147,7 @@ def _removal_problem(target: Target, voters: set[int], ready: set[int]) -> str |
         return (
             f"removing {target.pod_names(removed)} could cost the quorum, because "
             f"these pods are not ready voters: {target.pod_names(missing)}. Bring them "
-            "back first"
+            "back first, or remove surplus ones with kvctl member remove"
         )
     return None
 
@@ -163,21 +182,12 @@ def health_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
     return None
 
 
-def _is_installed(target: Target) -> bool:
-    try:
-        socket.getaddrinfo(target.name, None)
-    except socket.gaierror as error:
-        return error.errno != socket.EAI_NONAME
-    return True
-
-
 def preflight(target: Target) -> None:
-    """Exit with the reason if an upgrade or a rollback is unsafe."""
-    pods = query_pods(target)
-    # Argo CD also runs this hook before the first installation.
-    if not pods and target.revision == 1 and not _is_installed(target):
-        return
-    if problem := change_problem(target, pods):
+    """Exit with the reason if an upgrade or a rollback is invalid or unsafe."""
+    has_run = any(name.endswith("_INITIAL_CLUSTER_STATE") for name in os.environ)
+    if problem := option_problem(os.environ) or change_problem(
+        target, query_pods(target), has_run=has_run
+    ):
         sys.exit(
             f"Nothing was changed: {problem}. See "
             "docs/operations/helm.rst, Rejected changes, for "
@@ -185,22 +195,25 @@ def preflight(target: Target) -> None:
         )
 
 
-def bootstrap(target: Target) -> None:
-    """Wait until a cluster exists."""
-    while not any(pod.is_ready for pod in query_pods(target).values()):
-        time.sleep(1)
-
-
 def test(target: Target) -> None:
     """Exit with the reason unless the cluster is healthy and its Service works."""
-    if problem := health_problem(target, query_pods(target)):
-        sys.exit(problem)
+    deadline = time.monotonic() + 45  # The pods may still be starting.
+    while problem := health_problem(target, query_pods(target)) or _service_problem(
+        target
+    ):
+        if time.monotonic() > deadline:
+            sys.exit(problem)
+        time.sleep(2)
+
+
+def _service_problem(target: Target) -> str | None:
     try:
         socket.create_connection((target.name, 2379), target.timeout_seconds).close()
     except OSError as error:
-        sys.exit(f"cannot connect to the Service {target.name}: {error}")
+        return f"cannot connect to the Service {target.name}: {error}"
+    return None
 
 
 if __name__ == "__main__":
-    hook = {"preflight": preflight, "bootstrap": bootstrap, "test": test}[sys.argv[1]]
+    hook = {"preflight": preflight, "test": test}[sys.argv[1]]
     hook(Target(**json.loads(sys.argv[2])))

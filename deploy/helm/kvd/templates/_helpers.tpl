@@ -1,13 +1,13 @@
 {{/* The name of the StatefulSet. The labels of its pods limit it to 52 characters. */}}
 {{- define "kvd.name" -}}
-{{- $name := ternary .Release.Name (printf "%s-kvd" .Release.Name) (contains "kvd" .Release.Name) -}}
-{{- if gt (len $name) 52 }}{{ fail "the release name is too long; use at most 48 characters" }}{{ end -}}
+{{- $name := .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-kvd" .Release.Name) (contains "kvd" .Release.Name)) -}}
+{{- if gt (len $name) 52 }}{{ fail "the release name is too long; use at most 48 characters, or set fullnameOverride" }}{{ end -}}
 {{- $name -}}
 {{- end }}
 
 {{- define "kvd.releaseLabels" -}}
 app.kubernetes.io/name: kvd
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/instance: {{ .Values.fullnameOverride | default .Release.Name | quote }}
 {{- end }}
 
 {{- define "kvd.memberLabels" -}}
@@ -25,12 +25,6 @@ kvd-role: voter
 kvd-role: read-replica
 {{- end }}
 
-{{/* The labels of a Job's pod. The argument lists the context and the Job's role. */}}
-{{- define "kvd.jobLabels" -}}
-{{- $own := set (include "kvd.releaseLabels" (first .) | fromYaml) "app.kubernetes.io/component" (last .) -}}
-{{ merge $own (first .).Values.podLabels | toYaml }}
-{{- end }}
-
 {{/* The name of the read replicas' StatefulSet and Service. */}}
 {{- define "kvd.replicaName" -}}
 {{- $name := printf "%s-replica" (include "kvd.name" .) -}}
@@ -43,6 +37,20 @@ kvd-role: read-replica
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- end }}
+
+{{/* An object's metadata. The argument lists the context and the suffix of its name. */}}
+{{- define "kvd.metadata" -}}
+metadata:
+  name: {{ include "kvd.name" (first .) }}{{ last . }}
+  namespace: {{ (first .).Release.Namespace | quote }}
+  labels:
+    {{- include "kvd.labels" (first .) | nindent 4 }}
+{{- end }}
+
+{{/* The reused values of a 2.0.0 release have no rbac section. */}}
+{{- define "kvd.usesApi" -}}
+{{ if dig "create" true (.Values.rbac | default dict) }}true{{ end }}
 {{- end }}
 
 {{/* The DNS domain of the pods. */}}
@@ -74,7 +82,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ add 5 (div (add (mul 2 .Values.electionTimeout) 999) 1000) }}
 {{- end }}
 
-{{/* The kvd options that the chart sets. They are the same for all pods. */}}
+{{/* The kvd options that the chart sets. Every user setting overrides a default-* one. */}}
 {{- define "kvd.chartOptions" -}}
 {{- $name := include "kvd.name" . }}
 {{- $scheme := include "kvd.scheme" . }}
@@ -85,19 +93,21 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 name: $(POD_NAME)
 data-dir: /var/lib/kvd/data
-listen-client-urls: {{ $scheme }}://0.0.0.0:2379
 listen-peer-urls: {{ $scheme }}://0.0.0.0:2380
 listen-metrics-urls: http://0.0.0.0:2381
-advertise-client-urls: {{ $scheme }}://$(POD_NAME).{{ $domain }}:2379
+default-advertise-client-urls: {{ $scheme }}://$(POD_NAME).{{ $domain }}:2379
 initial-advertise-peer-urls: {{ $scheme }}://$(POD_NAME).{{ $domain }}:2380
 initial-cluster: {{ join "," $members }}
 initial-cluster-token: {{ $domain }}
 autopilot: true
 autopilot-secret-file: /run/kvd/autopilot/secret
 cluster-size: {{ .Values.replicaCount }}
-election-timeout: {{ .Values.electionTimeout }}
-heartbeat-interval: {{ div .Values.electionTimeout 10 }}
+default-enable-v2: false
+default-auto-compaction-retention: 1h
+default-election-timeout: {{ .Values.electionTimeout }}
+default-heartbeat-interval: {{ div .Values.electionTimeout 10 }}
 {{- if include "kvd.tlsSecret" . }}
+listen-client-urls: https://0.0.0.0:2379
 cert-file: /run/kvd/tls/tls.crt
 key-file: /run/kvd/tls/tls.key
 {{- if .Values.tls.clientCertAuth }}
@@ -113,37 +123,62 @@ peer-cert-allowed-hostname: {{ $name }}-0.{{ $domain }}
 {{- end }}
 {{- with .Values.backup.url }}
 backup-url: {{ quote . }}
-backup-retention: {{ quote $.Values.backup.retention }}
+default-backup-retention: {{ quote $.Values.backup.retention }}
 {{- end }}
 {{- with .Values.backup.restoreFrom }}
 restore-from: {{ quote . }}
 {{- end }}
 {{- end }}
 
-{{/* The chart's options, overridden by those under config. */}}
+{{/* The chart's options, overridden by config, without those that extraEnv sets. */}}
 {{- define "kvd.options" -}}
 {{- $options := include "kvd.chartOptions" . | fromYaml }}
 {{- $given := .Values.config | default dict | deepCopy }}
+{{- range $option, $value := $given }}
+{{- $_ := set $options $option $value }}
+{{- end }}
 {{- range .Values.extraEnv }}
 {{- if or (hasPrefix "KVD_" .name) (hasPrefix "ETCD_" .name) }}
-{{- $_ := set $given (splitList "_" .name | rest | join "-" | lower) .value }}
+{{- $option := splitList "_" .name | rest | join "-" | lower }}
+{{- $_ := set $given $option .value }}
+{{- $_ := unset $options $option }}
 {{- end }}
 {{- end }}
 {{- if hasKey $given "force-new-cluster" }}
 {{- fail "remove force-new-cluster, which would make each pod form its own cluster (docs/operations/helm.rst, Recover from a lost quorum)" }}
 {{- end }}
 {{- if eq (get $given "initial-cluster-state" | toString) "new" }}
-{{- fail "remove initial-cluster-state=new, which would let pods that have lost their volumes start an empty cluster without authentication" }}
+{{- fail "remove initial-cluster-state=new, which would let pods that have lost their volumes start an empty cluster" }}
 {{- end }}
 {{- range list "name" "data-dir" "cluster-size" "read-replica" "listen-peer-urls" "initial-advertise-peer-urls" }}
 {{- if hasKey $given . }}
 {{- fail (printf "remove %s from config and extraEnv, because the chart must control it to keep the quorum" .) }}
 {{- end }}
 {{- end }}
-{{- range $option, $value := .Values.config }}
-{{- $_ := set $options $option $value }}
-{{- end }}
 {{- toJson $options }}
+{{- end }}
+
+{{/* The variables that configure kvd, for the members and for the preflight check. */}}
+{{- define "kvd.environment" -}}
+{{- $name := include "kvd.name" . }}
+{{- $options := include "kvd.options" . | fromYaml }}
+{{- range $option, $value := $options }}
+- name: KVD_{{ $option | upper | replace "-" "_" }}
+  {{- /* toJson keeps large numbers out of scientific notation. */}}
+  value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+{{- end }}
+{{- if not (or (hasKey $options "initial-cluster-state") (contains "KVD_INITIAL_CLUSTER_STATE" (toJson .Values.extraEnv))) }}
+- name: KVD_INITIAL_CLUSTER_STATE
+  valueFrom:
+    configMapKeyRef: {name: {{ $name }}-state, key: initial-cluster-state, optional: true}
+{{- end }}
+{{- /* The 2.0.0 chart recorded a cluster's existence in this ConfigMap. */}}
+{{- if and .Release.IsUpgrade (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-bootstrapped" $name)) }}
+- {name: KVD_DEFAULT_INITIAL_CLUSTER_STATE, value: existing}
+{{- end }}
+{{- range .Values.extraEnv }}
+- {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{/* The settings that the client Services share, apart from their annotations. */}}
@@ -155,7 +190,6 @@ ports:
 
 {{/* Pod settings for the restricted Pod Security Standard, and for scheduling. */}}
 {{- define "kvd.podSettings" -}}
-automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   {{- $restricted := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
@@ -177,14 +211,4 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
-{{- end }}
-
-{{/* The variables that connect kvctl to the cluster, apart from the endpoints. */}}
-{{- define "kvd.kvctlEnvironment" -}}
-- {name: KVCTL_API, value: "3"}
-{{- if include "kvd.tlsSecret" . }}
-- {name: KVCTL_CACERT, value: /run/kvd/tls/ca.crt}
-- {name: KVCTL_CERT, value: /run/kvd/tls/tls.crt}
-- {name: KVCTL_KEY, value: /run/kvd/tls/tls.key}
-{{- end }}
 {{- end }}

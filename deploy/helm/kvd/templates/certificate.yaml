@@ -2,11 +2,7 @@
 {{- $name := include "kvd.name" . }}
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata:
-  name: {{ include "kvd.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
+{{ include "kvd.metadata" (list . "") }}
 spec:
   secretName: {{ include "kvd.tlsSecret" . }}
   issuerRef: {{ toJson .Values.tls.certManager.issuerRef }}

@@ -6,15 +6,14 @@
 {{- end }}
 {{- $timeout := add1 (include "kvd.requestSeconds" .) }}
 {{- $restores := hasKey (include "kvd.options" . | fromYaml) "restore-from" }}
-{{- $target := dict "name" $name "revision" .Release.Revision "size" .Values.replicaCount "peer_urls" $peerUrls "restores" $restores "timeout_seconds" $timeout }}
+{{- $target := dict "name" $name "size" .Values.replicaCount "peer_urls" $peerUrls "restores" $restores "timeout_seconds" $timeout }}
 
 {{- /* A rollback runs the hooks of its target, so no revision omits pre-rollback. */}}
 {{- $isSkipped := eq (int .Values.preflight.skipRevision) .Release.Revision }}
 {{- $jobs := dict "preflight" (ternary "pre-rollback" "pre-upgrade,pre-rollback" $isSkipped) "test" "test" }}
-{{- $isBootstrapped := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-bootstrapped" $name) }}
-{{- if not $isBootstrapped }}
-{{- $_ := set $jobs "bootstrap" "post-install,post-upgrade" }}
-{{- end }}
+{{- /* kubectl apply creates hooks as plain Jobs, which it cannot change later. */}}
+{{- $hash := list .Values .Chart.Version (.Files.Get "files/hooks.py") | toJson | sha256sum | trunc 6 }}
+{{- $prefix := ternary (printf "%s-%s" (trunc 46 $name) $hash) $name .Release.IsInstall }}
 
 {{- range $job, $events := $jobs }}
 {{- with $ }}
@@ -22,66 +21,44 @@
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-{{ $job }}
+  name: {{ $prefix }}-{{ $job }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: {{ $events }}
-    helm.sh/hook-weight: "-2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  {{- if ne $job "bootstrap" }}
   backoffLimit: 0
-  {{- end }}
   activeDeadlineSeconds: 3600
   ttlSecondsAfterFinished: 3600
   template:
     metadata:
       labels:
-        {{- include "kvd.jobLabels" (list . $job) | nindent 8 }}
+        {{- $labels := set (include "kvd.releaseLabels" . | fromYaml) "app.kubernetes.io/component" $job }}
+        {{- merge $labels .Values.podLabels | toYaml | nindent 8 }}
     spec:
       {{- include "kvd.podSettings" . | nindent 6 }}
+      automountServiceAccountToken: false
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
       containers:
         - name: {{ $job }}
           {{- include "kvd.containerSettings" . | nindent 10 }}
-          command:
-            - python3
-            - -c
-            - |
-              {{- .Files.Get "files/hooks.py" | nindent 14 }}
+          command: [python3, -Ic, {{ .Files.Get "files/hooks.py" | quote }}]
           args: [{{ $job }}, {{ toJson $target | quote }}]
-          resources:
-            requests: {cpu: 50m, memory: 64Mi}
-            limits: {memory: 128Mi}
+          env:
+            - {name: POD_NAME, value: {{ $name }}-0}
+            {{- range include "kvd.environment" . | fromYamlArray }}
+            {{- /* The upgrade that is being checked may be the one that creates a source. */}}
+            {{- range pick (.valueFrom | default dict) "secretKeyRef" "configMapKeyRef" }}
+            {{- $_ := set . "optional" true }}
+            {{- end }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- $limits := dict "cpu" "500m" "memory" "256Mi" }}
+          {{- $resources := dict "requests" (dict "cpu" "50m" "memory" "128Mi") "limits" $limits }}
+          resources: {{ .Values.preflight.resources | default $resources | toJson }}
 {{- end }}
 {{- end }}
-{{- if not $isBootstrapped }}
----
-# Once a cluster exists, pods that have all lost their volumes must not start another.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}-bootstrapped
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: post-install,post-upgrade
-    helm.sh/hook-weight: "-1"
-data:
-  KVD_INITIAL_CLUSTER_STATE: existing
-{{- end }}
----
-# Helm does not uninstall hooks, so this one replaces that ConfigMap and deletes itself.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}-bootstrapped
-  namespace: {{ .Release.Namespace | quote }}
-  annotations:
-    helm.sh/hook: post-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded

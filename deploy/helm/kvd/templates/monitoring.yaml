@@ -1,11 +1,7 @@
 {{- if .Values.metrics.serviceMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata:
-  name: {{ include "kvd.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
+{{ include "kvd.metadata" (list . "") }}
     {{- with .Values.metrics.serviceMonitor.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -25,11 +21,7 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  name: {{ include "kvd.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
+{{ include "kvd.metadata" (list . "") }}
     {{- with .Values.metrics.prometheusRule.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -1,11 +1,7 @@
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ include "kvd.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
+{{ include "kvd.metadata" (list . "") }}
 spec:
   podSelector:
     matchLabels:

@@ -1,10 +1,6 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ include "kvd.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
+{{ include "kvd.metadata" (list . "") }}
 spec:
   maxUnavailable: 1
   selector:

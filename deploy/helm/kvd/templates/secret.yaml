@@ -2,12 +2,8 @@
 {{- $existing := lookup "v1" "Secret" .Release.Namespace (printf "%s-autopilot" (include "kvd.name" .)) }}
 apiVersion: v1
 kind: Secret
-metadata:
-  name: {{ include "kvd.name" . }}-autopilot
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
+{{ include "kvd.metadata" (list . "-autopilot") }}
 data:
-  # Upgrades keep the secret, because old and new pods must admit each other.
+  # Helm keeps the secret. Other tools replace it, and the members follow within minutes.
   secret: {{ dig "data" "secret" (randAlphaNum 48 | b64enc) $existing | quote }}
 {{- end }}

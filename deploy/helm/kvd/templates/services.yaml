@@ -1,11 +1,7 @@
 # Gives each pod a stable name. Members must find each other before they are ready.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ include "kvd.name" . }}-members
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
+{{ include "kvd.metadata" (list . "-members") }}
     app.kubernetes.io/component: member
 spec:
   clusterIP: None
@@ -20,11 +16,7 @@ spec:
 # Sends clients to the voters that are ready.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ include "kvd.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kvd.labels" . | nindent 4 }}
+{{ include "kvd.metadata" (list . "") }}
   annotations: {{ toJson .Values.service.annotations }}
 spec:
   selector:

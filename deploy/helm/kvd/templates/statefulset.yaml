@@ -1,6 +1,12 @@
 {{- $name := include "kvd.name" . }}
 {{- $tlsSecret := include "kvd.tlsSecret" . }}
+{{- $secrets := dict "autopilot" (.Values.autopilot.existingSecret | default (printf "%s-autopilot" $name)) }}
+{{- with $tlsSecret }}{{ $_ := set $secrets "tls" . }}{{ end }}
+{{- with .Values.auth.rootPasswordSecret }}{{ $_ := set $secrets "root" . }}{{ end }}
 {{- $requestSeconds := include "kvd.requestSeconds" . | int }}
+{{- $usesApi := include "kvd.usesApi" . }}
+{{- $script := .Files.Get "files/pod.py" | quote }}
+{{- $state := printf "/api/v1/namespaces/%s/configmaps/%s-state" .Release.Namespace $name }}
 {{- /* The voters and the read replicas share one pod template. */}}
 {{- range $isReplica := ternary (list false true) (list false) (gt (int .Values.readReplicaCount) 0) }}
 {{- with $ }}
@@ -18,7 +24,7 @@ spec:
   serviceName: {{ $name }}-members
   # No member is ready before the others have started.
   podManagementPolicy: Parallel
-  # Give a restarted member time to regain its vote before the next one stops.
+  # Give a new member time to get its vote before the next one stops.
   minReadySeconds: {{ div (add (mul 3 .Values.electionTimeout) 999) 1000 }}
   selector:
     matchLabels:
@@ -30,8 +36,9 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       serviceAccountName: {{ $name }}
+      automountServiceAccountToken: {{ not (empty $usesApi) }}
       {{- include "kvd.podSettings" . | nindent 6 }}
-      # A member hands over its vote and its leadership, and then drains its clients.
+      # A member may hand over its vote and its leadership, and then drains its clients.
       terminationGracePeriodSeconds: {{ add 15 (mul 3 $requestSeconds) }}
       affinity:
         podAntiAffinity:
@@ -57,31 +64,37 @@ spec:
               # A recent marker file applies force-new-cluster to one start of one pod.
               marker=/var/lib/kvd/force-new-cluster
               if [ -e $marker ] && find $marker -mmin -10 -delete -print | grep -q .; then
-                exec kvd --force-new-cluster
+                exec kvd "$@" --force-new-cluster
               fi
-              exec kvd
+              exec kvd "$@"
+            - kvd
+            {{- if .Values.auth.rootPasswordSecret }}
+            # An older image fails on this flag, whereas it would ignore a variable.
+            - --root-password-file=/run/kvd/root/password
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            {{- $options := include "kvd.options" . | fromYaml }}
-            {{- $_ := set $options "read-replica" $isReplica }}
-            {{- range $option, $value := $options }}
-            - name: KVD_{{ $option | upper | replace "-" "_" }}
-              {{- /* toJson keeps large numbers out of scientific notation. */}}
-              value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
-            {{- end }}
+            - {name: KVD_READ_REPLICA, value: {{ quote $isReplica }}}
+            - {name: KVCTL_API, value: "3"}
             - name: KVCTL_ENDPOINTS
               value: {{ include "kvd.scheme" . }}://$(POD_NAME).{{ include "kvd.memberDomain" . }}:2379
-            {{- include "kvd.kvctlEnvironment" . | nindent 12 }}
-            {{- range .Values.extraEnv }}
-            - {{ toJson . }}
+            {{- if $tlsSecret }}
+            - {name: KVCTL_CACERT, value: /run/kvd/tls/ca.crt}
+            - {name: KVCTL_CERT, value: /run/kvd/tls/tls.crt}
+            - {name: KVCTL_KEY, value: /run/kvd/tls/tls.key}
             {{- end }}
+            {{- include "kvd.environment" . | trim | nindent 12 }}
+          {{- with .Values.backup.credentialsSecret }}
           envFrom:
-            - configMapRef: {name: {{ $name }}-bootstrapped, optional: true}
-            {{- with .Values.backup.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
-            {{- end }}
+          {{- end }}
+          {{- if and $usesApi (not $isReplica) }}
+          lifecycle:
+            preStop:
+              exec: {command: [python3, -Ic, {{ $script }}, stopping, {{ $state }}]}
+          {{- end }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -89,10 +102,15 @@ spec:
           # The metrics port needs no certificate. Its /livez passes without a quorum,
           # and while the member reads its WAL or waits to join.
           startupProbe:
+            {{- if $usesApi }}
+            exec: {command: [python3, -Ic, {{ $script }}, started, {{ $state }}]}
+            {{- else }}
             httpGet: {path: /livez, port: metrics}
+            {{- end }}
             periodSeconds: 2
-            timeoutSeconds: {{ $requestSeconds }}
-            failureThreshold: 150
+            timeoutSeconds: {{ add 5 $requestSeconds }}
+            # A new cluster may wait for its pods or for a restore.
+            failureThreshold: 10000
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
@@ -107,21 +125,15 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvd}
-            - {name: autopilot, mountPath: /run/kvd/autopilot, readOnly: true}
-            {{- if $tlsSecret }}
-            - {name: tls, mountPath: /run/kvd/tls, readOnly: true}
+            {{- range $volume, $_ := $secrets }}
+            - {name: {{ $volume }}, mountPath: /run/kvd/{{ $volume }}, readOnly: true}
             {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
       volumes:
-        - name: autopilot
-          secret:
-            secretName: {{ .Values.autopilot.existingSecret | default (printf "%s-autopilot" $name) | quote }}
-        {{- if $tlsSecret }}
-        - name: tls
-          secret:
-            secretName: {{ quote $tlsSecret }}
+        {{- range $volume, $secret := $secrets }}
+        - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}}}
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
