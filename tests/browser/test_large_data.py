@@ -74,14 +74,26 @@ def test_directory_of_100000_keys_renders_few_dom_rows(visit, member):
     expect(page.get_by_role("option", name="much/key-054300")).to_be_visible()
 
 
-def test_scrolling_loads_the_following_pages(visit, member):
+# As in a busy browser, each effect then runs only just before the next render.
+DELAY_EFFECTS = """() => {
+    const original = setTimeout;
+    window.setTimeout = (run, ms) => original(run, ms ?? 5000);
+}"""
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_scrolling_loads_the_following_pages(visit, member, is_busy):
     page = visit(member.url, "#/v3/much/").page
     entries = page.get_by_role("table", name="Entries")
+    expect(entries).to_contain_text("value")
+    if is_busy:
+        page.evaluate(DELAY_EFFECTS)
     for last in ("key-000199", "key-000399"):
         expect(entries).to_contain_text("value")
         page.locator("article.node").evaluate("node => node.scrollTo(0, 1e9)")
         expect(entries).to_contain_text(last)
         expect(entries).not_to_contain_text("Loading")
+        page.wait_for_timeout(500)  # A page that nobody needs would arrive by now.
 
 
 def test_lock_holder_is_found_among_100000_keys(visit, member):

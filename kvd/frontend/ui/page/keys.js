@@ -169,7 +169,7 @@ function Entries({ tree, directory, path }) {
   const count = children.length + (next ? 1 : 0);
   const [list, first, last] = useWindow(count, ROW_PX);
   const shown = children.slice(first, last).map((entry, at) => ({ entry, at: first + at }));
-  if (next && last === count) shown.push({ directory });
+  if (next && last === count) shown.push({ directory, next });
   const above = directory.path === path ? "" : directory.path.replace(/\/?$/, "/");
   useLoading(tree, shown, now);
   useEffect(() => {

@@ -35,7 +35,7 @@ export class KeyTree {
         this.rows.push({ entry, level, at, count: next ? -1 : children.length });
         if (entry.open) add(entry, level + 1);
       });
-      if (next) this.rows.push({ directory, level });
+      if (next) this.rows.push({ directory, next, level });
     };
     if (this.tops.length === 1) add(this.tops[0], 0);
     else
@@ -167,7 +167,8 @@ export const lifetime = (entry, now) =>
 export function useLoading(tree, rows, now) {
   useEffect(() => {
     for (const row of rows) {
-      if (row.directory) row.directory.next && tree.load(row.directory, row.directory.next);
+      // Effects run late, so the page that this row stands for may have arrived already.
+      if (row.directory) row.next === row.directory.next && tree.load(row.directory, row.next);
       else if (row.entry.ttl != null && remaining(row.entry, now) < -1) tree.refresh(row);
     }
     tree.loadDetails(rows.map(({ entry }) => entry).filter(Boolean));
