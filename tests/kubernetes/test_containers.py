@@ -188,7 +188,7 @@ def test_shrinking_is_rejected_until_the_remaining_pods_are_voters(release):
             for member in release.members():
                 if member["name"] in {"kvd-3", "kvd-4"}:
                     remove = ("member", "remove", f"{int(member['ID']):x}")
-                    wait_for(lambda: "removed" in release.kvctl(*remove), "the removal")
+                    wait_for(lambda: "Removed" in release.kvctl(*remove), "the removal")
             release.upgrade("replicaCount=3")
             release.settle(3)
 
