@@ -249,6 +249,10 @@ proxy-write-timeout: 5000
 # in milliseconds; this also closes idle watches; 0 disables the timeout
 proxy-read-timeout: 0
 
+# file with the initial password of the v3 root user; the member enables
+# authentication before it serves clients, and accepts no anonymous writes
+root-password-file: ""
+
 # the bcrypt cost for hashing new passwords; each increment doubles the time
 # of a password check
 bcrypt-cost: 10

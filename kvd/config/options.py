@@ -518,6 +518,12 @@ class Config:
 
     # -- Authentication and TLS --------------------------------------------------------
 
+    root_password_file: str = kvd_option(
+        "",
+        _FILE,
+        "file with the initial password of the v3 root user; the member enables "
+        "authentication before it serves clients, and accepts no anonymous writes",
+    )
     bcrypt_cost: int = etcd_option(
         10,
         Integer(4, 31),

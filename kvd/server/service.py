@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -53,6 +54,7 @@ from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.components import Components, Environment
 from kvd.server.discovery.failures import ClusterIsFull
 from kvd.server.options.schemes import unauthenticated_peer_urls
+from kvd.server.root_password import keep_auth_enabled, read_root_password
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
 if TYPE_CHECKING:
@@ -80,6 +82,7 @@ class KvdService(PortService):
 
     The member is *joined* once it participates in its cluster. It is *serving*, and
     accepts clients, once it has a leader and has published its own membership record.
+    With ``root-password-file``, authentication must be enabled as well.
 
     :param process: an :class:`Embedded` object, which is the default, or a
         :class:`Standalone` object.
@@ -116,6 +119,7 @@ class KvdService(PortService):
         self._audit_log: AuditLog | None = None
         self._components: Components | None = None
         self._autopilot: Autopilot | None = None
+        self._serving_task: Deferred[None] | None = None
         tls = self._tls
         # The client ports, the WAL and the peer ports share one queue of callbacks that
         # run after socket reads. A write passes through all three, so it can then be
@@ -161,6 +165,8 @@ class KvdService(PortService):
 
     async def _start(self) -> None:
         capacity = self._prepare()
+        password_file = self.config.root_password_file
+        root_password = read_root_password(password_file) if password_file else b""
         problems = [*self._open_listeners(), *self._open_audit_log()]
         if problems:
             raise ConfigError(problems)
@@ -206,12 +212,24 @@ class KvdService(PortService):
         components.start_memory_backstop()
         await components.node.start()
         self._process.waiting("a quorum of members")
-        ready = components.node.when_ready().addCallback(
-            lambda _: self._serve(components)
+        self._serving_task = Deferred.fromCoroutine(
+            self._serve_when_ready(components, root_password)
         )
-        ready.addErrback(
-            lambda failure: self._on_fatal_error(failure.value or RuntimeError())
-        )
+
+    async def _serve_when_ready(
+        self, components: Components, root_password: bytes
+    ) -> None:
+        serve = partial(self._serve, components)
+        try:
+            await components.node.when_ready()
+            if root_password:
+                await keep_auth_enabled(components, root_password, on_enabled=serve)
+            else:
+                serve()
+        except CancelledError:
+            pass  # The member is stopping.
+        except Exception as error:  # noqa: BLE001 -- logged, and the process exits
+            self._on_fatal_error(error)
 
     async def _recover_or_join(self) -> tuple[Storage, Identity, InitialLog]:
         """Open the storage, and determine this member's identity and Raft log."""
@@ -441,6 +459,8 @@ class KvdService(PortService):
             await self._autopilot.stop(is_graceful=not self._failed)
         if self._starting is not None:
             await completion_of(self._starting)
+        if self._serving_task is not None:
+            self._serving_task.cancel()
         components = self._components
         if components is not None and not self._failed:
             if components.uploader is not None:

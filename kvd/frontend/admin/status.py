@@ -127,6 +127,9 @@ def handle_readyz(
         "non_learner": (is_learner, "this member is a learner"),
         "serializable_read": (False, ""),
     }
+    if member.config.root_password_file:
+        is_open = not member.v3.accounts.enabled
+        checks["authentication"] = (is_open, "root-password-file is not applied yet")
     problems = {
         name: words if failed else "" for name, (failed, words) in checks.items()
     }

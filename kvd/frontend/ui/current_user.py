@@ -63,6 +63,8 @@ class Viewer:
         auth = self._member.auth
         if auth.is_root(self.v2):
             return [_ALL_PATHS]
+        if write and not self.v2.user and self._member.config.root_password_file:
+            return []
         user = auth.user(self.v2.user)
         names = (user.roles if user else ()) if self.v2.user else (GUEST,)
         granted = [role.permissions for role in map(auth.role, names or ()) if role]

@@ -126,6 +126,9 @@ class Authorization:
         if not self._auth.enabled:
             # Authentication was turned off while the password was checked.
             return True
+        if write and not principal.user and self._member.config.root_password_file:
+            # Enabling v2 authentication creates a guest role that may write every key.
+            return False
         allowed, found, missing = self._auth.check_access(
             principal, path, write=write, recursive=recursive
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -105,6 +105,7 @@ class Host:
 
     :ivar service: the running member, or None if it is down.
     :ivar is_isolated: True if a test has partitioned the host from the other members.
+    :ivar options: ``Config`` fields to override at the next start.
     """
 
     def __init__(self, world: SharedState, number: int, *, seed: int) -> None:
@@ -116,6 +117,7 @@ class Host:
         self.clock = MachineClock(world.timeline, epoch_ns=EPOCH_NS)
         self.service: MemoryService | None = None
         self.is_isolated = False
+        self.options: dict[str, Any] = {}  # Each field has its own type.
         world.net.add_host(self.name, self.address)
 
     @property
@@ -173,6 +175,7 @@ class Host:
             bcrypt_cost=_BCRYPT_COST,
             ui="off",
         )
+        config = attrs.evolve(config, **self.options)
         process = MemoryReactor(world.timeline, self.clock, world.net, self.address)
         self.service = MemoryService(self, process, config)
         process.after(0, self.service.startService)

@@ -477,3 +477,10 @@ def test_member_whose_memory_is_too_small_for_the_data_is_not_ready(port):
     assert port.request("GET", "/readyz/memory").status == 200
     port.quota.limit.problem = "the data exceeds"
     assert b"memory failed: the data" in port.request("GET", "/readyz/memory").body
+
+
+def test_member_with_a_root_password_is_not_ready_while_auth_is_disabled(make_port):
+    port = make_port(root_password_file="/password")
+    assert b"[-]authentication failed" in port.request("GET", "/readyz").body
+    port.site.member.v3.accounts.enabled = True
+    assert port.request("GET", "/readyz").status == 200

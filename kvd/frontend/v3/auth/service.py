@@ -19,7 +19,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import ROOT, Accounts, V3Identity, permission_messages
-from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from kvd.store.protobuf import messages as pb
 from kvd.store.v2.auth import AuthStore
 
@@ -28,6 +28,10 @@ _LOGGED_ROOTS_MAX: Final = 20
 # Maximum number of login attempts. A login is retried if the user is modified while its
 # password is being checked.
 _TOKEN_ATTEMPTS_MAX: Final = 5
+_AUTH_REQUIRED: Final = Rejection(
+    Status.FAILED_PRECONDITION,
+    "etcdserver: authentication cannot be disabled while root-password-file is set",
+)
 _WITH_PASSWORDS: Final = (pb.AuthUserAddRequest, pb.AuthUserChangePasswordRequest)
 
 
@@ -113,7 +117,14 @@ class AuthService:
         return self._context.headers.encode_header_field(done.revision)
 
     # The other changes need only the default handler, ``serve_write``.
-    auth_enable = auth_disable = user_add = user_change_password = _propose_change
+    auth_enable = user_add = user_change_password = _propose_change
+
+    async def auth_disable(
+        self, caller: Caller, request: pb.AuthDisableRequest
+    ) -> Encoded:
+        if self._context.config.root_password_file:
+            raise RequestRejected(_AUTH_REQUIRED)
+        return await self._propose_change(caller, request)
 
     def _log_if_auth_toggled(self, caller: Caller, was_enabled: bool) -> None:
         """Log a message if authentication was just enabled or disabled."""

@@ -1,0 +1,113 @@
+"""Keeps v3 authentication enabled on a member that has a ``root-password-file``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from kvd.base.process.key_files import read_key_file
+from kvd.errors import ConfigError, Unavailable
+from kvd.frontend.passwords.hashing import hash_password
+from kvd.frontend.v3.calls import Caller
+from kvd.frontend.v3.coroutine_calls import propose
+from kvd.server.components import Components
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.accounts import ROOT
+from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.protobuf import messages as pb
+
+_log: Final = Logger(__name__)
+_CHECK_SECONDS: Final = 1.0
+# A step fails with these if it is unnecessary, or another member takes the same steps.
+_HARMLESS: Final = (
+    rpc_errors.USER_NOT_FOUND,
+    rpc_errors.USER_ALREADY_EXIST,
+    rpc_errors.ROLE_ALREADY_EXIST,
+    rpc_errors.ROOT_USER_NOT_EXIST,
+    rpc_errors.ROOT_ROLE_NOT_EXIST,
+    rpc_errors.USER_EMPTY,
+)
+
+
+def read_root_password(path: str) -> bytes:
+    """
+    Return the password in a file, without trailing newlines.
+
+    :raises ConfigError: the file is unreadable, empty or not UTF-8.
+    """
+    try:
+        password = read_key_file(path).rstrip(b"\r\n")
+        password.decode()
+    except OSError as error:
+        problem = error.strerror or str(error)
+    except UnicodeDecodeError:
+        problem = "the password must be UTF-8 text"
+    else:
+        if password:
+            return password
+        problem = "the file is empty"
+    raise ConfigError(f"root-password-file: {path}: {problem}")
+
+
+async def keep_auth_enabled(
+    components: Components, password: bytes, on_enabled: Callable[[], None]
+) -> None:
+    """
+    Enable authentication whenever it is disabled, until canceled.
+
+    :param on_enabled: called once, when authentication is first known to be enabled.
+    """
+    await _enable_with_retries(components, password)
+    on_enabled()
+    while True:
+        await deferLater(components.environment.reactor, _CHECK_SECONDS)
+        # A member without the option accepts a request to disable it.
+        if not components.v3.accounts.enabled:
+            await _enable_with_retries(components, password)
+
+
+async def _enable_with_retries(components: Components, password: bytes) -> None:
+    logged = ""
+    while True:
+        try:
+            await components.node.read_index()
+            if not components.v3.accounts.enabled:
+                await _create_root_and_enable(components, password)
+            if components.v3.accounts.enabled:
+                return
+        except (Unavailable, RequestRejected) as error:
+            if str(error) != logged:
+                logged = str(error)
+                _log.warn("cannot apply root-password-file yet: {why}", why=logged)
+        await deferLater(components.environment.reactor, _CHECK_SECONDS)
+
+
+async def _create_root_and_enable(components: Components, password: bytes) -> None:
+    """
+    Propose the requests with which an anonymous client would enable authentication.
+
+    Every release denies anonymous entries once authentication is enabled, so a delayed
+    one cannot overwrite a later password. The entry carries the salted hash, so all
+    members store the same one.
+    """
+    _log.info("enabling v3 authentication with the password in root-password-file")
+    hashed = await components.password_threads.run(
+        partial(hash_password, password, components.config.bcrypt_cost)
+    )
+    for request in (
+        # Anyone could have created this user, even as one that cannot have a password.
+        pb.AuthUserDeleteRequest(name=ROOT),
+        pb.AuthUserAddRequest(name=ROOT, hashedPassword=hashed),
+        pb.AuthRoleAddRequest(name=ROOT),
+        pb.AuthUserGrantRoleRequest(user=ROOT, role=ROOT),
+        pb.AuthEnableRequest(),
+    ):
+        try:
+            await propose(components.node, Caller(), request)
+        except RequestRejected as rejected:
+            if rejected.rejection not in _HARMLESS:
+                raise

@@ -1,0 +1,152 @@
+"""Tests ``root-password-file`` on in-memory clusters."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from kvd.config import Config
+from kvd.errors import ConfigError
+from kvd.frontend.passwords.hashing import hash_password, password_matches
+from kvd.server.root_password import read_root_password
+from kvd.store.mvcc.accounts import encode_internal_request
+from kvd.store.protobuf import messages as pb
+from kvd.testing.memory.world import World
+
+
+@pytest.fixture
+def file(tmp_path):
+    path = tmp_path / "password"
+    path.write_text("secret\n")
+    return path
+
+
+@pytest.fixture
+def world():
+    return World(3, seed=1, iterations_max=100_000)
+
+
+def restart(hosts, file=""):
+    for host in hosts:
+        host.kill(loses_power=True)
+        host.options["root_password_file"] = str(file)
+        host.start()
+
+
+def wait_until_serving(world):
+    def all_serve():
+        for host in world.hosts:
+            if host.is_serving and host.options["root_password_file"]:
+                assert host.parts.v3.accounts.enabled
+        return all(host.is_serving for host in world.hosts)
+
+    world.run_until("all members to serve", all_serve, 60)
+
+
+def commit(world, **request):
+    body = encode_internal_request(pb.Request(**request))
+    done = world.leader().parts.node.propose("v3", body)
+    world.run_until("the entry", lambda: done.called, 60)
+
+
+def change_password(world):
+    hashed = hash_password(b"changed", 4)
+    commit(world, user_change_password={"name": "root", "hashedPassword": hashed})
+
+
+def assert_password_is(world, password):
+    world.advance_time(3)
+    accounts = [host.parts.v3.accounts for host in world.hosts]
+    assert all(item.enabled for item in accounts)
+    (hashed,) = {item.users["root"].password_hash for item in accounts}
+    assert password_matches(password, hashed.encode())
+
+
+@pytest.mark.parametrize("ending", [b"", b"\n", b"\r\n"])
+def test_only_trailing_newlines_are_stripped(file, ending):
+    file.write_bytes(b" a b " + ending)
+    assert read_root_password(str(file)) == b" a b "
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [(b"", "empty"), (b"\n", "empty"), (b"\xff", "UTF-8"), (None, "No such file")],
+)
+def test_unusable_file_is_a_configuration_error(tmp_path, content, problem):
+    path = tmp_path / "file"
+    if content is not None:
+        path.write_bytes(content)
+    with pytest.raises(ConfigError, match=f"root-password-file: .*/file: .*{problem}"):
+        read_root_password(str(path))
+
+
+def test_password_file_is_read_before_privileges_are_dropped():
+    assert "/password" in Config(root_password_file="/password").key_files
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("changes", range(4))
+def test_power_cut_after_any_step_never_leaves_the_cluster_open(file, size, changes):
+    world = World(size, seed=changes, iterations_max=100_000)
+    restart(world.hosts, file)
+    first = world.hosts[0]
+    world.run_until(
+        "the step",
+        lambda: world.leader() and first.parts.v3.accounts.revision > changes,
+        60,
+    )
+    assert not any(host.is_serving for host in world.hosts)
+    restart(world.hosts, file)
+    wait_until_serving(world)
+    assert_password_is(world, b"secret")
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        {"user_add": {"name": "root", "hashedPassword": "unknown"}},
+        {"user_add": {"name": "root"}},
+        {"alarm": {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 1}},
+    ],
+)
+def test_first_restarted_member_protects_an_open_cluster(world, file, entry):
+    restart(world.hosts)
+    wait_until_serving(world)
+    commit(world, **entry)
+    restart(world.hosts[:1], file)
+    wait_until_serving(world)
+    assert_password_is(world, b"secret")
+
+
+def test_changed_password_survives_a_restart(world, file):
+    restart(world.hosts, file)
+    wait_until_serving(world)
+    change_password(world)
+    restart(world.hosts, file)
+    wait_until_serving(world)
+    assert_password_is(world, b"changed")
+
+
+def test_slow_member_does_not_overwrite_a_changed_password(world, file):
+    restart(world.hosts)
+    wait_until_serving(world)
+    slow, fast, _ = world.hosts
+    restart([slow], file)
+    world.run_until("the components", lambda: slow.parts, 60)
+    hashing, hashes = Deferred(), []
+    slow.parts.password_threads.run = lambda call: hashes.append(call()) or hashing
+    world.run_until("the hashing", lambda: hashes, 60)
+    restart([fast], file)
+    world.run_until("authentication", lambda: fast.is_serving, 60)
+    change_password(world)
+    hashing.callback(hashes[0])
+    wait_until_serving(world)
+    assert_password_is(world, b"changed")
+
+
+def test_authentication_that_another_member_disabled_is_enabled_again(world, file):
+    restart(world.hosts, file)
+    wait_until_serving(world)
+    commit(world, auth_disable={})
+    assert not world.leader().parts.v3.accounts.enabled
+    assert_password_is(world, b"secret")
