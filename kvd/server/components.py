@@ -50,6 +50,7 @@ from kvd.replica.transport.transport import AmpTransport
 from kvd.server.bootstrap.forced_log import committed_removals
 from kvd.server.bootstrap.identity import CLUSTER_VERSION, InitialLog
 from kvd.server.memory_backstop import MemoryBackstop
+from kvd.server.peer_check import PeerCheck
 from kvd.server.v3_api import V3Api
 from kvd.server.web_ui import EARLY_REQUEST_PREFIXES, WebUi
 from kvd.store.membership.cluster_info import ClusterInfo
@@ -359,6 +360,11 @@ class Components:
         return node
 
     @cached_property
+    def peer_check(self) -> PeerCheck:
+        """The readiness check for peer connections in both directions."""
+        return PeerCheck(self.node, self.transport, self.environment.reactor)
+
+    @cached_property
     def backup_source(self) -> BackupSource:
         """The interface through which backups read this member's state."""
         return BackupSource(
@@ -476,6 +482,7 @@ class Components:
             quota=self.quota,
             auth=self.auth,
             cluster=self.cluster,
+            describe_peer_problem=self.peer_check.describe_problem,
             diagnostics=ProcessDiagnostics(
                 metrics=lambda: self.metrics_page.render(),  # noqa: PLW0108 -- defer creation
                 set_log_level=self.process.set_log_level,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -53,24 +52,17 @@ def read_root_password(path: str) -> bytes:
     raise ConfigError(f"root-password-file: {path}: {problem}")
 
 
-async def keep_auth_enabled(
-    components: Components, password: bytes, on_enabled: Callable[[], None]
-) -> None:
-    """
-    Enable authentication whenever it is disabled, until canceled.
-
-    :param on_enabled: called once, when authentication is first known to be enabled.
-    """
-    await _enable_with_retries(components, password)
-    on_enabled()
+async def keep_auth_enabled(components: Components, password: bytes) -> None:
+    """Enable authentication again whenever it is disabled, until canceled."""
     while True:
         await deferLater(components.environment.reactor, _CHECK_SECONDS)
         # A member without the option accepts a request to disable it.
         if not components.v3.accounts.enabled:
-            await _enable_with_retries(components, password)
+            await enable_auth(components, password)
 
 
-async def _enable_with_retries(components: Components, password: bytes) -> None:
+async def enable_auth(components: Components, password: bytes) -> None:
+    """Enable authentication unless it is enabled, and retry until that succeeds."""
     logged = ""
     while True:
         try:

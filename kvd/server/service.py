@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -54,7 +53,7 @@ from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.components import Components, Environment
 from kvd.server.discovery.failures import ClusterIsFull
 from kvd.server.options.schemes import unauthenticated_peer_urls
-from kvd.server.root_password import keep_auth_enabled, read_root_password
+from kvd.server.root_password import enable_auth, keep_auth_enabled, read_root_password
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
 if TYPE_CHECKING:
@@ -119,7 +118,7 @@ class KvdService(PortService):
         self._audit_log: AuditLog | None = None
         self._components: Components | None = None
         self._autopilot: Autopilot | None = None
-        self._serving_task: Deferred[None] | None = None
+        self._tasks: list[Deferred[None]] = []
         tls = self._tls
         # The client ports, the WAL and the peer ports share one queue of callbacks that
         # run after socket reads. A write passes through all three, so it can then be
@@ -212,24 +211,16 @@ class KvdService(PortService):
         components.start_memory_backstop()
         await components.node.start()
         self._process.waiting("a quorum of members")
-        self._serving_task = Deferred.fromCoroutine(
-            self._serve_when_ready(components, root_password)
-        )
+        self._start_task(self._serve_when_ready(components, root_password))
 
-    async def _serve_when_ready(
-        self, components: Components, root_password: bytes
-    ) -> None:
-        serve = partial(self._serve, components)
-        try:
-            await components.node.when_ready()
-            if root_password:
-                await keep_auth_enabled(components, root_password, on_enabled=serve)
-            else:
-                serve()
-        except CancelledError:
-            pass  # The member is stopping.
-        except Exception as error:  # noqa: BLE001 -- logged, and the process exits
-            self._on_fatal_error(error)
+    def _start_task(self, coroutine: Coroutine[Deferred[None], object, None]) -> None:
+        """Run a coroutine until the member stops. An error in it is fatal."""
+        task = Deferred.fromCoroutine(coroutine)
+        self._tasks.append(task.addErrback(self._on_task_failed))
+
+    def _on_task_failed(self, failure: Failure) -> None:
+        if not isinstance(failure.value, CancelledError):
+            self._on_fatal_error(failure.value or RuntimeError())
 
     async def _recover_or_join(self) -> tuple[Storage, Identity, InitialLog]:
         """Open the storage, and determine this member's identity and Raft log."""
@@ -379,6 +370,18 @@ class KvdService(PortService):
                 day=time.strftime("%Y-%m-%d", time.gmtime(now_ns // SECOND_NS)),
             )
 
+    async def _serve_when_ready(
+        self, components: Components, root_password: bytes
+    ) -> None:
+        await components.node.when_ready()
+        if root_password:
+            await enable_auth(components, root_password)
+            self._start_task(keep_auth_enabled(components, root_password))
+        self._serve(components)
+        if not self._stopping:
+            await components.peer_check.wait(self._process.waiting)
+            self._process.serving()
+
     def _serve(self, components: Components) -> None:
         if self._stopping:
             return
@@ -459,8 +462,8 @@ class KvdService(PortService):
             await self._autopilot.stop(is_graceful=not self._failed)
         if self._starting is not None:
             await completion_of(self._starting)
-        if self._serving_task is not None:
-            self._serving_task.cancel()
+        for task in self._tasks:
+            task.cancel()
         components = self._components
         if components is not None and not self._failed:
             if components.uploader is not None:

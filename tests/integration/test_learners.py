@@ -103,3 +103,23 @@ def test_read_replica_from_kvctl_serves_v3_clients_and_cannot_be_promoted(tmp_pa
         assert not is_voter(replica)
     finally:
         kill_all(servers)
+
+
+def test_read_replica_is_not_ready_while_it_listens_at_another_peer_url(tmp_path):
+    voter, replica = servers = cluster(Implementation.KVD, tmp_path, 2)
+    voter.options["initial-cluster"] = voter.options["initial-cluster"].split(",")[0]
+    try:
+        start_all([voter])
+        url = replica.options["initial-advertise-peer-urls"]
+        run_kvctl("-C", voter.url, "member", "add", "--read-replica", "m2", url)
+        replica.options |= {"read-replica": True, "initial-cluster-state": "existing"}
+        replica.start()
+        until(lambda: replica.fetch("/readyz")[0] == 200)
+        replica.stop()
+        replica.options["listen-peer-urls"] = url.replace("127.0.0.1", "127.0.0.2")
+        replica.start()
+        replica.wait_ready()
+        assert b"no peer connection from" in replica.fetch("/readyz")[2]
+        assert voter.fetch("/readyz")[0] == 200
+    finally:
+        kill_all(servers)

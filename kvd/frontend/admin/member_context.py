@@ -25,6 +25,7 @@ class MemberContext:
 
     :ivar diagnostics: process metrics and log level control.
     :ivar wall_time_ns: returns the wall-clock time, for dates and remaining TTLs.
+    :ivar describe_peer_problem: returns why the ``peers`` readiness check fails, or "".
     """
 
     config: Config
@@ -38,6 +39,7 @@ class MemberContext:
     admission: AdmissionControl
     clock: IReactorTime
     wall_time_ns: Callable[[], int]
+    describe_peer_problem: Callable[[], str] = lambda: ""
 
     @property
     def now_ms(self) -> int:

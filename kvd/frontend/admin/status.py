@@ -115,6 +115,7 @@ def handle_readyz(
     own_id = member.node.member_id
     serves_all = member.config.autopilot or member.cluster.is_read_replica(own_id)
     is_learner = own_id in status.raft.configuration.learners and not serves_all
+    peer_problem = member.describe_peer_problem()
     checks = {
         "leader": (not status.leader, _NO_LEADER),
         "published": (
@@ -123,6 +124,7 @@ def handle_readyz(
         ),
         "disk_space": (status.out_of_space, "less than disk-reserve-bytes is free"),
         "memory": (bool(member.quota.limit.problem), member.quota.limit.problem),
+        "peers": (bool(peer_problem), peer_problem),
         "data_corruption": (differs, "data corruption was detected (CORRUPT alarm)"),
         "non_learner": (is_learner, "this member is a learner"),
         "serializable_read": (False, ""),

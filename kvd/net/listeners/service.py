@@ -155,12 +155,9 @@ class PortService(MultiService):
         raise NotImplementedError
 
     def _announce_ready(self) -> None:
-        """
-        Announce readiness to the supervisor, the log and any embedding application.
-        """
+        """Announce to the log and any embedding application that clients are served."""
         self._process.on_recovered()
         self._log.info("ready to serve client requests")
-        self._process.serving()
         self._finish_starting()
 
     def _start_failed(self, failure: Failure) -> None:

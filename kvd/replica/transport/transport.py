@@ -236,6 +236,11 @@ class AmpTransport:
         """Return the IDs of the peers that currently have an outbound connection."""
         return frozenset(id_ for id_, peer in self._peers.items() if peer.connected)
 
+    def inbound_peers(self) -> frozenset[int]:
+        """Return the IDs of the peers that currently have an inbound connection."""
+        inbound = self._listener.inbound_connection
+        return frozenset(id_ for id_ in self._peers if inbound(id_) is not None)
+
     def peer_metrics(self) -> list[PeerMetrics]:
         """
         Return the connection state and traffic counters of each peer, for metrics.

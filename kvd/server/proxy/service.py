@@ -169,6 +169,7 @@ class ProxyService(PortService):
             return
         self._ports.accept(self._tunnels)
         self._announce_ready()
+        self._process.serving()
 
     def _log_configuration(self) -> None:
         if "*" not in (self.config.host_whitelist or "*"):

@@ -1,0 +1,80 @@
+"""Tests the probes of in-memory clusters in which some members have faults."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.base.process.host import Embedded
+from kvd.testing import InMemoryCluster
+from kvd.testing.memory.net import MemoryNetwork
+
+each_direction = pytest.mark.parametrize("direction", ["outbound", "inbound"])
+
+
+@pytest.fixture
+def firewall(monkeypatch):
+    """The pairs of a direction and an address whose new peer connections are lost."""
+    rules, connect = set(), MemoryNetwork.start_connection
+
+    def connect_unless_blocked(network, connector):
+        ends = {("outbound", connector.process.address), ("inbound", connector.host)}
+        if connector.port != 2380 or rules.isdisjoint(ends):
+            connect(network, connector)
+
+    monkeypatch.setattr(MemoryNetwork, "start_connection", connect_unless_blocked)
+    return rules
+
+
+def failed_checks(cluster, member, probe="readyz"):
+    response = cluster.result_of(cluster.http.get(f"{member.url}/{probe}"))
+    lines = cluster.result_of(response.text()).splitlines()
+    failed = [line[3:].split()[0] for line in lines if line.startswith("[-]")]
+    assert response.code == (503 if failed else 200)
+    return failed
+
+
+def restart(cluster, member):
+    member.restart()
+    cluster.advance(10)
+
+
+@each_direction
+@pytest.mark.parametrize(("size", "down"), [(2, 0), (3, 0), (3, 1), (5, 1)])
+def test_only_the_one_way_member_is_not_ready(firewall, direction, size, down):
+    with InMemoryCluster(size) as cluster:
+        cluster.advance(1)
+        broken, *others = cluster.members
+        for member in others[:down]:
+            member.kill()
+        firewall.add((direction, "10.0.0.1"))
+        restart(cluster, broken)
+        assert failed_checks(cluster, broken) == ["peers"]
+        assert not any(failed_checks(cluster, member) for member in others[down:])
+        firewall.clear()
+        cluster.advance(10)
+        assert not failed_checks(cluster, broken)
+
+
+@each_direction
+def test_member_becomes_ready_beside_a_one_way_or_stopped_member(firewall, direction):
+    with InMemoryCluster(3) as cluster:
+        broken, healthy, _ = cluster.members
+        firewall.add((direction, "10.0.0.1"))
+        for fault in (broken.restart, broken.kill):
+            fault()
+            restart(cluster, healthy)
+            assert not failed_checks(cluster, healthy)
+
+
+def test_supervisor_is_notified_only_once_peers_connect(firewall, monkeypatch):
+    with InMemoryCluster(3) as cluster:
+        cluster.advance(1)
+        notices = []
+        monkeypatch.setattr(Embedded, "serving", lambda _: notices.append("ready"))
+        monkeypatch.setattr(Embedded, "waiting", lambda _, what: notices.append(what))
+        firewall.add(("inbound", "10.0.0.1"))
+        restart(cluster, cluster.members[0])
+        assert "ready" not in notices
+        firewall.clear()
+        cluster.advance(10)
+        assert notices[-2:] == ["peer connections in both directions", "ready"]
