@@ -4,6 +4,7 @@ import ssl
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import chain, cycle, repeat
 
 import pytest
 
@@ -21,6 +22,7 @@ class Handler(BaseHTTPRequestHandler):
     def serve(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append(self.headers)
+        self.server.path = self.path
         status, chunks = self.server.respond()
         self.send_response(status)
         self.send_header("Content-Length", sum(map(len, chunks)))
@@ -127,3 +129,39 @@ def test_timeout_grows_until_a_large_upload_fits_and_is_remembered(server, monke
     server.requests.clear()
     store.put("a", "c", bytes(1 << 20))
     assert len(server.requests) == 1
+
+
+def serve_behind_proxy(server, page, uses_page, listing, missing=(404, b"NoSuchKey")):
+    """Act as a bucket, but send ``page`` whenever ``uses_page`` yields true."""
+
+    def respond():
+        if next(uses_page):
+            return 200, [page]
+        if "list-type" in server.path:
+            return 200, [b"<ListBucketResult>%b</ListBucketResult>" % listing]
+        status, code = missing
+        return status, [b"<Error><Code>%b</Code></Error>" % code]
+
+    server.respond = respond
+
+
+PAGE = b"<html><body>Down for maintenance</body></html>"
+ONE_DIRECTORY = b"<CommonPrefixes><Prefix>a/</Prefix></CommonPrefixes>"
+
+
+def test_page_of_a_proxy_is_not_an_empty_archive(server):
+    serve_behind_proxy(server, PAGE, repeat(True), ONE_DIRECTORY)
+    with pytest.raises(ArchiveUnreachable, match="proxy"):
+        open_store("s3://bucket").list_directories()
+
+
+@pytest.mark.parametrize("later", [[False], [False, True]], ids=["once", "alternating"])
+def test_archive_is_found_after_a_page_of_a_proxy(server, later):
+    serve_behind_proxy(server, PAGE, chain([True], cycle(later)), ONE_DIRECTORY)
+    assert open_store("s3://bucket").list_directories() == ["a"]
+
+
+@pytest.mark.parametrize("missing", [(404, b"NoSuchKey"), (403, b"AccessDenied")])
+def test_empty_bucket_is_an_empty_archive(server, missing):
+    serve_behind_proxy(server, PAGE, repeat(False), b"", missing)
+    assert open_store("s3://bucket").list_directories() == []

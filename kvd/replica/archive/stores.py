@@ -245,8 +245,29 @@ class BucketStore:
                 return result
 
     def list_directories(self) -> list[str]:
+        # The S3 client reads a proxy's HTML page with status 200 as an empty listing.
+        # List twice in a row, because a load balancer may alternate between backends.
+        if names := self._list_prefixes():
+            return names
+        self._confirm_server_is_s3()
+        return self._list_prefixes() or self._list_prefixes()
+
+    def _list_prefixes(self) -> list[str]:
         found = self._request(lambda client: client.list_with_delimiter())
         return list(found["common_prefixes"])
+
+    def _confirm_server_is_s3(self) -> None:
+        """Raise ``ArchiveUnreachable`` unless a missing object yields an S3 error."""
+        try:
+            self.get("kvd-probe", "missing")
+        except ArchiveUnreachable:
+            raise
+        except ArchiveError:
+            return  # NoSuchKey, or AccessDenied if a policy restricts listing.
+        raise ArchiveUnreachable(
+            "the server returned an object that does not exist, so a proxy may be "
+            "responding in place of S3"
+        )
 
     def list_objects(
         self, directory: str, after: str = "", limit: int | None = None
