@@ -57,6 +57,8 @@ class FakeMember:
         self.leader = MEMBER_ID
         self.is_leader = True
         self.out_of_space = False
+        self.is_stalled = False
+        self.saved_index = self.last_index = 8
         self.ready = True
         self.raft = RaftStatus(
             member_id=MEMBER_ID,

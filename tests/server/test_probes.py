@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.base.process.host import Embedded
+from kvd.replica.storage.worker import WorkerLoad
 from kvd.testing import InMemoryCluster
 from kvd.testing.memory.net import MemoryNetwork
 
@@ -78,3 +79,19 @@ def test_supervisor_is_notified_only_once_peers_connect(firewall, monkeypatch):
         firewall.clear()
         cluster.advance(10)
         assert notices[-2:] == ["peer connections in both directions", "ready"]
+
+
+@pytest.mark.parametrize(
+    ("size", "stuck", "failed"), [(3, 1, []), (3, 2, ["disk"]), (1, 1, ["disk"])]
+)
+def test_stuck_disk_fails_livez_only_if_writes_fail(monkeypatch, size, stuck, failed):
+    with InMemoryCluster(size) as cluster:
+        first = cluster.members[0]
+        for member in cluster.members[:stuck]:
+            member.slow_disk(600)
+        monkeypatch.setattr(WorkerLoad, "current_job_seconds", 60)
+        write = cluster.result_of(cluster.http.put(f"{first.url}/v2/keys/a"))
+        cluster.result_of(write.text())
+        assert (write.code == 201) == (not failed)
+        cluster.advance(20)
+        assert failed_checks(cluster, first, "livez") == failed

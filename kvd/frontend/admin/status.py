@@ -94,9 +94,13 @@ def handle_livez(member: MemberContext, request: Request, single: str) -> Respon
 
     The ``loop`` check always passes, since responding proves that the event loop runs.
     """
+    node = member.node
+    # A member with a stuck disk keeps serving while a quorum commits without that disk.
+    commits_wait = node.commit_index <= node.saved_index < node.last_index
+    needs_disk = node.is_stalled or commits_wait
     checks = {
         "loop": "",
-        "disk": member.diagnostics.describe_stuck_disk(),
+        "disk": member.diagnostics.describe_stuck_disk() if needs_disk else "",
         "serializable_read": "",
     }
     return _probe_response("livez", checks, request, single)

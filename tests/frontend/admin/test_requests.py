@@ -155,7 +155,8 @@ def test_livez_and_readyz_return_ok_and_list_their_checks_when_verbose(port):
         assert (response.status, response["Allow"]) == (405, "GET,HEAD")
 
 
-def test_stuck_disk_fails_livez(port):
+def test_stuck_disk_fails_livez_of_a_stalled_member(port):
+    port.member.is_stalled = True
     port.diagnostics.problem = "busy for 9 s"
     response = port.request("GET", "/livez")
     assert response.status == 503
