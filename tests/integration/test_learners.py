@@ -91,7 +91,7 @@ def test_read_replica_from_kvctl_serves_v3_clients_and_cannot_be_promoted(tmp_pa
         replica.options |= {"read-replica": True, "initial-cluster-state": "existing"}
         replica.start()
         replica.wait_ready()
-        assert replica.fetch("/readyz")[0] == 200
+        until(lambda: replica.fetch("/readyz")[0] == 200, "the voter dials the replica")
         lease = try_v3(replica, "lease/grant", TTL=600)["ID"]
         assert try_v3(replica, "lease/keepalive", ID=lease)["result"]["TTL"] == "600"
         assert "error" not in try_v3(replica, "kv/put", key=KEY, lease=lease)
