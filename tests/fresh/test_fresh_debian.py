@@ -30,7 +30,7 @@ from tests.integration.writers import Writer, fill, stored_keys
 from tests.polling import until
 from tests.servers import Implementation, Server, ServerLocation, missing_tools
 
-# The README's prerequisites, etcdctl for its examples, and systemd for the machines.
+# The README's prerequisites, etcdctl for the manual, and systemd for the machines.
 PACKAGES = "python3-venv,make,git,curl,etcd-client,ca-certificates,systemd-sysv,dbus"
 # Pass on the variables that this machine needs to reach package servers.
 PASSED = {
