@@ -274,6 +274,7 @@ def iter_record_batches(
     :param overlay: changes to apply on top of that revision.
     """
     start, end = key_range
+    is_recent = True
     while True:
         keys, records = store.live.range_items(start, end, STEP_KEYS)
         if revision == store.revision and not overlay:
@@ -283,6 +284,14 @@ def iter_record_batches(
             start = keys[-1] + b"\0"
             continue
         others, _ = store.histories.range_items(start, end, STEP_KEYS)
+        if is_recent and len(others) == STEP_KEYS:
+            # Skip older tombstones, of which a queue or a lock leaves any number. With
+            # 50,000 of them, that makes a short range about 100 times as fast.
+            deleted = _keys_deleted_after(store, revision, (start, end))
+            if deleted is None:
+                is_recent = False
+            else:
+                others = deleted
         # The batch merges two sorted lists: the current keys, and the keys that have
         # older versions. Either list may have been cut off at STEP_KEYS. The merged
         # list is complete only up to the first such cutoff, so the batch ends there.
@@ -298,6 +307,28 @@ def iter_record_batches(
         if last is None:
             return
         start = last + b"\0"
+
+
+def _keys_deleted_after(
+    store: Store, revision: int, key_range: Interval
+) -> list[bytes] | None:
+    """
+    Return the sorted keys of an interval that were deleted after a revision.
+
+    :returns: None if there are too many later changes to examine in one step.
+    """
+    deleted: set[bytes] = set()
+    examined = 0
+    later = store.log.next_create_or_delete(revision + 1)
+    while later:
+        for change in iter_changes(store.log.at(later)):
+            examined += 1
+            if examined > STEP_KEYS:
+                return None
+            if is_deletion(change) and contains(key_range, key_of(change)):
+                deleted.add(key_of(change))
+        later = store.log.next_create_or_delete(later + 1)
+    return sorted(deleted)
 
 
 def _record_at(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from random import Random
 
 import pytest
 from hypothesis import given, settings
@@ -256,3 +257,41 @@ def test_cost_of_a_small_range_does_not_grow_with_later_creations(subject):
         subject.put(b"b%d" % number)
     request = pb.RangeRequest(key=b"a", range_end=b"b", revision=revision)
     assert len(list(subject.v3.evaluate_range(request))) <= 4
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"limit": 1}, {"sort_target": "CREATE"}, {"min_mod_revision": 1}]
+)
+def test_cost_of_a_range_overtaken_by_a_write_does_not_grow_with_tombstones(options):
+    def steps_with(tombstones):
+        subject = Subject()
+        for number in range(tombstones):
+            subject.put(b"a%d" % number)
+        subject.delete(b"a", b"b")
+        subject.put(b"b")
+        subject.put(b"c")
+        request = pb.RangeRequest(**EVERYTHING, **options)
+        expected = finished(subject.v3.evaluate_range(request)).records
+        counted, checked = (subject.v3.evaluate_range(request) for _ in range(2))
+        subject.delete(b"b")
+        assert finished(checked).records == expected
+        return len(list(counted))
+
+    assert steps_with(4 * ranges.STEP_KEYS) == steps_with(0)
+
+
+@pytest.mark.parametrize("step_keys", [2, 3, 5])
+def test_range_at_every_past_revision_returns_what_was_current_then(
+    subject, monkeypatch, step_keys
+):
+    monkeypatch.setattr(ranges, "STEP_KEYS", step_keys)
+    random, current_at = Random(step_keys), {}
+    for _ in range(80):
+        key = random.randrange(20)
+        if random.random() < 0.6:
+            subject.put(b"%02d" % key)
+        else:
+            subject.delete(b"%02d" % key, b"%02d" % (key + 3))
+        current_at[subject.v3.revision] = subject.range(b"03", b"17")[0]
+        for revision, kvs in current_at.items():
+            assert subject.range(b"03", b"17", revision=revision)[0] == kvs
