@@ -2,7 +2,8 @@
 Measures what the clients of a follower notice when the leader fails.
 
 A client starts a v3 put every 10 ms, each on a new connection, and never retries. Less
-often, it also sends a v2 write, a linearizable read and a lease renewal.
+often, it also sends a v2 write, a linearizable read and a lease renewal. A server
+without the v2 API gets a put of another key instead of the v2 write.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ SETTLE_SECONDS = 1.5
 _GRANT = "/v3/lease/grant", '{"ID":1,"TTL":600}'
 _PUT = "/v3/kv/put", '{"key":"aw==","value":"dg=="}'
 _RANGE = "/v3/kv/range", '{"key":"aw=="}'
-_OTHERS = ("/v2/keys/queue", ""), _RANGE, ("/v3/lease/keepalive", '{"ID":1}')
+_RENEWAL = "/v3/lease/keepalive", '{"ID":1}'
+_V2_WRITE = "/v2/keys/queue", ""
+_OTHER_PUT = "/v3/kv/put", '{"key":"cQ=="}'
 _PUTS_PER_OTHER = 4
 
 
@@ -58,7 +61,7 @@ def measure(members: Sequence[Server], fault: str) -> Failover:
     time.sleep(SETTLE_SECONDS)
     name = members[0].leader_name()
     follower, *_, leader = sorted(members, key=lambda member: member.name == name)
-    return asyncio.run(_run(follower.port, leader.pid, FAULTS[fault]))
+    return asyncio.run(_run(follower, leader.pid, FAULTS[fault]))
 
 
 def summarize(rounds: Sequence[Failover]) -> list[str]:
@@ -69,7 +72,9 @@ def summarize(rounds: Sequence[Failover]) -> list[str]:
     return [f"{median(pauses):.0f}", spread, f"{median(failed):.0f}", str(max(failed))]
 
 
-async def _run(port: int, leader_pid: int, signal_number: int) -> Failover:
+async def _run(follower: Server, leader_pid: int, signal_number: int) -> Failover:
+    port, has_v2 = follower.port, follower.options.get("enable-v2", True)
+    others = _V2_WRITE if has_v2 else _OTHER_PUT, _RANGE, _RENEWAL
     acknowledged_at = []
 
     async def put() -> object:
@@ -85,7 +90,7 @@ async def _run(port: int, leader_pid: int, signal_number: int) -> Failover:
             os.kill(leader_pid, signal_number)
         requests.append(asyncio.create_task(put()))
         if number % _PUTS_PER_OTHER == 0:
-            other = _OTHERS[number // _PUTS_PER_OTHER % len(_OTHERS)]
+            other = others[number // _PUTS_PER_OTHER % len(others)]
             requests.append(asyncio.create_task(_post(port, *other)))
         await asyncio.sleep(PUT_SECONDS)
     finished_at = time.monotonic()

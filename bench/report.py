@@ -27,7 +27,8 @@ class Results:
     """
     The published results.
 
-    :ivar etcd: the version of etcd in all runs.
+    :ivar etcd: the version of etcd in all runs of the v3 API.
+    :ivar etcd_v2: the same for the v2 API, which etcd 3.6 removed.
     :ivar native: the native build's measurements and ratios by setup and workload.
     :ivar pure: the same for the pure-Python build.
     :ivar failovers: the cells of ``failover.summarize``, for kvd and for etcd, by case.
@@ -35,6 +36,7 @@ class Results:
     """
 
     etcd: str
+    etcd_v2: str
     native: dict[tuple[str, str], dict[str, Any]]
     pure: dict[tuple[str, str], dict[str, Any]]
     failovers: dict[str, Rows]
@@ -45,17 +47,19 @@ class Results:
         """
         Combine the JSON files in a directory, pooling the rounds of each workload.
 
-        :raises ValueError: the runs did not all use the same single etcd release.
+        :raises ValueError: the runs of one API did not all use the same etcd release.
         """
         native, pure, failovers, sizes, servers = {}, {}, {}, [], set()
+        v2_servers = set()
         for file in sorted(directory.glob("*.json")):
             run = json.loads(file.read_text(encoding="utf-8"))
             for figure in run["figures"]:
                 build = native if run["build"]["compiled"] else pure
-                rounds = build.setdefault(_workload(figure["name"]), {})
+                setup, workload = _workload(figure["name"])
+                rounds = build.setdefault((setup, workload), {})
                 for field in ("kvd", "etcd", "ratios"):
                     rounds.setdefault(field, []).extend(figure[field])
-                servers.add(figure["release"])
+                (v2_servers if setup == V2 else servers).add(figure["release"])
             for headings, *rows in run["tables"]:
                 if headings[0].endswith(" GB"):
                     sizes.append([headings, *rows])
@@ -66,10 +70,11 @@ class Results:
                     failovers.setdefault(case, []).insert(0, cells)
                     servers.add(server)
         servers.discard("kvd")
-        if len(servers) != 1:
-            raise ValueError(f"the runs in {directory} must all use one etcd release")
+        if len(servers) != 1 or len(v2_servers) > 1:
+            raise ValueError(f"each API in {directory} must use one etcd release")
         sizes.sort(key=lambda rows: float(rows[0][0].removesuffix(" GB")))
-        return cls(servers.pop(), native, pure, failovers, sizes)
+        (etcd,), (etcd_v2,) = servers, v2_servers or servers
+        return cls(etcd, etcd_v2, native, pure, failovers, sizes)
 
     def tables(self) -> dict[str, Rows]:
         """Return the page's tables by caption. The first row has the headings."""
@@ -88,7 +93,8 @@ class Results:
         return "\n".join("; ".join(row) for row in rows)
 
     def _throughput(self, setup: str) -> Rows:
-        rows = [["Workload", "kvd", f"etcd {self.etcd}", "Ratio", "Pure-Python ratio"]]
+        etcd = self.etcd_v2 if setup == V2 else self.etcd
+        rows = [["Workload", "kvd", f"etcd {etcd}", "Ratio", "Pure-Python ratio"]]
         for key, figure in self.native.items():
             if key[0] == setup:
                 rates = (

@@ -123,11 +123,14 @@ class Bench:
         return any(text in name.lower() for text in self._only)
 
     def run(self) -> None:
-        for members in NAMES:
-            self._requests(members)
-        self._run_tls()
-        self._fan_out()
-        self._run_memory_and_restart()
+        if all(map(_has_v2, self._etcds)):
+            for members in NAMES:
+                self._requests(members)
+            self._run_tls()
+            self._fan_out()
+            self._run_memory_and_restart()
+        else:
+            _log("skipping the v2 rows, because etcd 3.6 removed that API")
         self._v3_calls()
         self._run_memory_and_restart(
             v3_loads.load_keys, api="v3 ", keys_in_entry=v3_loads.PUTS_IN_TXN
@@ -429,6 +432,8 @@ class Bench:
     ) -> Iterator[list[Server]]:
         """Yield the unstarted members of one cluster, and remove them afterward."""
         make = Implementation.ETCD if who in self._etcds else self._subject
+        if who in self._etcds and not _has_v2(who):
+            options["enable-v2"] = False
         with tempfile.TemporaryDirectory(dir=self._directory) as directory:
             servers = (
                 [single_member(make, Path(directory), **options)]
@@ -469,6 +474,10 @@ def _find_etcds(directories: Sequence[str]) -> dict[str, str]:
         output = subprocess.check_output([program, "--version"], text=True)
         etcds[output.partition("\n")[0].removeprefix("etcd Version: ")] = program
     return etcds
+
+
+def _has_v2(etcd_version: str) -> bool:
+    return tuple(map(int, etcd_version.split(".")[:2])) < (3, 6)
 
 
 def _log(text: str) -> None:

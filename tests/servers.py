@@ -120,6 +120,10 @@ class Server(servers.Server):
 
     def leader_name(self) -> str:
         """Return the name of the leader that this server knows, or "" if none."""
+        if not self.options.get("enable-v2", True):
+            leader = call_v3(self, "maintenance/status").get("leader")
+            members = call_v3(self, "cluster/member/list")["members"]
+            return next((it["name"] for it in members if it["ID"] == leader), "")
         status, _, body = self.fetch("/v2/members/leader")
         if status != 200:
             return ""

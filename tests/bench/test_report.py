@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from bench.report import CHART, PAGE, PUBLISHED, ROOT, Results, fill_tables
+from bench.report import CHART, PAGE, PUBLISHED, ROOT, SINGLE, V2, Results, fill_tables
 
 OUTDATED = "run python -m bench publish"
 
@@ -31,3 +31,12 @@ def test_results_against_different_etcd_releases_are_rejected(tmp_path):
     file.write_text(file.read_text().replace(Results.read().etcd, "3.0.0"))
     with pytest.raises(ValueError, match="one etcd release"):
         Results.read(tmp_path)
+
+
+def test_v2_table_names_its_own_etcd_release(tmp_path):
+    shutil.copytree(PUBLISHED, tmp_path, dirs_exist_ok=True)
+    file, published = tmp_path / "v2.json", Results.read()
+    file.write_text(file.read_text().replace(published.etcd_v2, "3.0.0"))
+    tables = Results.read(tmp_path).tables()
+    assert "etcd 3.0.0" in tables[V2][0]
+    assert f"etcd {published.etcd}" in tables[SINGLE][0]
