@@ -212,6 +212,9 @@ upgrade: $(TESTS) ## upgrade clusters of earlier releases under load, member by 
 memory-limit: $(TESTS) ## write 20 times the quota to members in 512 MiB cgroups; needs root
 	@$(PYTEST) -s tests/integration/memory_cgroup.py
 
+large-queue: $(TESTS) ## fill and drain a queue of 100,000 items, and one of 500 MB
+	@$(PYTEST) -s tests/integration/large_queue.py
+
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python -m bench soak --build '$(CURRENT)' --minutes $(or $(MINUTES),60)

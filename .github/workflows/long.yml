@@ -23,6 +23,7 @@ jobs:
           - target: fuzz-planted
           - target: seeds SEEDS=5000 SEED=${{ github.run_number }}0000
           - target: lock-contention
+          - target: large-queue
           - target: on-native ON_NATIVE=tests/integration
           - target: compiled bench-crowd
           - target: compiled bench-neighbors
