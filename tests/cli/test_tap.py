@@ -276,6 +276,13 @@ def test_check_config_validates_without_starting(
     assert os.listdir(tmp_path) == ["kvd.yml"]
 
 
+def test_check_config_fails_on_a_variable_with_the_wrong_prefix(capsys, monkeypatch):
+    monkeypatch.setenv("ETCD_ROOT_PASSWORD_FILE", "/password")
+    status, _, err = parse_and_exit(capsys, "--check-config")
+    assert status == 1
+    assert "KVD_ROOT_PASSWORD_FILE" in err
+
+
 def test_help_fits_one_screen_and_says_how_to_see_all_options(capsys):
     status, out, err = parse_and_exit(capsys, "--name", "x", "--help")
     assert (status, err) == (0, "")

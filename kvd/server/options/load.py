@@ -235,6 +235,7 @@ class _SettingsCollector:
             option = BY_NAME.get(current_option_name(name))
             where = f"environment variable {variable}"
             if option is not None and option.kvd_only and prefix == "ETCD":
+                self.has_unknown = True
                 self.warnings.append(
                     f"{where} is ignored because this is not an etcd option; set "
                     f"KVD_{rest} instead"
