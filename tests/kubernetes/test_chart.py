@@ -44,6 +44,10 @@ def test_chart_passes_helm_lint(values):
         ("config.force-new-cluster=true", "its own cluster"),
         ("extraEnv[0].name=KVD_FORCE_NEW_CLUSTER", "its own cluster"),
         ("extraEnv[0].name=ETCD_FORCE_NEW_CLUSTER", "its own cluster"),
+        ("config.default-force-new-cluster=true", "its own cluster"),
+        ("extraEnv[0].name=KVD_DEFAULT_FORCE_NEW_CLUSTER", "its own cluster"),
+        ("config.initial-cluster-state=", "an empty cluster"),
+        ("extraEnv[0].name=KVD_INITIAL_CLUSTER_STATE", "an empty cluster"),
         ("config.initial-cluster-state=new", "an empty cluster"),
         (
             "extraEnv[0].name=KVD_INITIAL_CLUSTER_STATE,extraEnv[0].value=new",
@@ -119,6 +123,18 @@ def test_extra_variable_replaces_an_option_that_the_chart_sets(prefix):
     ]
     variables = pod["containers"][0]["env"]
     assert [it for it in variables if "D_TRUSTED_CA" in it["name"]] == [variable]
+
+
+def test_etcd_variable_that_kvd_ignores_does_not_turn_the_backup_off():
+    objects = render(f"{BUILT_IN},extraEnv[0].name=ETCD_BACKUP_URL,extraEnv[0].value=a")
+    pod = objects["StatefulSet", "kvd"]["spec"]["template"]["spec"]
+    fallback = {"name": "KVD_DEFAULT_BACKUP_URL", "value": "s3://bucket/kvd"}
+    assert fallback in pod["containers"][0]["env"]
+
+
+@pytest.mark.parametrize("source", ["value=existing", "valueFrom.secretKeyRef.key=a"])
+def test_extra_variable_can_record_that_the_cluster_exists(source):
+    render(f"extraEnv[0].name=KVD_INITIAL_CLUSTER_STATE,extraEnv[0].{source}")
 
 
 def test_fullname_override_renames_all_objects():

@@ -140,15 +140,19 @@ restore-from: {{ quote . }}
 {{- range .Values.extraEnv }}
 {{- if or (hasPrefix "KVD_" .name) (hasPrefix "ETCD_" .name) }}
 {{- $option := splitList "_" .name | rest | join "-" | lower }}
-{{- $_ := set $given $option .value }}
+{{- $_ := set $given $option (.valueFrom | default .value) }}
+{{- /* kvd ignores the ETCD_ variable of a kvd-only option, so keep a fallback. */}}
+{{- if and (hasPrefix "ETCD_" .name) (hasKey $options $option) }}
+{{- $_ := set $options (print "default-" $option) (get $options $option) }}
+{{- end }}
 {{- $_ := unset $options $option }}
 {{- end }}
 {{- end }}
-{{- if hasKey $given "force-new-cluster" }}
+{{- if pick $given "force-new-cluster" "default-force-new-cluster" }}
 {{- fail "remove force-new-cluster, which would make each pod form its own cluster (docs/operations/helm.rst, Recover from a lost quorum)" }}
 {{- end }}
-{{- if eq (get $given "initial-cluster-state" | toString) "new" }}
-{{- fail "remove initial-cluster-state=new, which would let pods that have lost their volumes start an empty cluster" }}
+{{- if and (hasKey $given "initial-cluster-state") (eq (get $given "initial-cluster-state" | default "new" | toString) "new") }}
+{{- fail "remove initial-cluster-state, because new or an empty value would let pods that have lost their volumes start an empty cluster" }}
 {{- end }}
 {{- range list "name" "data-dir" "cluster-size" "read-replica" "listen-peer-urls" "initial-advertise-peer-urls" }}
 {{- if hasKey $given . }}
