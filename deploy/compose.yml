@@ -1,5 +1,5 @@
-# A three-member kvd cluster. Only the first start sets STATE, so that members which have
-# lost all their volumes do not start an empty cluster:
+# A three-member kvd cluster. Once it runs, repeat this command without STATE, so that
+# members which have lost all their volumes do not start an empty cluster:
 #
 #     STATE=new docker compose -f deploy/compose.yml up
 #
