@@ -277,10 +277,21 @@ def test_check_config_validates_without_starting(
 
 
 def test_check_config_fails_on_a_variable_with_the_wrong_prefix(capsys, monkeypatch):
-    monkeypatch.setenv("ETCD_ROOT_PASSWORD_FILE", "/password")
+    monkeypatch.setenv("ETCD_AUDIT_LOG", "/log")
     status, _, err = parse_and_exit(capsys, "--check-config")
     assert status == 1
+    assert "KVD_AUDIT_LOG" in err
+
+
+def test_member_does_not_start_open_if_its_password_has_the_wrong_prefix(
+    capsys, monkeypatch
+):
+    monkeypatch.setenv("ETCD_ROOT_PASSWORD_FILE", "/password")
+    status, _, err = parse_and_exit(capsys)
+    assert status == 1
     assert "KVD_ROOT_PASSWORD_FILE" in err
+    monkeypatch.setenv("KVD_ROOT_PASSWORD_FILE", "/password")
+    assert parse_options().config.root_password_file == "/password"
 
 
 def test_help_fits_one_screen_and_says_how_to_see_all_options(capsys):

@@ -236,7 +236,11 @@ class _SettingsCollector:
             where = f"environment variable {variable}"
             if option is not None and option.kvd_only and prefix == "ETCD":
                 self.has_unknown = True
-                self.warnings.append(
+                # A cluster that was meant to have a password must not start open.
+                is_fatal = name == "root-password-file" and not environ.get(
+                    f"KVD_{rest}"
+                )
+                (self.problems if is_fatal else self.warnings).append(
                     f"{where} is ignored because this is not an etcd option; set "
                     f"KVD_{rest} instead"
                 )
