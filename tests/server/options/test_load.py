@@ -791,8 +791,9 @@ def test_malformed_initial_cluster_is_reported_as_a_single_error():
 
 def test_closest_option_name_is_suggested_only_if_similar():
     assert closest_option_name("lisen-peer-urls") == "listen-peer-urls"
+    assert closest_option_name("root-password") == "root-password-file"
     # Other software sets these variables, so they are not typos.
-    for name in ("port", "service-host", "version", "root-password", "user"):
+    for name in ("port", "service-host", "version", "user"):
         assert closest_option_name(name) == ""
 
 
