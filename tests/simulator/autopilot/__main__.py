@@ -8,6 +8,7 @@ If a seed fails, it prints the command that reproduces the failure and exits wit
 from __future__ import annotations
 
 import argparse
+import gc
 import multiprocessing
 import sys
 import traceback
@@ -56,6 +57,9 @@ def main() -> int:
         *_, failure = run_seed(options.seed, bug=options.bug, trace=True)
         print(failure or "passed")
         return bool(failure)
+    # With the default settings, garbage collection takes a fifth of the time.
+    gc.freeze()
+    gc.set_threshold(100_000, 5, 5)
     seeds = range(options.start, options.start + options.seeds)
     totals, failed = Counter(), 0
     with multiprocessing.Pool(options.processes, maxtasksperchild=50) as pool:
