@@ -48,9 +48,11 @@ COMPILED = {
     "frontend/admin": "audit_log request_counts",
     "frontend/grpc": "*",
     "frontend/v2": "audit authorization key_json key_params key_responses keys watches",
-    "frontend/v3": "audit availability call_counts calls headers quota_costs",
+    "frontend/v3": "audit availability call_counts calls headers life_cycle "
+    "quota_costs",
     "frontend/v3/auth": "authorization v2_auth_guard",
     "frontend/v3/concurrency": "wait_queue",
+    "frontend/v3/gateway": "call streams",
     "frontend/v3/kv": "proposals reads responses service validation",
     "frontend/v3/lease": "batcher clock deadlines service unapplied",
     "frontend/v3/watch": "*",

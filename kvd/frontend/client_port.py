@@ -110,12 +110,7 @@ class ClientPort(HttpPort):
         heartbeats = Heartbeats(clock, self.scheduler, member.node.read_index)
         self.gateway: Gateway | None = None
         if rpcs and config.enable_grpc_gateway:
-            self.gateway = Gateway(
-                rpcs,
-                self,
-                {calls.method.path: calls for calls in self.services.counts},
-                heartbeats,
-            )
+            self.gateway = Gateway(self.services.served, self, heartbeats)
         authenticate = partial(Authentication, config, checks, self.scheduler, secret)
         self.authentication = authenticate(
             member.auth.password_hash, lambda: member.auth.index

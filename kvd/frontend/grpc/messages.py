@@ -9,6 +9,7 @@ gRPC message framing: each message has a compression flag and a length prefix.
 
 from __future__ import annotations
 
+import struct
 import zlib
 from typing import Final
 
@@ -21,10 +22,8 @@ ENCODINGS: Final = (b"identity", b"gzip")
 
 _GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
 
-
-def encode_length_prefix(size: int) -> bytes:
-    """Encode the 5-byte prefix for an uncompressed message of the given size."""
-    return size.to_bytes(PREFIX_BYTES, "big")
+encode_length_prefix: Final = struct.Struct(">xI").pack
+"""Encodes the prefix of an uncompressed message of the given size."""
 
 
 class MessageReader:

@@ -8,15 +8,14 @@ from kvd.frontend.grpc.messages import ENCODINGS
 from kvd.frontend.grpc.metadata import CONTENT_TYPE, read_metadata, trailers_only_error
 from kvd.frontend.grpc.streaming import StreamingMethod
 from kvd.frontend.grpc.unary import UnaryMethod
-from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     MESSAGE_OVERHEAD_BYTES,
     READ_ONLY_TRAITS,
     Caller,
-    Rpc,
     Rpcs,
     parse_grpc_timeout,
 )
+from kvd.frontend.v3.life_cycle import ServedMethod
 from kvd.net.http.exchange import ClientIdentity
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
 from kvd.net.http2.request_headers import TIMEOUT
@@ -36,27 +35,29 @@ class Services:
     """
     Dispatches gRPC calls to their handlers.
 
+    :ivar served: the methods by path, which the JSON gateway shares.
     :ivar counts: the call counters of each method.
     """
 
     def __init__(self, rpcs: Rpcs, port: HttpPort) -> None:
         self._port = port
         self._origins = port.origins
-        slow_requests = port.admission.slow_requests
-        self.counts = [CallCounts(rpc.method, slow_requests) for rpc in rpcs.values()]
+        self.served = {path: ServedMethod(rpc, port) for path, rpc in rpcs.items()}
+        self.counts = [served.counts for served in self.served.values()]
         self._names = {path.split("/")[1] for path in rpcs}
         self._methods = {
-            path.encode("ascii"): self._build_stream_handler(rpc, counts)
-            for (path, rpc), counts in zip(rpcs.items(), self.counts, strict=True)
+            path.encode("ascii"): self._build_stream_handler(served)
+            for path, served in self.served.items()
         }
 
-    def _build_stream_handler(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
+    def _build_stream_handler(self, served: ServedMethod) -> StreamReceiver:
+        rpc = served.rpc
         bytes_max = self._port.settings.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         if rpc.unary is not None:
-            return UnaryMethod(rpc, counts, self._port, bytes_max)
+            return UnaryMethod(served, bytes_max)
         if rpc.open is None:
             raise ValueError(f"no handler is registered for {rpc.method.path}")
-        return StreamingMethod(rpc, counts, self._port, bytes_max)
+        return StreamingMethod(served, bytes_max)
 
     def receiver_for(
         self, headers: RequestHeaders, client: ClientIdentity

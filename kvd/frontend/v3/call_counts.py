@@ -43,16 +43,7 @@ class CallCounts:
         self.failed_durations: Final = Histogram(_DURATION_BUCKETS)
         self.may_wait_indefinitely: Final = "patient" in method.traits
         self._slow_requests: Final = slow_requests
-        self._slow_seconds: Final = slow_requests.threshold_seconds
-
-    def count_succeeded(self, timing: RequestTiming, now: float) -> None:
-        """Count a unary call that succeeded, and its latency."""
-        self.sent += 1
-        self.succeeded += 1
-        seconds = now - timing.started_at
-        self.durations.observe(seconds)
-        if seconds >= self._slow_seconds:
-            self._log_slow_call(timing, seconds)
+        self.slow_seconds: Final = slow_requests.threshold_seconds
 
     def count_failed(self, status: int) -> None:
         """Count a call that failed or was canceled."""
@@ -62,13 +53,14 @@ class CallCounts:
         """Record the latency of a unary call that failed or was canceled."""
         seconds = now - timing.started_at
         self.failed_durations.observe(seconds)
-        if seconds >= self._slow_seconds:
-            self._log_slow_call(timing, seconds)
+        if seconds >= self.slow_seconds:
+            self.log_slow_call(timing, seconds)
         # Drop the reference to the request. A pending Raft proposal may keep the timing
         # object after the call has ended, and would keep the request in memory too.
         timing.request = None
 
-    def _log_slow_call(self, timing: RequestTiming, seconds: float) -> None:
+    def log_slow_call(self, timing: RequestTiming, seconds: float) -> None:
+        """Log a unary call that took at least ``slow_seconds``."""
         if not self.may_wait_indefinitely:
             keys = partial(_describe_keys, self.method, timing.request)
             self._slow_requests.add(timing, seconds, self.method.path, keys)

@@ -45,7 +45,9 @@ CHUNK_BYTES: Final = 8 << 10
 SHARED_BYTES: Final = 2 << 10
 """A record of this size is not copied into a chunk, but is a chunk by itself."""
 
-_UNCHECKED_BYTES_MAX: Final = 2 << 10
+UNCHECKED_BYTES_MAX: Final = 2 << 10
+"""As in etcd, a request up to this size is validated before its credentials."""
+
 _TIMEOUT_DIGITS_MAX: Final = 8
 _UNIT_SECONDS: Final = {
     ord("H"): 3600.0,
@@ -342,17 +344,15 @@ class Rpc:
         self.unary = unary
         self.open = open_
 
-    def check_credentials(self, caller: Caller, size: int) -> Deferred[Encoded] | None:
+    def check_credentials(self, caller: Caller) -> Deferred[Encoded] | None:
         """
-        Check a caller's credentials before its request of ``size`` bytes is parsed.
-
-        Small requests are not checked here. As in etcd, they are validated first.
+        Check a caller's credentials before a large request is parsed.
 
         :returns: None if the request may be parsed now, or else a Deferred that fires
             when it may, and fails with the authentication error otherwise.
         """
         authenticate, deny = self.authenticate, self.deny
-        if size <= _UNCHECKED_BYTES_MAX or authenticate is None or deny is None:
+        if authenticate is None or deny is None:
             return None
         return authenticate(caller, partial(deny, caller, self.method.request()))
 

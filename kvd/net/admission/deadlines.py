@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
-from twisted.internet import defer
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
-from twisted.python.failure import Failure
-
-T = TypeVar("T")
 
 TICK_SECONDS: Final = 0.1
 EXPIRE_BATCH_MAX: Final = 16
@@ -32,25 +27,6 @@ class ExpiringCall(Protocol):
 
     def on_deadline_exceeded(self) -> None:
         """End the call because its deadline has passed."""
-
-
-class _Timeout:
-    """Cancels a Deferred at its deadline."""
-
-    def __init__(self, deadlines: Deadlines, cancel: Callable[[], None]) -> None:
-        self._deadlines = deadlines
-        self._cancel = cancel
-        self._has_expired = False
-
-    def on_deadline_exceeded(self) -> None:
-        self._has_expired = True
-        self._cancel()
-
-    def on_result(self, result: object) -> object:
-        self._deadlines.remove(self)
-        if self._has_expired and isinstance(result, Failure):
-            raise defer.TimeoutError
-        return result
 
 
 class Deadlines:
@@ -80,16 +56,6 @@ class Deadlines:
         """Expire a call without a deadline after ``seconds``, unless it is removed."""
         now = self._clock.seconds()
         self._add_deadline(call, now, now + seconds)
-
-    def add_timeout(self, result: defer.Deferred[T], seconds: float) -> None:
-        """
-        Cancel a Deferred after ``seconds``, like ``Deferred.addTimeout``.
-
-        Whatever it then fails with is replaced by Twisted's ``TimeoutError``.
-        """
-        timeout = _Timeout(self, result.cancel)
-        self.add(timeout, seconds)
-        result.addBoth(timeout.on_result)
 
     def stop(self) -> None:
         """Cancel the timer, once all calls have ended. New ones can still be added."""

@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from twisted.internet.defer import TimeoutError as DeferredTimeoutError
-from twisted.python.failure import Failure
-
-from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.net.http.common_responses import JSON, RETRY_AFTER
 from kvd.net.http.exchange import Response
@@ -18,7 +14,7 @@ from kvd.store.mvcc.rpc_errors import Rejection, Status
 DEADLINE_EXCEEDED: Final = Rejection(
     Status.DEADLINE_EXCEEDED, "context deadline exceeded"
 )
-_INTERNAL: Final = Rejection(
+INTERNAL: Final = Rejection(
     Status.INTERNAL, "internal error; see the server log for details"
 )
 _HTTP_STATUSES: Final = {
@@ -68,12 +64,3 @@ def stream_error_line(rejection: Rejection) -> bytes:
 def stream_error_response(rejection: Rejection) -> Response:
     """Build the HTTP response for a stream that failed before it sent anything."""
     return _build_error_response(rejection, stream_error_line(rejection))
-
-
-def translate_gateway_failure(failure: Failure, path: str) -> Rejection:
-    """
-    Return the RPC error for a failed gateway call, and log the failure if it is a bug.
-    """
-    if isinstance(failure.value, DeferredTimeoutError):
-        return DEADLINE_EXCEEDED
-    return translate_failure(failure, f"handling a request for {path}", _INTERNAL)

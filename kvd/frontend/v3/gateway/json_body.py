@@ -414,3 +414,19 @@ def _field_specs_by_name(descriptor: Any) -> dict[str, _FieldSpec]:  # noqa: ANN
         entry = _FieldSpec(field.name, field.json_name, field.default_value == [], read)
         fields[field.name] = fields[field.json_name] = entry
     return fields
+
+
+def parse_incrementally(
+    kind: type[Message], data: bytes
+) -> Generator[None, None, Message]:
+    """
+    Parse a JSON request incrementally, yielding to the reactor between steps.
+
+    This is used if the request is large, or if client requests have used up their CPU
+    time for this reactor iteration.
+    """
+    is_long = len(data) > LONG_BYTES
+    body = (yield from extract_long_strings(data)) if is_long else JsonBody(data)
+    # Only long string values are decoded incrementally. The rest of the body is parsed
+    # at once.
+    return (yield from body.next_message_incrementally(kind)) or kind()

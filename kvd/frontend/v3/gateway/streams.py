@@ -14,37 +14,29 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.frontend.heartbeats import RESPONSE_HEADER, Heartbeats
-from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     BadBodyError,
     Caller,
     Encoded,
-    RequestStream,
-    StreamHandler,
     encoded_size,
     held_bytes,
 )
+from kvd.frontend.v3.gateway.call import HEADERS, SHORT_BYTES, GatewayCall
 from kvd.frontend.v3.gateway.errors import (
-    DEADLINE_EXCEEDED,
     stream_error_line,
     stream_error_response,
-    translate_gateway_failure,
 )
 from kvd.frontend.v3.gateway.json_body import JsonBody
 from kvd.frontend.v3.gateway.message_json import (
     rendering_bytes,
-    response_json,
     response_json_chunks,
 )
+from kvd.frontend.v3.life_cycle import ServedMethod
 from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
-from kvd.net.admission.control import AdmissionControl
 from kvd.net.http.channel import Http1Connection
-from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
-from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
+from kvd.net.http.exchange import BodySink, Response, StreamedResponse
+from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.protobuf.messages import Message
-
-SHORT_BYTES: Final = 4 << 10
-"""Maximum size of an encoded response that is rendered as JSON in a single step."""
 
 HTTP_CHUNK_BYTES: Final = 8 << 20
 """
@@ -60,7 +52,7 @@ MoreInput: TypeAlias = Callable[[], Deferred[bytes]]
 """A function that reads the next WebSocket message, which may hold several requests."""
 
 
-class GatewayStream:
+class GatewayStream(GatewayCall):
     """
     Connects one streaming RPC to the client's HTTP connection.
 
@@ -71,26 +63,21 @@ class GatewayStream:
         service --send--> queue --> rendered, in scheduler steps if large --> outlet
                                 `--> end of the body, or a final error line
 
-    :ivar http_response: fires with the HTTP response once there is something to send.
-    :ivar more: supplies requests after those in the body, or None if there are none.
+    :param more: supplies requests after those in the body, or None if there are none.
     """
 
     def __init__(
         self,
-        counts: CallCounts,
-        headers: bytes,
-        admission: AdmissionControl,
+        method: ServedMethod,
+        caller: Caller,
         heartbeats: Heartbeats | None,
+        more: MoreInput | None,
     ) -> None:
-        self.http_response: Deferred[AnyResponse] = Deferred(self._on_cancelled)
-        self._deadlines = admission.deadlines
-        self.more: MoreInput | None = None
-        self._method: Final = counts.method
-        self._counts: Final = counts
-        self._headers: Final = headers + RESPONSE_HEADER if heartbeats else headers
+        super().__init__(method, caller)
+        admission = method.admission
+        self._more: Final = more if self._schema.client_streams else None
+        self._headers: Final = HEADERS + RESPONSE_HEADER if heartbeats else HEADERS
         self._heartbeats: Final = heartbeats
-        self._scheduler: Final = admission.scheduler
-        self._flow: Final = admission.scheduler.current_flow
         # Memory reserved for the responses that are queued or being rendered.
         self._memory: Final = admission.ledger.reserve(
             self._flow, self._abort_to_free_memory
@@ -100,7 +87,8 @@ class GatewayStream:
         self._request_memory: Final = admission.ledger.reserve(
             self._flow, self._end_call_to_free_memory
         )
-        self._requests: RequestStream | None = None
+        self._body_bytes = 0
+        self._was_opened = False
         self._outlet: BodySink | None = None
         self._waiting: deque[Encoded] = deque()
         # Yields the unsent parts of a large response's JSON line.
@@ -114,68 +102,61 @@ class GatewayStream:
         self._last: bytes | None = None
         self._is_closed = False
 
-    def open(
-        self,
-        open_call: StreamHandler,
-        caller: Caller,
-        first: Message | None,
-        body: JsonBody,
-        size: int,
-    ) -> None:
-        """
-        Start the streaming RPC, and pass the client's requests to its handler.
-
-        :param first: the first request, or None if the body contains no requests.
-        :param size: the size of all requests in bytes.
-        """
-        if size > SHORT_BYTES:
-            self._request_memory.resize(size)
-        self._counts.started += 1
-        try:
-            self._requests = open_call(caller, self)
-        except Exception:  # noqa: BLE001 -- any error fails the call
-            self._on_failure(Failure())
-        else:
-            self._deliver_requests(first, body)
-
-    def on_deadline_exceeded(self) -> None:
-        """End the call because the client's deadline has passed."""
-        self._stop_rpc_handler()
-        self.end(DEADLINE_EXCEEDED)
-
     # -- requests ----------------------------------------------------------------------
+
+    def read(self, body: bytes) -> None:
+        """Parse the first request, and then start the handler."""
+        self._body_bytes = len(body)
+        if not self._schema.client_streams:
+            super().read(body)
+            return
+        rest = JsonBody(body)
+        try:
+            first = rest.next_message(self._schema.request)
+        except BadBodyError as error:
+            self.abort(Rejection(Status.UNKNOWN, str(error)))  # etcd's status
+        else:
+            self._open_with(first, rest)
+
+    def _on_parsed(self, request: Message) -> None:
+        self._open_with(request, JsonBody(b""))
+
+    def _open_with(self, first: Message | None, rest: JsonBody) -> None:
+        self._was_opened = True
+        if self._body_bytes > SHORT_BYTES:
+            self._request_memory.resize(self._body_bytes)
+        self.open(self)
+        self._deliver_requests(first, rest)
 
     def _deliver_requests(self, message: Message | None, body: JsonBody) -> None:
         """
         Pass this and all later requests to the RPC handler, as fast as it accepts them.
         """
         for _ in range(_REQUESTS_MAX):
-            requests = self._requests
+            requests = self.requests
             if requests is None:
                 return
-            if message is None and self._method.client_streams:
+            if message is None and self._schema.client_streams:
                 self._request_memory.release()
-            if message is None and self.more is not None:
+            if message is None and self._more is not None:
                 received = (
-                    self.more()
+                    self._more()
                     .addCallback(JsonBody)
                     .addCallback(self._deliver_next_request)
                 )
-                received.addErrback(self._on_failure)
+                received.addErrback(self.fail)
                 return
             try:
                 if message is None:
                     requests.on_half_close()
                     return
-                self._counts.received += 1
-                self._counts.received_bytes += message.ByteSize()
-                waiting = requests.on_request(message)
+                waiting = self.deliver(message, message.ByteSize())
             except Exception:  # noqa: BLE001 -- any error fails the call
-                self._on_failure(Failure())
+                self.fail(Failure())
                 return
             if waiting is not None:
                 waiting.addCallback(lambda _: self._deliver_next_request(body))
-                waiting.addErrback(self._on_failure)
+                waiting.addErrback(self.fail)
                 return
             message = self._parse_next_request(body)
         self._scheduler.queue_task(
@@ -183,29 +164,22 @@ class GatewayStream:
         )
 
     def _deliver_next_request(self, body: JsonBody) -> None:
-        if self._requests is not None:
+        if self.requests is not None:
             self._deliver_requests(self._parse_next_request(body), body)
 
     def _parse_next_request(self, body: JsonBody) -> Message | None:
         """Return the next request. As in etcd, an unparsable request ends the input."""
         try:
-            return body.next_message(self._method.request)
+            return body.next_message(self._schema.request)
         except BadBodyError:
             # Report the parse error to a WebSocket client, which would otherwise wait
             # forever.
-            if self.more is not None:
-                self._on_failure(Failure())
+            if self._more is not None:
+                self.fail(Failure())
             return None
 
     def _end_call_to_free_memory(self, _is_shed: bool) -> None:
-        self._stop_rpc_handler()
-        self.end(SHED_STREAM_ERROR)
-
-    def _on_failure(self, failure: Failure) -> None:
-        if not self._is_closed:
-            rejection = translate_gateway_failure(failure, self._method.path)
-            self._stop_rpc_handler()
-            self.end(rejection)
+        self.abort(SHED_STREAM_ERROR)
 
     # -- ResponseOutlet ----------------------------------------------------------------
 
@@ -220,34 +194,28 @@ class GatewayStream:
 
     def send(self, response: Encoded) -> None:
         """Queue a response as one line of JSON. Its chunks may be iterated twice."""
-        if self._last is not None or self._is_closed:
+        if self.has_ended:
             return
-        self._counts.sent += 1
-        self._counts.sent_bytes += encoded_size(response)
+        self.method.counts.sent += 1
+        self.method.counts.sent_bytes += encoded_size(response)
         self._waiting.append(response)
         self._held_bytes += held_bytes(response)
         self._write_responses()
         self._was_blocked |= self.is_blocked
 
-    def end(self, rejection: Rejection | None = None) -> None:
+    def write_end(self, rejection: Rejection | None) -> None:
         """End the stream after the queued responses, optionally with an error."""
-        if self._last is not None or self._is_closed:
-            return
-        if rejection is None:
-            self._counts.succeeded += 1
-        else:
-            self._counts.count_failed(rejection.status)
-        self._requests = None
         self._last = b"" if rejection is None else stream_error_line(rejection)
         if self.http_response.called:
             self._write_responses()
             return
         self._release_resources()
-        self.http_response.callback(
-            Response(200, self._headers, b"")
-            if rejection is None
-            else stream_error_response(rejection)
-        )
+        if rejection is None:
+            self.http_response.callback(Response(200, self._headers, b""))
+        elif self._was_opened:
+            self.http_response.callback(stream_error_response(rejection))
+        else:
+            super().write_end(rejection)
 
     # -- Stream ------------------------------------------------------------------------
 
@@ -274,11 +242,8 @@ class GatewayStream:
         Stop the RPC handler and drop unsent responses, because the client has
         disconnected.
         """
-        # Close the call first, because the handler may try to end it as it stops.
-        requests = self._requests
         self._release_resources()
-        if requests is not None:
-            requests.stop()
+        self.cancel()
 
     def send_heartbeat(self) -> None:
         """Send an empty line, unless other data is waiting or the stream has ended."""
@@ -287,8 +252,7 @@ class GatewayStream:
 
     def finish(self) -> None:
         """End the stream for shutdown, after sending the queued responses."""
-        self._stop_rpc_handler()
-        self.end()
+        self.abort(None)
 
     # -- writing -----------------------------------------------------------------------
 
@@ -315,21 +279,15 @@ class GatewayStream:
                     outlet.end(last)
                 elif self._was_blocked and not outlet.is_blocked:
                     self._was_blocked = False
-                    if self._requests is not None:
-                        self._requests.resume()
+                    if self.requests is not None:
+                        self.requests.resume()
                 return
             if outlet.is_blocked:
                 return
             if self._line is None:
                 response = self._waiting.popleft()
                 self._held_bytes -= held_bytes(response)
-                size = encoded_size(response)
-                if (
-                    isinstance(response, bytes)
-                    and size <= SHORT_BYTES
-                    and self._scheduler.has_time_left(size)
-                ):
-                    line = response_json(self._method.response, response)
+                if (line := self._render_if_short(response)) is not None:
                     outlet.send(b'{"result":%b}\n' % line)
                     continue
                 self._held_bytes += rendering_bytes(response)
@@ -345,7 +303,7 @@ class GatewayStream:
 
     def _iter_line(self, outlet: BodySink, response: Encoded) -> Iterator[bytes]:
         """Yield the parts of a response's JSON line. Some may be empty."""
-        render = partial(response_json_chunks, self._method.response, response)
+        render = partial(response_json_chunks, self._schema.response, response)
         start, end = b'{"result":', b"}\n"
         size = encoded_size(response)
         if size <= _WHOLE_LINE_BYTES:
@@ -380,34 +338,17 @@ class GatewayStream:
                 outlet.send(part)
             self._write_responses()
         except Exception:  # noqa: BLE001 -- abort, so that the client notices the gap
-            translate_gateway_failure(Failure(), self._method.path)
+            failure = Failure()
             self.stop()
+            self.fail(failure)  # only logs it, now that the call has ended
             outlet.abort()
 
-    # -- Closing -----------------------------------------------------------------------
-
-    def _stop_rpc_handler(self) -> None:
-        requests, self._requests = self._requests, None
-        if requests is not None:
-            requests.stop()
-
     def _release_resources(self) -> None:
-        if self._last is None and not self._is_closed:
-            self._counts.count_failed(CANCELED.status)
         self._is_closed = True
         if self._heartbeats is not None:
             self._heartbeats.discard(self)
-        self._requests = None
         self._outlet = None
         self._waiting.clear()
         self._line = None
         self._memory.close()
         self._request_memory.close()
-        self._deadlines.remove(self)
-
-    def _on_cancelled(self, response: Deferred[AnyResponse]) -> None:
-        """
-        Clean up after a disconnect or shutdown that came before the first response.
-        """
-        self.stop()
-        response.callback(stream_error_response(CANCELED))
