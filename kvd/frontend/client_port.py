@@ -3,7 +3,8 @@ The client port of a member: screens requests and passes them to the Klein appli
 
 The routes and their body limits are in :mod:`kvd.server.http_api`. This module makes
 the checks that must precede reading a request body, such as those of the host and
-origin. It also lets the busiest routes bypass Klein for speed.
+origin. It also lets the busiest routes bypass Klein for speed, and therefore sets their
+body limits.
 """
 
 from __future__ import annotations
@@ -209,7 +210,8 @@ class ClientPort(HttpPort):
         if path.startswith(_BELOW_PREFIX) or path == PREFIX:
             return path, self.keys, self.form_bytes_max(line, fields)
         if path.startswith(GATEWAY_PREFIXES) and self.gateway is not None:
-            return path, self.gateway.handle, self.gateway_bytes_max(line)
+            limit = self.gateway.body_bytes_max(line.method, path)
+            return path, self.gateway.handle, limit
         # The web UI is audited too, because it can be used to guess passwords.
         return path, self._render_audited, self.routes.body_bytes_max(line, fields)
 
@@ -217,11 +219,6 @@ class ClientPort(HttpPort):
         """Return the body limit of a v2 key request. As in Go, only forms are read."""
         wants_form = fields.form and line.method in {"PUT", "POST"}
         return self._request_bytes_max if wants_form else 0
-
-    def gateway_bytes_max(self, line: RequestLine) -> int:
-        """Return the body limit of a request to the JSON gateway."""
-        gateway = self.gateway
-        return 0 if gateway is None else gateway.body_bytes_max(line.method, line.path)
 
     def route_embedded_request(
         self, line: RequestLine, fields: HeaderBlock, web_request: server.Request

@@ -3,8 +3,7 @@ The HTTP API of a member: the root Klein application, which mounts all the other
 
 kvd's listener renders it through :mod:`kvd.net.http.bridge`, and an application's own
 ``Site`` through :func:`kvd.embedding.resource`. Before a request gets here, the client
-port has checked its host, path and origin, and enforced the body limit that its route
-declares.
+port has checked its host, path and origin, and enforced its body limit.
 """
 
 from __future__ import annotations
@@ -89,20 +88,17 @@ class HttpApi:
     def _form_bytes_max(self, line: RequestLine, fields: HeaderBlock) -> int:
         return self._port.form_bytes_max(line, fields)
 
-    def _gateway_bytes_max(self, line: RequestLine, _fields: HeaderBlock) -> int:
-        return self._port.gateway_bytes_max(line)
-
     # -- the v2 API --
 
     @app.route("/v2/keys", branch=True, strict_slashes=False)
-    @endpoint(body_bytes_max=_form_bytes_max)
+    @endpoint
     def keys(
         self, request: Request
     ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
         """
         Read, write or watch v2 keys.
 
-        On kvd's own client port, these requests bypass Klein and this route.
+        ``ClientPort.route`` limits the body, and bypasses Klein on kvd's own port.
         """
         return self._port.keys(kvd_request_of(request))
 
@@ -154,12 +150,12 @@ class HttpApi:
     @app.route("/v3/", branch=True)
     @app.route("/v3beta/", branch=True)
     @app.route("/v3alpha/", branch=True)
-    @endpoint(body_bytes_max=_gateway_bytes_max)
+    @endpoint
     def gateway(self, request: Request) -> RouteResult:
         """
         Call a v3 gRPC method through the JSON gateway.
 
-        On kvd's own client port, these requests bypass Klein and this route.
+        ``ClientPort.route`` limits the body, and bypasses Klein on kvd's own port.
         """
         if self._port.gateway is None:
             raise NotFound
