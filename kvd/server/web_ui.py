@@ -10,13 +10,13 @@ import attrs
 
 from kvd.base.histogram import Histogram, Peak
 from kvd.frontend.admin.member_context import MemberContext
+from kvd.frontend.checks.observations import Metrics
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.cluster_page import ClusterPage
 from kvd.frontend.ui.cluster_survey import ClusterSurvey
 from kvd.frontend.ui.key_count import KeyCounter
 from kvd.frontend.ui.local_report import LocalReportBuilder
 from kvd.frontend.ui.member_history import Incident
-from kvd.frontend.ui.member_report import Metrics
 from kvd.frontend.ui.metric_sampler import MetricSampler
 from kvd.frontend.ui.static_files import StaticFiles
 

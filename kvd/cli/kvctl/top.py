@@ -42,10 +42,6 @@ _REQUEST_METHODS: Final = {
     "reads": (("GET", "QGET", "HEAD"), ("Range", "RangeStream")),
     "writes": (("PUT", "POST", "DELETE"), ("Put", "DeleteRange", "Txn")),
 }
-_WATCHER_METRICS: Final = (
-    "etcd_debugging_store_watchers",
-    "etcd_debugging_mvcc_watcher_total",
-)
 
 
 # -- the table -----------------------------------------------------------------------
@@ -135,12 +131,6 @@ def _rate_cell(observed: Observation, before: Observation | None, kind: str) -> 
     return f"{(newer - older) / seconds:.1f}"
 
 
-def _watches_cell(observed: Observation) -> str:
-    counts = [observed.int_metric(name) for name in _WATCHER_METRICS]
-    known = [count for count in counts if count is not None]
-    return str(sum(known)) if known else NOTHING
-
-
 def _number_cell(value: int | None) -> str:
     return NOTHING if value is None else str(value)
 
@@ -155,7 +145,7 @@ _COLUMNS: Final[dict[str, Callable[..., str]]] = {
     "LAG": lambda observed, now, _: _number_cell(replication_lag(observed, now)),
     "READS/S": lambda observed, _, before: _rate_cell(observed, before, "reads"),
     "WRITES/S": lambda observed, _, before: _rate_cell(observed, before, "writes"),
-    "WATCHES": lambda observed, *_: _watches_cell(observed),
+    "WATCHES": lambda observed, *_: _number_cell(observed.watch_count),
     "INDEX": lambda observed, *_: _number_cell(observed.int_metric("kvd_store_index")),
     "SNAPSHOT": lambda observed, *_: format_bytes(
         observed.metric("kvd_snapshot_bytes")

@@ -30,7 +30,10 @@ _NAMES_IN_1_0: Final = {
 @attrs.frozen(kw_only=True)
 class Observation:
     """
-    One member's state and metrics at one time. Unreported fields are None.
+    A member's status document: its state and metrics at one time.
+
+    The web UI and ``kvctl top``, ``status`` and ``check`` all read this. Unreported
+    fields are None.
 
     :ivar endpoint: the URL that was queried, or an empty string if none was reachable.
     :ivar problem: why the member was unreachable or its status incomplete.
@@ -40,10 +43,11 @@ class Observation:
     :ivar store_is_full: true while the NOSPACE alarm blocks v3 puts.
     :ivar leader: the ID of the leader according to this member, or an empty string.
     :ivar lags: each follower's lag in entries by member ID, as reported by a leader.
+    :ivar version: the etcd version reported to clients. ``own_version`` is kvd's.
     """
 
     member: Member
-    at_seconds: float
+    at_seconds: float = 0.0
     endpoint: str = ""
     problem: str = ""
     is_skipped: bool = False
@@ -79,6 +83,15 @@ class Observation:
     def is_disk_full(self) -> bool:
         """Whether the member rejects writes for lack of disk space."""
         return bool(self.metric("kvd_out_of_space"))
+
+    @property
+    def watch_count(self) -> int | None:
+        """The number of open v2 and v3 watches, or None if that is unknown."""
+        v2 = self.int_metric("kvd_watches")
+        v3 = self.int_metric("etcd_debugging_mvcc_watcher_total")
+        if v2 is None:
+            v2 = self.int_metric("etcd_debugging_store_watchers")
+        return v3 if v2 is None else v2 + (v3 or 0)
 
     def metric(self, name: str, **labels: str) -> float | None:
         """

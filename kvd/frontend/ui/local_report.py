@@ -12,7 +12,8 @@ from kvd.base.process.allocator import resident_bytes
 from kvd.base.process.logs import version_string
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.status import ALARMS
-from kvd.frontend.ui.member_report import MemberReport, Metrics
+from kvd.frontend.checks.observations import Metrics
+from kvd.frontend.ui.member_report import MemberReport
 from kvd.frontend.ui.metric_rings import SampledMetric, SampleWindow
 from kvd.frontend.ui.metric_sampler import MetricSampler
 from kvd.store.mvcc.machine import CORRUPT, NO_SPACE
@@ -66,8 +67,8 @@ class LocalReportBuilder:
             now=now,
             began=self._sampler.history.began,
             # etcd spells Raft roles without a hyphen.
-            role=raft.role.value.replace("-", ""),
-            leader=status.leader,
+            state=raft.role.value.replace("-", ""),
+            leader=f"{status.leader:x}" if status.leader else "",
             term=raft.term,
             commit=raft.commit,
             applied=raft.applied,
@@ -75,7 +76,7 @@ class LocalReportBuilder:
             healthy=bool(status.leader) and ALARMS[CORRUPT] not in alarms,
             store_is_full=ALARMS[NO_SPACE] in alarms or status.out_of_space,
             version=self._member.config.reported_etcd_version,
-            release=version_string(),
+            own_version=version_string(),
             memory=memory,
             sync_ms=self._median_fsync_ms(now // 1000),
             metrics=metrics,

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from math import isfinite
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import attrs
 
 from kvd.errors import PeerError
+from kvd.frontend.checks.member import Member
+from kvd.frontend.checks.observations import Observation
 from kvd.frontend.ui.member_history import (
     Incident,
     IncidentRecord,
@@ -17,15 +19,13 @@ from kvd.frontend.ui.member_history import (
     PeerStateInterval,
 )
 
-Metrics: TypeAlias = Mapping[tuple[str, tuple[tuple[str, str], ...]], float]
-"""Metric values by name and sorted labels, in the form that ``kvctl check`` uses."""
-
 BAD_JSON: Final = (KeyError, TypeError, ValueError, OverflowError, RecursionError)
 """The exceptions that parsing a malformed JSON document from a peer can raise."""
 
 METRICS: Final = frozenset(
     {
         "etcd_debugging_mvcc_watcher_total",
+        "etcd_debugging_store_watchers",
         "etcd_disk_wal_fsync_duration_seconds_bucket",
         "etcd_network_peer_round_trip_time_seconds_count",
         "etcd_network_peer_round_trip_time_seconds_sum",
@@ -50,55 +50,29 @@ The Prometheus metrics that a member includes in its status report. The web UI's
 checks and member table need them.
 """
 
+_UNIDENTIFIED: Final = Member("", "", (), ())
+
 
 @attrs.frozen(kw_only=True)
-class MemberReport:
+class MemberReport(Observation):
     """
-    The state that a member reports about itself. Field names are the JSON keys.
+    A member's own status document, with the history that only the web UI shows.
 
+    :ivar member: not sent, because the receiver takes it from its member list.
     :ivar now: the member's clock, in milliseconds since the epoch.
     :ivar began: the member's start time, on the same clock.
-    :ivar role: the Raft role, in lower case.
-    :ivar leader: the leader's ID, or 0 if there is none.
-    :ivar healthy: true if there is a leader and no CORRUPT alarm.
-    :ivar store_is_full: true if the NOSPACE alarm is raised.
-    :ivar version: the etcd version reported to clients. ``release`` is kvd's version.
     :ivar memory: resident memory in bytes.
     :ivar sync_ms: the median WAL fsync latency of the last minute, or None if idle.
     """
 
+    member: Member = _UNIDENTIFIED
     now: int
     began: int
-    role: str
-    leader: int
-    term: int
-    commit: int
-    applied: int
     restoring: bool
-    healthy: bool
-    store_is_full: bool
-    version: str
-    release: str
     memory: int
     sync_ms: float | None = None
-    metrics: Metrics = attrs.field(factory=dict, repr=False)
     spans: Sequence[PeerStateInterval] = attrs.field(default=(), repr=False)
     notes: Sequence[IncidentRecord] = attrs.field(default=(), repr=False)
-
-    def metric(self, name: str, **labels: str) -> float | None:
-        """Return the value of a metric, or None if this status report lacks it."""
-        return self.metrics.get((name, tuple(sorted(labels.items()))))
-
-    def int_metric(self, name: str) -> int | None:
-        """Return the value of an unlabeled metric as an integer, or None."""
-        value = self.metric(name)
-        return None if value is None else int(value)
-
-    def watch_count(self) -> int | None:
-        """Return the number of open v2 and v3 watches, or None if it is unknown."""
-        v2 = self.int_metric("kvd_watches")
-        v3 = self.int_metric("etcd_debugging_mvcc_watcher_total")
-        return None if v2 is None else v2 + (v3 or 0)
 
     def adjust_for_clock_offset(self, ahead: int) -> MemberReport:
         """
@@ -140,24 +114,21 @@ def _parse_finite_float(value: Any) -> float | None:  # noqa: ANN401 -- from JSO
 
 
 _BITS_MAX: Final = 64
-# The function that parses a status report's JSON value, for each field type.
-_READERS: Final[Mapping[Any, Callable[[Any], object]]] = {
-    "int": _parse_int,
-    "str": str,
-    "bool": bool,
-    "float | None": _parse_finite_float,
+# The parser of each scalar field that is sent as it is.
+_PLAIN: Final[Mapping[str, Callable[[Any], object]]] = {
+    **dict.fromkeys(("now", "began", "term", "commit", "applied"), _parse_int),
+    **dict.fromkeys(("restoring", "healthy", "store_is_full"), bool),
+    "version": str,
+    "memory": _parse_int,
+    "sync_ms": _parse_finite_float,
 }
-_PLAIN: Final = {
-    item.name: _READERS[item.type]
-    for item in attrs.fields(MemberReport)
-    if item.type in _READERS
-}
-"""The parser for each scalar field of a report. The other fields are JSON lists."""
 
 
 def encode_report(report: MemberReport) -> bytes:
     """Encode a report for a peer, as JSON so that later releases can add fields."""
     document: dict[str, object] = {name: getattr(report, name) for name in _PLAIN}
+    document["role"], document["release"] = report.state, report.own_version
+    document["leader"] = int(report.leader or "0", 16)
     document["metrics"] = [[*key, value] for key, value in report.metrics.items()]
     document["spans"] = list(map(attrs.astuple, report.spans))
     document["notes"] = list(map(attrs.astuple, report.notes))
@@ -177,8 +148,12 @@ def decode_report(data: bytes) -> MemberReport:
         plain: dict[str, Any] = {  # the parse functions check the types of the values
             name: parse(document[name]) for name, parse in _PLAIN.items()
         }
+        leader = _parse_int(document["leader"])
         return MemberReport(
             **plain,
+            state=str(document["role"]),
+            own_version=str(document["release"]),
+            leader=f"{leader:x}" if leader else "",
             metrics={
                 (str(name), tuple((str(a), str(b)) for a, b in labels)): float(value)
                 for name, labels, value in document["metrics"]

@@ -130,31 +130,15 @@ class ClusterOverview:
         )
 
     def _observe(self, record: MemberRecord) -> Observation:
-        """Convert a member's status report to the input of the health model."""
+        """Return a member's status document, or one that says why it is missing."""
         member = _member_from_record(record)
         if not self.is_reachable(record.member_id):
             return unreachable_observation(member, (), at_seconds=0.0)
         report = self.reports.get(record.member_id)
         if report is None:
             why = "it sent no status report"
-            return Observation(
-                member=member, at_seconds=0.0, endpoint=member.display_name, problem=why
-            )
-        return Observation(
-            member=member,
-            at_seconds=report.now / 1000,
-            endpoint=member.display_name,
-            healthy=report.healthy,
-            store_is_full=report.store_is_full,
-            state=report.role,
-            leader=f"{report.leader:x}" if report.leader else "",
-            term=report.term,
-            commit=report.commit,
-            applied=report.applied,
-            version=report.version,
-            own_version=report.release,
-            metrics=report.metrics,
-        )
+            return Observation(member=member, endpoint=member.display_name, problem=why)
+        return attrs.evolve(report, member=member, endpoint=member.display_name)
 
     def _time_leader_was_lost(self) -> int:
         return (
@@ -232,11 +216,11 @@ class ClusterOverview:
             "behind": replication_lag(seen, self.observations),
             "sync_ms": report.sync_ms,
             "round_trip_ms": self._round_trip_ms(member_id),
-            "watches": report.watch_count(),
+            "watches": report.watch_count,
             "memory": report.memory,
             "disk_free": report.int_metric("kvd_disk_free_bytes"),
             "up": (self.now - report.began) / 1000,
-            "version": report.release,
+            "version": report.own_version,
         }
 
     def _display_state(self, record: MemberRecord) -> str:

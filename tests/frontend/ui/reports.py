@@ -19,8 +19,8 @@ def report(*spans, began=3600, **other):
     known = {
         "now": NOW,
         "began": ago(began),
-        "role": "follower",
-        "leader": 1,
+        "state": "follower",
+        "leader": "1",
         "term": 7,
         "commit": 1000,
         "applied": 1000,
@@ -28,7 +28,7 @@ def report(*spans, began=3600, **other):
         "healthy": True,
         "store_is_full": False,
         "version": "3.5.21",
-        "release": "1.0",
+        "own_version": "1.0",
         "memory": 1 << 20,
         "spans": [
             PeerStateInterval(

@@ -250,7 +250,7 @@ def overview(*rows, leader=1, **known):
 def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging():
     lag = {("kvd_follower_lag_entries", (("To", "2"),)): 3.0}
     seen = overview(
-        report(role="leader", commit=900_000, applied=900_000, metrics=lag),
+        report(state="leader", commit=900_000, applied=900_000, metrics=lag),
         report(applied=899_960, restoring=True),
         report(applied=412_000),
     )

@@ -29,6 +29,33 @@ def test_member_report_round_trips_through_json():
     assert decode_report(encode_report(known())) == known()
 
 
+@pytest.mark.parametrize(("sent", "leader"), [(31, "1f"), (0, "")])
+def test_report_keeps_the_format_that_earlier_releases_exchange(sent, leader):
+    document = {
+        "now": NOW,
+        "began": ago(3600),
+        "role": "follower",
+        "leader": sent,
+        "term": 7,
+        "commit": 1000,
+        "applied": 1000,
+        "restoring": False,
+        "healthy": True,
+        "store_is_full": False,
+        "version": "3.5.21",
+        "release": "1.0",
+        "memory": 1 << 20,
+        "sync_ms": None,
+        "metrics": [["kvd_watches", [], 2]],
+        "spans": [],
+        "notes": [],
+    }
+    decoded = decode_report(json.dumps(document).encode())
+    assert decoded == report(leader=leader, metrics={("kvd_watches", ()): 2}, notes=[])
+    assert decoded.watch_count == 2
+    assert json.loads(encode_report(decoded)) == document
+
+
 def test_unknown_states_and_incidents_in_a_report_are_ignored():
     document = json.loads(encode_report(known()))
     document["spans"].append(["dreams", 1, 0, 0, None])
