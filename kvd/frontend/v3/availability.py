@@ -110,7 +110,8 @@ class Availability:
     def _intercept_unary(
         self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
     ) -> UnaryResult:
-        self._check_can_serve(method, caller, request)
+        if not self._has_leader or self._stays_learner():
+            self._check_can_serve(method, caller, request)
         return handler(caller, request)
 
     def _intercept_stream(

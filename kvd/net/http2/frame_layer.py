@@ -219,9 +219,9 @@ class FrameLayer(FrameSender):
         calls will finish without further input. Flow control and lease renewals
         therefore never wait.
         """
-        flow = self.flow
+        flow, busy_bytes = self.flow, self._busy_bytes
         return (
-            max(self.stream_bytes, flow.reserved_bytes) > self._busy_bytes
+            (self.stream_bytes > busy_bytes or flow.reserved_bytes > busy_bytes)
             and self._ledger.is_crowded
             and not (flow.transfers or self.renews_leases)
             and self.has_request_in_progress
