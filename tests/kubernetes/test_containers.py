@@ -350,6 +350,7 @@ def test_survivor_of_a_lost_quorum_rebuilds_the_cluster_with_authentication(rele
 
 
 def test_release_without_a_backup_bootstraps_only_once(release):
+    release.password = PASSWORD
     release.install("replicaCount=1,readReplicaCount=1,auth.rootPasswordSecret=root")
     release.settle(1)
     release.wait_for_log("kvd-replica-0", "joining the cluster")
@@ -358,6 +359,7 @@ def test_release_without_a_backup_bootstraps_only_once(release):
         release.wait_for_log("kvd-0", "no voter has any data")
     release.helm("uninstall", "kvd")
     release.kubectl("delete", "pvc", "--all")
+    release = Release(release.node, release.namespace)  # without root's token
     release.install("replicaCount=1")
     release.settle(1)
     assert release.kvctl("put", "color", "red") == "OK\n"
