@@ -16,8 +16,6 @@ from kvd.client.v3 import prefix
 from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import Implementation, cluster, kill_all, start_all
 
-# With several workers, the store changes during a worker's search for the oldest item.
-THREADS = 4
 BATCHES = 10
 
 
@@ -31,10 +29,10 @@ def member(tmp_path):
         kill_all(members)
 
 
-def run_in_batches(member, operation, count):
+def run_in_batches(member, operation, count, threads):
     """Call ``operation`` with each number. Print each batch's cost to show a trend."""
     size, batches = count // BATCHES, []
-    with ThreadPoolExecutor(THREADS) as pool:
+    with ThreadPoolExecutor(threads) as pool:
         for start in range(0, count, size):
             client_before, member_before = time.process_time(), member.cpu_seconds()
             batches.append(sorted(pool.map(operation, range(start, start + size))))
@@ -47,8 +45,13 @@ def run_in_batches(member, operation, count):
     return batches
 
 
-@pytest.mark.parametrize(("count", "item_bytes"), [(500, 1_000_000), (100_000, 20)])
-def test_large_queue_delivers_every_item_once(member, count, item_bytes):
+# With several workers, the store changes during a worker's search for the oldest item.
+# Their races double the cost of an item.
+@pytest.mark.parametrize(
+    ("count", "item_bytes", "workers"),
+    [(500, 1_000_000, 4), (3000, 20, 4), (100_000, 20, 1)],
+)
+def test_large_queue_delivers_every_item_once(member, count, item_bytes, workers):
     def text(number):
         return f"{number:010}" * (item_bytes // 10)
 
@@ -65,8 +68,8 @@ def test_large_queue_delivers_every_item_once(member, count, item_bytes):
 
     with Client([member.url]) as client:
         queue = client.queue("/jobs", size_max=count)
-        added = run_in_batches(member, put, count)
+        added = run_in_batches(member, put, count, 4)
         # Batches do not overlap in time, so they are delivered in order.
-        assert run_in_batches(member, take, count) == added
+        assert run_in_batches(member, take, count, workers) == added
         assert client.range(prefix("/jobs/"), limit=1).count == 0
     print("peak MiB:", member.peak_resident_bytes() >> 20)
