@@ -53,23 +53,6 @@ def run_to_completion(steps: Generator[None, None, T]) -> T:
             return cast(T, done.value)
 
 
-@attrs.frozen
-class MissedChanges:
-    """
-    Tells an ``observe_changes`` callback about changes that it will never receive.
-
-    A snapshot restore or key import has skipped over them.
-
-    :ivar machine: the name of the state machine.
-    :ivar first: the index or revision of the first skipped change.
-    :ivar last: the index or revision of the last skipped change.
-    """
-
-    machine: str
-    first: int
-    last: int
-
-
 class EmulatedV2Write(NamedTuple):
     """
     A write that etcd would make to its v2 store to record a member or auth change.

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from kvd.store.mvcc.change_log import RevisionSummary
+from kvd.store.mvcc.change_log import iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.machine import V3, run_to_completion
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
+from kvd.store.mvcc.store import Store
 from kvd.store.mvcc.watchers import FAILED
 from kvd.store.protobuf.messages import RangeRequest
-from kvd.store.state_machine import MissedChanges
 from tests.simulator.event_log import BUMPED_MIN
 from tests.simulator.invariants import Violated
 
@@ -88,16 +88,21 @@ class V3History:
         """
         Check every change that a member applies or publishes. Its store must be empty.
         """
-        next_revision = 2
+        applied, next_revision = 1, 2
 
-        def noted(past: RevisionSummary | MissedChanges) -> None:
-            if isinstance(past, MissedChanges) and self.last < BUMPED_MIN <= past.last:
-                self.changes[past.last] = []  # the bump leaves every key as it is
-            elif isinstance(past, MissedChanges):
+        def noted(store: Store) -> None:
+            nonlocal applied
+            # A store that replaces another one may lack the revisions in between.
+            skipped_to = max(applied, store.log.first - 1)
+            if skipped_to < store.revision and not store.log.at(skipped_to + 1):
+                skipped_to += 1  # a revision bump
+            if skipped_to > applied and self.last < BUMPED_MIN <= skipped_to:
+                self.changes[skipped_to] = []  # the bump leaves every key as it is
+            elif skipped_to > applied:
                 self._start_at_compaction(v3)
-            else:
-                changes = [change for _, change, _ in past.changes]
-                self._check(past.revision, changes, name)
+            for revision in range(skipped_to + 1, store.revision + 1):
+                self._check(revision, list(iter_changes(store.log.at(revision))), name)
+            applied = store.revision
 
         def delivered(changes: list[bytes], up_to: int) -> bool:
             nonlocal next_revision

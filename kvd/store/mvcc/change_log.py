@@ -7,7 +7,6 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
-from kvd.base.value_class import ValueClass
 from kvd.errors import invariant
 from kvd.store.mvcc.records import key_of
 
@@ -76,16 +75,6 @@ class ChangeMap:
         for part in self._parts:
             yield from part.items()
 
-    def first(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first ``limit`` (key, change) pairs."""
-        found: list[tuple[bytes, bytes]] = []
-        for part in self._parts:
-            for key, change in part.items():
-                if len(found) == limit:
-                    return found
-                found.append((key, change))
-        return found
-
     def values(self) -> Iterator[bytes]:
         """Iterate over the changes. The map must not grow during iteration."""
         for part in self._parts:
@@ -137,35 +126,6 @@ def iter_keyed_changes(changes: Changes) -> Iterator[tuple[bytes, bytes]]:
     if isinstance(changes, bytes):
         return iter(((key_of(changes), changes),))
     return changes.items()
-
-
-OBSERVED_CHANGES_MAX: Final = 1000
-"""The maximum number of a revision's key changes that are reported to an observer."""
-
-
-class RevisionSummary(ValueClass):
-    """
-    A revision and its first few changes, for ``observe_changes`` callbacks.
-
-    :ivar time_ns: the proposer's clock in nanoseconds since the epoch. It is 0 for a
-        revision restored from a snapshot, which stores no times.
-    :ivar count: the total number of changes in the revision.
-    :ivar changes: (key, change, previous record) for the first changes.
-    """
-
-    __slots__ = ("revision", "time_ns", "count", "changes")
-
-    def __init__(
-        self,
-        revision: int,
-        time_ns: int,
-        count: int,
-        changes: tuple[tuple[bytes, bytes, bytes | None], ...],
-    ) -> None:
-        self.revision: Final = revision
-        self.time_ns: Final = time_ns
-        self.count: Final = count
-        self.changes: Final = changes
 
 
 class ChangeLog:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Hashable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
 from typing import Final
 
 from kvd.errors import StorageError, WatchersFailed
@@ -13,10 +12,7 @@ from kvd.store.mvcc import checksums, rpc_errors, snapshot
 from kvd.store.mvcc.accounts import Accounts, V3Identity
 from kvd.store.mvcc.backend_items import Item, key_bucket_items
 from kvd.store.mvcc.change_log import (
-    OBSERVED_CHANGES_MAX,
     ChangeMap,
-    RevisionSummary,
-    iter_keyed_changes,
 )
 from kvd.store.mvcc.importing import check_import, import_keys
 from kvd.store.mvcc.intervals import Interval, interval
@@ -84,7 +80,6 @@ from kvd.store.state_machine import (
     ChecksumSteps,
     EmulatedV2Write,
     IncrementalApply,
-    MissedChanges,
     RestoreSteps,
     SnapshotSection,
     run_to_completion,
@@ -219,9 +214,6 @@ class V3:
         self.feature_level = feature_level
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
-        # The Raft entry's timestamp is used only to tell observers when a revision was
-        # written. It plays no part in lease expiry.
-        self._store.time_ns = time_ns
         if not (self.accounts.enabled or self._alarms):
             plain = parse_put_entry(body)
             if plain is not None and fast_path_compare_succeeds(
@@ -267,7 +259,10 @@ class V3:
             if lease is None:
                 return rpc_errors.LEASE_NOT_FOUND
             revoking = self._revoke_lease(
-                request.lease_revoke.ID, lease, expired=request.requester.is_member
+                request.lease_revoke.ID,
+                lease,
+                time_ns,
+                expired=request.requester.is_member,
             )
             return self._apply_now_or_in_steps(revoking, len(lease.keys))
         if kind == "lease_checkpoint":
@@ -435,7 +430,7 @@ class V3:
         return ApplyResult(self._store.revision, request.TTL)
 
     def _revoke_lease(
-        self, lease_id: int, lease: Lease, *, expired: bool
+        self, lease_id: int, lease: Lease, time_ns: int, *, expired: bool
     ) -> Generator[None, None, object]:
         transaction = Transaction(self._store, self.leases)
         before = self._store.revision
@@ -448,7 +443,7 @@ class V3:
         now = self._store.revision
         changed = now if now > before else 0
         if expired and self.lease_expired is not None:
-            self.lease_expired(lease_id, self._store.time_ns, changed)
+            self.lease_expired(lease_id, time_ns, changed)
         return ApplyResult(now, WriteResult(has_changes=now > before))
 
     def _record_lease_change(self, lease_id: int) -> None:
@@ -615,7 +610,7 @@ class V3:
         self._live.copy_unprocessed_changes()
         for group in self._catch_up_groups():
             group.copy_unprocessed_changes()
-        seen, observer = self._store.revision, self._store.observer
+        observer = self._store.observer
         self._replaced_stores.append(self._store)
         self._store = state.store
         self.leases = state.leases
@@ -624,7 +619,7 @@ class V3:
         self.accounts = state.accounts
         if observer is not None:
             state.store.observer = observer
-            self._replay_snapshot_to_observer(observer, seen)
+            observer(state.store)
 
     def changes_at(self, revision: int) -> ChangeMap:
         """
@@ -645,49 +640,13 @@ class V3:
                 break
         return found
 
-    def observe_changes(
-        self, observer: Callable[[RevisionSummary | MissedChanges], object]
-    ) -> None:
+    def observe_changes(self, observer: Callable[[Store], object]) -> None:
         """
-        Register a callback that receives a summary of each new revision.
+        Pass the store to a callback after each new revision, and when it is replaced.
 
-        After a snapshot is restored, it also receives the snapshot's newest revisions.
-        The callback runs during apply, so it must be as cheap as ``list.append``.
+        The simulator uses this to check revisions that no watcher has received yet.
         """
         self._store.observer = observer
-
-    def _replay_snapshot_to_observer(
-        self, observer: Callable[[RevisionSummary | MissedChanges], object], seen: int
-    ) -> None:
-        """
-        Tell the change observer about the newest revisions in a restored snapshot.
-
-        :param seen: the last revision that the observer received before the restore.
-        """
-        store = self._store
-        revision, budget = store.revision, OBSERVED_CHANGES_MAX
-        first = max(seen + 1, store.log.first, revision + 1 - OBSERVED_CHANGES_MAX)
-        found: list[RevisionSummary] = []
-        while revision >= first and budget > 0:
-            changes = store.log.at(revision)
-            summarized = tuple(
-                [
-                    (key, change, self.previous_record(change))
-                    for key, change in islice(iter_keyed_changes(changes), budget)
-                ]
-            )
-            # A revision without changes comes from a forced revision increase
-            # (``bump_revision``), which discarded all earlier history.
-            if not summarized:
-                break
-            count = 1 if isinstance(changes, bytes) else len(changes)
-            found.append(RevisionSummary(revision, 0, count, summarized))
-            budget -= len(summarized)
-            revision -= 1
-        if revision > seen:
-            observer(MissedChanges(self.name, seen + 1, revision))
-        for summary in reversed(found):
-            observer(summary)
 
     # -- Local reads -------------------------------------------------------------------
 

@@ -27,13 +27,11 @@ from kvd.store.mvcc.change_log import (
     ChangeLog,
     ChangeMap,
     Changes,
-    RevisionSummary,
     iter_keyed_changes,
 )
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.revision_pins import RevisionPin, RevisionPins
 from kvd.store.mvcc.rpc_errors import Rejection
-from kvd.store.state_machine import MissedChanges
 
 FIRST_REVISION: Final = 1
 """The revision of a store that has never been written to."""
@@ -109,8 +107,7 @@ class Store:
     :ivar compacted_revision: the oldest readable revision, or 0 if never compacted.
     :ivar size: the size of all retained records in bytes, including overhead.
     :ivar live_size: the part of ``size`` that would remain after a full compaction.
-    :ivar time_ns: the timestamp of the Raft entry that is being applied.
-    :ivar observer: an optional callback for each new revision. It must be very cheap.
+    :ivar observer: an optional callback for each new revision.
     """
 
     def __init__(
@@ -128,8 +125,7 @@ class Store:
         self.size = 0
         self.live_size = 0
         self._history_end = 0  # the bytes that have ever become history
-        self.time_ns = 0
-        self.observer: Callable[[RevisionSummary | MissedChanges], object] | None = None
+        self.observer: Callable[[Store], object] | None = None
         self._pins = RevisionPins()
         # Garbage collection discards a large revision over several calls. This iterates
         # over the remaining changes of that revision, and is None between revisions.

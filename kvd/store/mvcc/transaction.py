@@ -20,7 +20,7 @@ from typing import Final, cast
 from kvd.base.sorted_map import SortedMap
 from kvd.base.value_class import ValueClass
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.change_log import OBSERVED_CHANGES_MAX, ChangeMap, RevisionSummary
+from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.put_fast_path import Comparison
@@ -359,8 +359,6 @@ class Transaction:
         store, changes = self._store, self._changes
         if not changes:
             return
-        if store.observer is not None:
-            store.observer(self._summarize_revision())
         if self._live_after_commit is not None:
             store.live = self._live_after_commit
         for start, end in self._deleted:
@@ -374,24 +372,8 @@ class Transaction:
         store.finish_revision(
             changes.unwrap_if_single(), key_set_changed=self._key_set_changed
         )
-
-    def _summarize_revision(self) -> RevisionSummary:
-        """
-        Summarize the staged changes for the store's ``observer`` callback.
-
-        This must run before the commit, while the keys' previous records are still
-        live.
-        """
-        changes, puts, live = self._changes, self._puts, self._store.live
-        summarized = tuple(
-            [
-                (key, change, puts[key] if key in puts else live.get(key))
-                for key, change in changes.first(OBSERVED_CHANGES_MAX)
-            ]
-        )
-        return RevisionSummary(
-            self._revision, self._store.time_ns, len(changes), summarized
-        )
+        if store.observer is not None:
+            store.observer(store)
 
     def _update_lease_keys(
         self, key: bytes, record: bytes, before: bytes | None

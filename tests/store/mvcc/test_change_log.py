@@ -22,8 +22,6 @@ def test_changes_in_a_large_revision_are_found_by_key_and_keep_their_order(chang
     assert [len(part) for part in changes._parts] == [3, 3, 1]
     assert list(changes.items()) == [(b"%d" % n, b"change %d" % n) for n in range(7)]
     assert list(changes.values()) == [changes[b"%d" % n] for n in range(7)]
-    assert changes.first(4) == list(changes.items())[:4]
-    assert changes.first(8) == list(changes.items())
     assert b"6" in changes
     assert b"7" not in changes
     assert changes.get(b"7") is None

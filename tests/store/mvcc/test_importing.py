@@ -5,7 +5,6 @@ from random import Random
 import pytest
 
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.change_log import RevisionSummary
 from kvd.store.mvcc.importing import (
     BAD_KEY_COUNT,
     BAD_REVISIONS,
@@ -233,16 +232,12 @@ def test_watch_can_start_at_exactly_the_revision_set_by_a_revision_bump(
     for _ in range(writes):
         subject.put(b"a")
     subject.collect_all_garbage()
-    original, observed = subject, []
+    original = subject
     if from_snapshot:
         section, subject = original.v3.snapshot(), Subject()
-        subject.v3.observe_changes(observed.append)
         finished(
             subject.v3.prepare_restore(version=section.version, chunks=section.chunks)
         )()
-    assert all(
-        summary.changes for summary in observed if isinstance(summary, RevisionSummary)
-    )
     assert finished(subject.v3.compute_checksum()) == finished(
         original.v3.compute_checksum()
     )
