@@ -71,9 +71,9 @@ COMPILED = {
     "replica/transport": "message_stream peer_counts send_queue transport",
     "store": "state_machine",
     "store/membership": "*",
-    "store/mvcc": "accounts change_log importing interval_tree intervals leases "
-    "machine permissions put_fast_path ranges records rpc_errors results snapshot "
-    "store backend_items transaction watchers",
+    "store/mvcc": "accounts alarms backend_items change_log importing interval_tree "
+    "intervals leases machine permissions put_fast_path ranges reader records "
+    "rpc_errors results snapshot store transaction txn_costs watch_hub watchers",
     "store/protobuf": "wire",
     "store/v2": "*",
 }

@@ -53,9 +53,11 @@ def test_restore_preserves_history_leases_and_accounts(compacted):
     assert (other.v3.revision, other.v3.compacted_revision) == (own.revision, compacted)
     for revision in range(max(compacted, 1), own.revision + 1):
         assert all_keys(other, revision) == all_keys(subject, revision)
-        assert finished(other.v3.hash_kv(revision)) == finished(own.hash_kv(revision))
-    (lease,) = other.v3.leases.values()
-    assert (lease.ttl, len(lease.keys)) == (60, len(own.leases[-7].keys))
+        assert finished(other.v3.reader.hash_kv(revision)) == finished(
+            own.reader.hash_kv(revision)
+        )
+    (lease,) = other.v3.lessor.leases.values()
+    assert (lease.ttl, len(lease.keys)) == (60, len(own.lessor.leases[-7].keys))
     accounts = other.v3.accounts
     assert accounts.revision == own.accounts.revision + 1
     assert accounts.roles == own.accounts.roles

@@ -74,7 +74,9 @@ def _is_revoked(run: CheckedRun, lease_id: int) -> bool:
         pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id))
     )
     unapplied = run.node.unapplied_requests("v3", revoke[:1], after=0)
-    return lease_id not in run.v3.leases or any(body == revoke for _, body in unapplied)
+    return lease_id not in run.v3.lessor.leases or any(
+        body == revoke for _, body in unapplied
+    )
 
 
 def _reconfigure(run: CheckedRun, change: ConfigChange) -> Deferred[Any]:
@@ -176,7 +178,7 @@ class AvailabilityChecker:
                 "a grant", leader, _propose("v3", encode_internal_request(grant))
             )
         self._wait(
-            "the grant", lambda: all(_ABANDONED in run.v3.leases for run in runs)
+            "the grant", lambda: all(_ABANDONED in run.v3.lessor.leases for run in runs)
         )
         slow = self._random.choice(([leader], runs))
         # If every disk were slower than this, an election could not finish in time.

@@ -14,7 +14,7 @@ from kvd.frontend.space.quota import POLL_SECONDS, Quota
 from kvd.frontend.v3.calls import Caller
 from kvd.store.membership.feature_level import FIRST
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.machine import NO_SPACE
+from kvd.store.mvcc.alarms import NO_SPACE
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from tests.simulator.invariants import Violated

@@ -110,7 +110,9 @@ class V3History:
                 return True
             if not changes:  # a snapshot replaced the history that the watch needed
                 next_revision = v3.revision + 1
-                v3.watch(EVERYTHING, position=next_revision, callback=delivered)
+                v3.watchers.watch(
+                    EVERYTHING, position=next_revision, callback=delivered
+                )
                 return True
             for revision, group in _by_revision(changes):
                 if revision != next_revision:
@@ -122,14 +124,14 @@ class V3History:
             return True
 
         v3.observe_changes(noted)
-        v3.watch(EVERYTHING, position=2, callback=delivered)
+        v3.watchers.watch(EVERYTHING, position=2, callback=delivered)
 
     def _start_at_compaction(self, v3: V3) -> None:
         """Start the history at the compacted revision of a restored cluster."""
         revision = v3.compacted_revision
         if revision > self.last and not self.changes:
             found = run_to_completion(
-                v3.evaluate_range(
+                v3.reader.evaluate_range(
                     RangeRequest(key=b"\0", range_end=b"\0", revision=revision)
                 )
             )
@@ -250,4 +252,4 @@ def _by_revision(changes: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
 
 def hashes(run: CheckedRun, revision: int) -> tuple[int, int]:
     """Return a member's HashKV hash at a revision, and its compacted revision."""
-    return run_to_completion(run.v3.hash_kv(revision))
+    return run_to_completion(run.v3.reader.hash_kv(revision))

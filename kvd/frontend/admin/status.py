@@ -23,7 +23,7 @@ from kvd.net.http import common_responses
 from kvd.net.http.exchange import Request, Response
 from kvd.net.http.json_text import quoted
 from kvd.net.http.query import query_values_by_name
-from kvd.store.mvcc.machine import NO_SPACE
+from kvd.store.mvcc.alarms import NO_SPACE
 
 _NO_LEADER: Final = "there is no leader"
 _READ: Final = "linearizable_read"

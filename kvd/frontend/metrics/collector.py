@@ -224,20 +224,20 @@ class MemberCollector(Collector):
             kvd_quota_compactions_total=quota.compactions,
             etcd_debugging_mvcc_watcher_total=watches.watcher_count,
             etcd_debugging_mvcc_slow_watcher_total=max(
-                watches.watcher_count - v3.synced_watcher_count, 0
+                watches.watcher_count - v3.watchers.synced_watcher_count, 0
             ),
             etcd_debugging_mvcc_watch_stream_total=sum(streams),
             etcd_debugging_mvcc_events_total=watches.events_sent,
             etcd_debugging_mvcc_keys_total=v3.count(EVERYTHING),
             etcd_debugging_mvcc_current_revision=v3.revision,
             etcd_debugging_mvcc_compact_revision=max(v3.compacted_revision, 0),
-            etcd_mvcc_put_total=v3.puts,
-            etcd_mvcc_delete_total=v3.deletes,
-            etcd_mvcc_range_total=v3.ranges,
-            etcd_mvcc_txn_total=v3.txns,
+            etcd_mvcc_put_total=v3.counts.puts,
+            etcd_mvcc_delete_total=v3.counts.deletes,
+            etcd_mvcc_range_total=v3.counts.ranges,
+            etcd_mvcc_txn_total=v3.counts.txns,
             etcd_debugging_auth_revision=v3.accounts.revision,
-            etcd_debugging_lease_granted_total=v3.leases_granted,
-            etcd_debugging_lease_revoked_total=v3.leases_revoked,
+            etcd_debugging_lease_granted_total=v3.lessor.granted,
+            etcd_debugging_lease_revoked_total=v3.lessor.revoked,
             etcd_debugging_lease_renewed_total=self.lease_clock.renewed,
             etcd_debugging_server_lease_expired_total=self.lease_clock.expired,
         )

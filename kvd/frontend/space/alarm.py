@@ -13,7 +13,8 @@ from kvd.errors import KvdError
 from kvd.frontend.space.limit import QuotaLimit
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.accounts import encode_internal_request
-from kvd.store.mvcc.machine import NO_SPACE, V3
+from kvd.store.mvcc.alarms import NO_SPACE
+from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.protobuf.messages import AlarmRequest, Request
 

@@ -86,7 +86,7 @@ class GarbageCollector:
     def _poll(self) -> None:
         self._polls += 1
         if self._awaited or not self._polls % self.stalled_watcher_polls:
-            self._v3.release_stalled_watcher_history()
+            self._v3.watchers.release_stalled_watcher_history()
         self.collect()
         size = self._v2.size + self._v3.size
         self._peak_bytes = max(self._peak_bytes, size)

@@ -28,7 +28,8 @@ from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.leases import LEASE_BYTES
-from kvd.store.mvcc.machine import UNDELIVERED_BYTES_MAX, V3
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.watch_hub import UNDELIVERED_BYTES_MAX
 from kvd.store.protobuf.messages import CompactionRequest, Request
 from kvd.store.v2.machine import V2
 
@@ -210,7 +211,7 @@ class Quota:
                 self._finish_waiting(admitted, UnavailableReason.QUOTA)
 
     def _schedule_retry(self) -> None:
-        self._v3.needs_space = bool(self._waiting)
+        self._v3.watchers.needs_space = bool(self._waiting)
         if self._waiting and self._retry is None:
             self._retry = self._clock.callLater(RETRY_SECONDS, self._retry_waiting)
 

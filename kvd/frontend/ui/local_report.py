@@ -16,7 +16,7 @@ from kvd.frontend.checks.observations import Metrics
 from kvd.frontend.ui.member_report import MemberReport
 from kvd.frontend.ui.metric_rings import SampledMetric, SampleWindow
 from kvd.frontend.ui.metric_sampler import MetricSampler
-from kvd.store.mvcc.machine import CORRUPT, NO_SPACE
+from kvd.store.mvcc.alarms import CORRUPT, NO_SPACE
 
 MEDIAN_WINDOW_SECONDS: Final = 60
 

@@ -116,7 +116,10 @@ class RevisionPinningReads:
             if read.revision < compacted:
                 if read.compacted_at is None:
                     read.compacted_at = now
-                if store.needs_space or now - read.compacted_at >= read.grace_seconds:
+                if (
+                    store.watchers.needs_space
+                    or now - read.compacted_at >= read.grace_seconds
+                ):
                     overdue.append(read)
         for read in overdue[:_ABORTS_MAX]:
             read.abort()

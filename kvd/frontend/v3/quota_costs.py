@@ -31,7 +31,7 @@ def put_cost(request: PutRequest, store: V3) -> int:
     """
     size = len(request.key) + len(request.value)
     if request.ignore_value:
-        _, records = store.scan(interval(request.key, b""), 1)
+        _, records = store.reader.scan(interval(request.key, b""), 1)
         size += sum(map(len, records))
     return _PUT_BYTES + size
 

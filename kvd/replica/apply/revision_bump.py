@@ -119,7 +119,7 @@ def apply_bump(
     for machine in machines:
         if isinstance(machine, V3):
             machine.accounts.revoke_all_credentials(time_ns)
-            machine.keep_alarms_of({record.member_id for record in cluster.members()})
+            machine.alarms.keep_only({record.member_id for record in cluster.members()})
         if increment and has_revisions(machine):
             known = max(machine.revision, minimum)
             yield from machine.bump_revision(

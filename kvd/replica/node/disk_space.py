@@ -18,7 +18,7 @@ from kvd.replica.apply.checksums import NAME as CHECKSUMS
 from kvd.replica.apply.request import decode_request
 from kvd.replica.node.settings import required_free_bytes
 from kvd.store.membership.codec import load_json
-from kvd.store.mvcc.machine import iter_txn_puts
+from kvd.store.mvcc.txn_costs import iter_txn_puts
 from kvd.store.protobuf.messages import ENTRY_TRAITS, DecodeError, Request
 from kvd.store.v2.auth_codec import decode_auth_request
 from kvd.store.v2.commands import decode_command, is_renewal

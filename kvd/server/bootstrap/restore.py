@@ -113,7 +113,7 @@ class LoadedBackup:
         v3 = self.state.v3
         return (
             f"{self.origin}\nrevision {v3.revision}, {v3.count(EVERYTHING)} keys, "
-            f"{len(v3.leases)} leases, {len(v3.accounts.users)} users"
+            f"{len(v3.lessor.leases)} leases, {len(v3.accounts.users)} users"
         )
 
 

@@ -53,7 +53,7 @@ def export_database(
     removed = [b"%x" % item for item in cluster.removed]
     # Copy the lease table, because leases may be granted or revoked during the export.
     # A shallow copy is fast even for many leases.
-    leases = machine.leases.copy()
+    leases = machine.lessor.leases.copy()
     # Sorting all users and roles at once is fast enough, because their total size is
     # limited.
     users, roles = sorted(accounts.users.items()), sorted(accounts.roles.items())
@@ -68,7 +68,7 @@ def export_database(
             b"cluster": _items_as_one_batch(
                 {b"clusterVersion": cluster.version.encode()}
             ),
-            b"key": machine.export_key_bucket(),
+            b"key": machine.reader.export_key_bucket(),
             b"lease": partial(_encode_leases, leases),
             b"members": _items_as_one_batch(members),
             b"members_removed": _items_as_one_batch(dict.fromkeys(removed, b"removed")),

@@ -8,6 +8,7 @@ from zlib import crc32
 
 from kvd.base.sorted_map import SortedMap
 from kvd.base.value_class import ValueClass
+from kvd.store.protobuf.messages import LeaseCheckpointRequest
 
 _LEASE = struct.Struct(">qq")
 
@@ -58,3 +59,43 @@ def lease_checksum(lease_id: int, lease: Lease) -> int:
     if owner is not None:
         crc = crc32(b"%d %b" % (owner.created, owner.user.encode()), crc)
     return (crc + 1) * (lease_id & 0xFFFF_FFFF | 1)
+
+
+class Lessor:
+    """
+    The table of all leases.
+
+    :ivar leases: the leases by ID.
+    :ivar checksum: the sum of their checksums, for the corruption check.
+    :ivar granted: the number of grants that this member has applied.
+    :ivar revoked: the number of revocations that this member has applied.
+    :ivar changes: IDs of granted and revoked leases, collected for the leader's expiry
+        timer. None disables the collection.
+    """
+
+    def __init__(self) -> None:
+        self.leases: dict[int, Lease] = {}
+        self.checksum = self.granted = self.revoked = 0
+        self.changes: list[int] | None = None
+
+    def grant(self, lease_id: int, lease: Lease) -> None:
+        """Add a lease under an unused ID."""
+        self.leases[lease_id] = lease
+        self.checksum += lease_checksum(lease_id, lease)
+        self.granted += 1
+        if self.changes is not None:
+            self.changes.append(lease_id)
+
+    def revoke(self, lease_id: int) -> None:
+        """Remove an existing lease. The caller deletes its keys."""
+        self.checksum -= lease_checksum(lease_id, self.leases.pop(lease_id))
+        self.revoked += 1
+        if self.changes is not None:
+            self.changes.append(lease_id)
+
+    def checkpoint(self, request: LeaseCheckpointRequest) -> None:
+        """Record the remaining TTLs of those leases that still exist."""
+        for checkpoint in request.checkpoints:
+            lease = self.leases.get(checkpoint.ID)
+            if lease is not None:
+                lease.remaining = checkpoint.remaining_TTL

@@ -32,6 +32,7 @@ import attrs
 
 from kvd.errors import InvariantViolated, StorageError
 from kvd.store.mvcc.accounts import Accounts
+from kvd.store.mvcc.alarms import Alarms
 from kvd.store.mvcc.change_log import ChangeLog, ChangeMap, iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.leases import Lease, LeaseOwner, lease_checksum
@@ -90,7 +91,7 @@ class SnapshotState:
 
     store: Store
     leases: dict[int, Lease]
-    alarms: dict[tuple[int, int], None]
+    alarms: Alarms
     accounts: Accounts
     lease_sum: int = 0
 
@@ -111,7 +112,9 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
     # Copy the lease table, because leases may be granted or revoked while the snapshot
     # is encoded. A shallow copy is fast even for many leases.
     leases = state.leases.copy()
-    header += [_encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms]
+    header += [
+        _encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms.active
+    ]
     accounts: list[tuple[int, Iterator[bytes]]] = []
     if not state.accounts.is_auth_unused:
         first, users, roles = state.accounts.encode()
@@ -287,7 +290,7 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
         )
     store = Store(first - 1, compacted)
     store.log = ChangeLog(first)
-    state = SnapshotState(store, {}, {}, Accounts())
+    state = SnapshotState(store, {}, Alarms(), Accounts())
     change_count = 0
     changes = ChangeMap()
     key_set_changed = False
@@ -298,7 +301,7 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
             _restore_lease(state, kind, content)
         elif kind == _ALARM_KIND:
             member_id, alarm = _ALARM.unpack(content)
-            state.alarms[member_id, alarm] = None
+            state.alarms.active[member_id, alarm] = None
         elif kind == _ACCOUNTS_KIND:
             state.accounts.restore_auth_state(content)
         elif kind == _USER_KIND:

@@ -171,6 +171,10 @@ class Store:
             return rpc_errors.FUTURE_REV
         return rpc_errors.COMPACTED if 0 < revision < self.compacted_revision else None
 
+    def pin_history(self) -> RevisionPin:
+        """Keep all retained history until the result is dropped."""
+        return self.pin(self.log.first - 1)
+
     def pin(self, revision: int) -> RevisionPin:
         """Keep a revision readable for as long as the returned pin is alive."""
         return self._pins.add(revision)

@@ -451,3 +451,17 @@ def _satisfies_compare_operator(operator: int, order: int) -> bool:
     if operator == _LESS:
         return order < 0
     return order != 0
+
+
+class OperationCounts:
+    """The operations executed since startup, for metrics. Snapshots omit them."""
+
+    def __init__(self) -> None:
+        self.puts = self.deletes = self.ranges = self.txns = 0
+
+    def add(self, transaction: Transaction) -> None:
+        """Count the operations of a completed transaction."""
+        self.puts += transaction.puts
+        self.deletes += transaction.deletes
+        self.ranges += transaction.ranges
+        self.txns += transaction.puts + transaction.deletes + transaction.ranges > 1

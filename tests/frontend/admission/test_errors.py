@@ -38,7 +38,7 @@ def pause_long_responses(member):
         while True:
             yield
 
-    member.v3.evaluate_range = endless
+    member.v3.reader.evaluate_range = endless
 
 
 def shed_now(member, iterations=9):

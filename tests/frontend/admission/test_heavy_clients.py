@@ -46,7 +46,7 @@ def test_concurrent_huge_list_requests_are_not_rejected_for_lack_of_memory(
     """Each list takes a fifth of the budget, as three million keys would."""
     member = start_member(client_memory_bytes=2 * MIB)
     member.fill(3000)
-    member.v3.estimate_range_size = lambda _request: 25_000
+    member.v3.reader.estimate_range_size = lambda _request: 25_000
     client = member.connect("heavy", keeps_data=False)
     calls = [client.start(method, pb.RangeRequest(**EVERYTHING)) for _ in range(20)]
     assert_served(member, calls)

@@ -13,7 +13,9 @@ def test_watch_progress_is_reported_during_steady_writes_to_a_key_with_many_watc
 ):
     member = start_member(watch_progress_notify_interval=100)
     for _ in range(CALLBACKS_MAX + 1):
-        member.v3.watch(interval(b"busy", b""), position=2, callback=lambda *_: True)
+        member.v3.watchers.watch(
+            interval(b"busy", b""), position=2, callback=lambda *_: True
+        )
     writer, client = member.connect("writer"), member.connect("client")
 
     def write_for_milliseconds(count):

@@ -202,7 +202,7 @@ def test_resumed_watch_does_not_wait_for_the_replay_of_another_client(
     call = light.start("Watch", pb.WatchRequest(create_request=resume))
     member.settle(until=lambda: b"mine" in call.data)
     assert b"mine" in call.data
-    assert member.v3.synced_watcher_count < 20
+    assert member.v3.watchers.synced_watcher_count < 20
 
 
 GETS = [pb.RequestOp(request_range={"key": b"k%05d" % n}) for n in range(127)]

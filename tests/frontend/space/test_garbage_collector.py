@@ -38,7 +38,7 @@ def test_compacted_history_is_freed_without_any_writes(harness):
 def test_stalled_watcher_delays_freeing_compacted_history_only_briefly(harness):
     collection = harness.context.quota.collector
     collection.start()
-    harness.v3.watch((b"a", b"b"), position=2, callback=lambda *_: False)
+    harness.v3.watchers.watch((b"a", b"b"), position=2, callback=lambda *_: False)
     for _ in range(3):
         apply(harness, put=pb.PutRequest(key=b"a", value=b"x" * 100))
     while harness.v3.publish():
@@ -57,7 +57,9 @@ def test_physical_compaction_waits_until_the_history_is_freed(harness, holder):
     collector, v3 = harness.context.quota.collector, harness.v3
     collector.start()
     snapshot = v3.snapshot() if holder == "snapshot" else None
-    v3.watch((b"a", b"b"), position=2, callback=lambda *_: holder != "stalled watcher")
+    v3.watchers.watch(
+        (b"a", b"b"), position=2, callback=lambda *_: holder != "stalled watcher"
+    )
     for _ in range(3):
         apply(harness, put=pb.PutRequest(key=b"a", value=b"x" * 100))
     v3.publish(is_paused=holder == "new events")

@@ -37,7 +37,7 @@ def make_harness(quota_bytes, *, live_bytes=0, **options):
 def run(harness, seconds):
     for _ in range(round(seconds * 10)):
         harness.member.iterate()
-        while harness.v3.publish() or harness.v3.notify_unsynced():
+        while harness.v3.publish() or harness.v3.watchers.notify_unsynced():
             pass
         harness.clock.advance(0.1)
 
@@ -157,14 +157,14 @@ def test_large_write_displaces_the_history_that_small_writes_may_keep():
 def test_stalled_watcher_does_not_keep_writes_from_the_last_free_space():
     harness = make_harness(100_000, live_bytes=90_000)
     harness.quota.start()
-    harness.v3.watch((b"a", b"b"), position=2, callback=lambda *_: False)
+    harness.v3.watchers.watch((b"a", b"b"), position=2, callback=lambda *_: False)
     assert [put(harness) for _ in range(20)] == [None] * 20
 
 
 def test_write_times_out_if_compacted_history_is_never_released():
     harness = make_harness(10_000)
     harness.quota.start()
-    export = harness.v3.export_key_bucket()
+    export = harness.v3.reader.export_key_bucket()
     assert rpc_errors.TIMEOUT in (put(harness) for _ in range(20))
     assert not harness.v3.alarms
     del export
@@ -184,7 +184,7 @@ def test_store_full_of_live_data_rejects_writes_until_a_key_is_deleted():
     harness.quota.start()
     fill(harness)
     run(harness, 30)
-    assert harness.v3.alarms == [(harness.member.member_id, 1)]
+    assert list(harness.v3.alarms) == [(harness.member.member_id, 1)]
     txn = pb.TxnRequest(success=[pb.RequestOp(request_put=PUT)])
     for method, request in (("Put", PUT), ("Txn", txn)):
         assert call_or_error(harness, method, request) == rpc_errors.NO_SPACE
@@ -252,7 +252,7 @@ def test_alarm_of_another_member_is_cleared_unless_that_member_is_full(
     change(harness, alarm=pb.AlarmRequest(action=1, memberID=7, alarm=1))
     change(harness, alarm=pb.AlarmRequest(action=1, memberID=8, alarm=2))
     run(harness, PEER_ALARM_SECONDS + 3)
-    assert harness.v3.alarms == ([(8, 2)] if is_cleared else [(7, 1), (8, 2)])
+    assert list(harness.v3.alarms) == ([(8, 2)] if is_cleared else [(7, 1), (8, 2)])
 
 
 LIMITED = {"memory_limit_bytes": 256 << 20}
@@ -318,7 +318,7 @@ def test_leases_are_limited_to_a_quarter_of_the_quota_without_an_alarm():
     assert granted == quota // 4 // LEASE_BYTES
     taken = granted * LEASE_BYTES
     assert (harness.v3.size, harness.v3.live_size) == (size + taken, live_size + taken)
-    assert harness.v3.alarms == []
+    assert list(harness.v3.alarms) == []
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
     change(harness, lease_revoke=pb.LeaseRevokeRequest(ID=7))
     assert harness.quota.admit_lease() is None
@@ -436,7 +436,7 @@ def test_quota_exceeded_only_by_in_flight_puts_raises_no_alarm():
         harness.start("Put", PUT)
     harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     harness.member.iterate()
-    assert harness.v3.alarms == []
+    assert list(harness.v3.alarms) == []
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
 
 

@@ -5,7 +5,7 @@ from twisted.internet.task import Clock
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.store.mvcc.leases import Lease
+from kvd.store.mvcc.leases import Lease, Lessor
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.mvcc.rpc_errors import LEASE_EXIST, LEASE_NOT_FOUND, PERMISSION_DENIED
 from kvd.store.protobuf.messages import Request
@@ -17,8 +17,7 @@ class FakeMachine:
     """
 
     def __init__(self):
-        self.leases = {}
-        self.lease_changes = None
+        self.lessor = Lessor()
         self.revision = 1
         self.size = self.live_size = self.readable_size = self.lease_size = 0
 
@@ -34,18 +33,18 @@ class FakeMachine:
         return PERMISSION_DENIED if request.requester.user == "intruder" else None
 
     def _changed(self, lease_id):
-        if self.lease_changes is not None:
-            self.lease_changes.append(lease_id)
+        if self.lessor.changes is not None:
+            self.lessor.changes.append(lease_id)
 
     def lease_grant(self, grant):
-        if grant.ID in self.leases:
+        if grant.ID in self.lessor.leases:
             return LEASE_EXIST
-        self.leases[grant.ID] = Lease(grant.TTL)
+        self.lessor.leases[grant.ID] = Lease(grant.TTL)
         self._changed(grant.ID)
         return ApplyResult(self.revision, grant.TTL)
 
     def lease_revoke(self, revoke):
-        lease = self.leases.pop(revoke.ID, None)
+        lease = self.lessor.leases.pop(revoke.ID, None)
         if lease is None:
             return LEASE_NOT_FOUND
         self.revision += len(lease.keys) > 0
@@ -54,8 +53,8 @@ class FakeMachine:
 
     def lease_checkpoint(self, request):
         for item in request.checkpoints:
-            if item.ID in self.leases:
-                self.leases[item.ID].remaining = item.remaining_TTL
+            if item.ID in self.lessor.leases:
+                self.lessor.leases[item.ID].remaining = item.remaining_TTL
         return ApplyResult(self.revision)
 
 

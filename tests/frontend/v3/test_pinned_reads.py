@@ -60,7 +60,7 @@ class Store(ServiceHarness):
         for _ in range(megabytes + 1):
             self.apply(put=pb.PutRequest(key=b"a", value=bytes(1 << 20)))
         self.apply(compaction=pb.CompactionRequest(revision=self.v3.revision))
-        self.v3.needs_space = megabytes << 21 >= QUOTA_BYTES
+        self.v3.watchers.needs_space = megabytes << 21 >= QUOTA_BYTES
 
     def apply(self, **request):
         self.v3.apply(

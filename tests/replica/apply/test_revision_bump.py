@@ -74,7 +74,7 @@ def test_revision_bump_of_zero_only_revokes_tokens_and_clears_lost_members_alarm
         machines.request("v3", pb.Request(alarm=alarm).SerializeToString())
     outcome = machines.request(NAME, encode_bump(minimum=900, increment=0))
     run_to_completion(outcome.value.steps)
-    assert (machines.v2.index, v3.revision, v3.alarms) == (5, 2, [(own_id, 1)])
+    assert (machines.v2.index, v3.revision, list(v3.alarms)) == (5, 2, [(own_id, 1)])
     assert v3.accounts.since > 1
 
 

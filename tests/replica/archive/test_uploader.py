@@ -33,7 +33,7 @@ def test_restored_archive_has_v2_and_v3_keys_leases_users_expiry_and_membership(
     live.advance(1.2)
     state = store.recover()
     assert checksum(state) == checksum(live.leader)
-    assert (list(state.v3.leases), len(state.cluster.members())) == ([8], 4)
+    assert (list(state.v3.lessor.leases), len(state.cluster.members())) == ([8], 4)
 
 
 def test_new_leader_continues_the_existing_backup_without_a_new_base_snapshot(

@@ -31,9 +31,9 @@ class FanOut:
         self.responses = []  # the number of events in each
         self.delays = []  # the time from each write's result to its event
         self._applied_at = []
-        v3.watch(interval(b"a", b""), position=2, callback=self._record)
+        v3.watchers.watch(interval(b"a", b""), position=2, callback=self._record)
         for _ in range(watchers - 1):
-            v3.watch(interval(b"a", b""), position=2, callback=lambda *_: True)
+            v3.watchers.watch(interval(b"a", b""), position=2, callback=lambda *_: True)
 
     def _record(self, changes, _revision):
         self.responses.append(len(changes))

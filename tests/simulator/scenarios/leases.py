@@ -189,7 +189,7 @@ class LeaseWorld(World):
         return [
             run.member_id
             for run in self.cluster.serving()
-            if lease_id in self.stores[run.member_id].leases
+            if lease_id in self.stores[run.member_id].lessor.leases
         ]
 
     def check(self):
@@ -266,7 +266,7 @@ def run_lease_scenario(seed, *, nemesis, names, seconds=40.0, clients=6, **optio
     world.check()
     world.settle()
     for member_id, store in world.stores.items():
-        if store.leases:
+        if store.lessor.leases:
             raise LeaseViolation(f"leases of member {member_id} do not end")
     return world
 

@@ -5,67 +5,70 @@ import pytest
 from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
 from kvd.frontend.v3.watch import service as watches
 from kvd.store.mvcc import accounts, machine, ranges, transaction
-from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.store import Store, WatcherRetention
+from kvd.store.mvcc.watch_hub import WatchHub
 from kvd.store.mvcc.watchers import NEVER
 from kvd.store.protobuf.messages import WatchResponse
-from tests.simulator.member import Factories
 from tests.simulator.scenarios.mutants_helpers import expect
 from tests.simulator.simulated_member import Tuning
 
 MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
 
 
-def test_simulator_finds_watch_that_loses_event_between_history_and_live_delivery():
-    class Lossy(V3):
+def test_simulator_finds_watch_that_loses_event_between_history_and_live_delivery(
+    monkeypatch,
+):
+    class Lossy(WatchHub):
         def resume(self, watcher):
-            if watcher.position == self.revision:
+            if watcher.position == self._store.revision:
                 watcher.position += 1
             super().resume(watcher)
 
+    monkeypatch.setattr(machine, "WatchHub", Lossy)
     expect(
         "was told .*, due was|was due|was promised all",
-        factories=Factories(v3=Lossy),
         faults=("kill",),
         v3=True,
     )
 
 
-def test_simulator_finds_compaction_that_frees_events_still_being_sent_to_watchers():
+def test_simulator_finds_compaction_that_frees_events_still_being_sent_to_watchers(
+    monkeypatch,
+):
     """
     Compaction frees hundreds of revisions at once, including partly delivered ones.
     """
 
-    class Hasty(V3):
-        def _watcher_retention(self):
-            retention = super()._watcher_retention()
+    class Hasty(WatchHub):
+        def retention(self):
+            retention = super().retention()
             if self._store.log.first >= retention.first_unsent_revision:
                 return retention
             return WatcherRetention(
                 NEVER, retention.first_undelivered, retention.undelivered_bytes_max
             )
 
+    monkeypatch.setattr(machine, "WatchHub", Hasty)
     expect(
         "changed size during iteration|told that it is behind",
-        factories=Factories(v3=Hasty),
         faults=("slow_disk",),
         v3=True,
     )
 
 
-def test_simulator_finds_compaction_that_cancels_briefly_stalled_watchers():
-    class Impatient(V3):
-        def _watcher_retention(self):
-            retention = super()._watcher_retention()
+def test_simulator_finds_compaction_that_cancels_briefly_stalled_watchers(monkeypatch):
+    class Impatient(WatchHub):
+        def retention(self):
+            retention = super().retention()
             return WatcherRetention(
                 retention.first_unsent_revision, NEVER, retention.undelivered_bytes_max
             )
 
+    monkeypatch.setattr(machine, "WatchHub", Impatient)
     # A single member loses no messages, so its watchers receive many events.
     expect(
         "told that it is behind",
-        factories=Factories(v3=Impatient),
         members=1,
         faults=("drop",),
         v3=True,

@@ -71,15 +71,15 @@ class Subject:
     def range(self, key, range_end=b"", **more):
         """Evaluate a range on the general path, checking that the fast path agrees."""
         request = pb.RangeRequest(key=key, range_end=range_end, **more)
-        found = finished(self.v3.evaluate_range(request))
-        immediate = self.v3.evaluate_small_range(request)
+        found = finished(self.v3.reader.evaluate_range(request))
+        immediate = self.v3.reader.evaluate_small_range(request)
         assert immediate is None or immediate == found
         return [pb.KeyValue.FromString(record) for record in found.records], found
 
     def collect_all_garbage(self):
         """Collect all garbage, including the history retained for slow watchers."""
         for _ in range(2):
-            self.v3.release_stalled_watcher_history()
+            self.v3.watchers.release_stalled_watcher_history()
         while self.v3.has_garbage:
             self.v3.collect_garbage(7)
 

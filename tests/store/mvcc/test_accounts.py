@@ -355,7 +355,7 @@ def test_requests_are_checked_against_a_users_permissions_and_root_may_do_anythi
     """The cases include T29 and T30."""
     guarded.grant_permission("web", b"/v/", b"/v0", WRITE)
     for lease, key in ((7, b"/w/1"), (8, b"/w/1"), (8, b"/x")):
-        if lease not in guarded.v3.leases:
+        if lease not in guarded.v3.lessor.leases:
             guarded.grant(lease)
         guarded.put(key + b"%d" % lease, lease=lease)
     guarded.become("ann")

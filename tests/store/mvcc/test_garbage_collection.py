@@ -66,7 +66,7 @@ def observable_state(subject):
     reads = [
         subject.range(b"\0", b"\0", revision=revision)[0] for revision in revisions
     ]
-    hashes = [finished(v3.hash_kv(revision)) for revision in revisions]
+    hashes = [finished(v3.reader.hash_kv(revision)) for revision in revisions]
     return v3.revision, reads, hashes, finished(v3.compute_checksum())
 
 
@@ -179,18 +179,18 @@ def test_prev_kv_lookup_never_returns_a_wrong_value_during_garbage_collection(
     for _ in range(3):
         subject.txn(success=puts)
     received = []
-    subject.v3.watch(
+    subject.v3.watchers.watch(
         (b"a", b"b"),
         position=3,
         callback=lambda *arguments: received.append(arguments) or True,
     )
-    while subject.v3.notify_unsynced():
+    while subject.v3.watchers.notify_unsynced():
         pass
     subject.compact(subject.v3.revision)
     publish(subject)
     change = received[0][0][0]
     while subject.v3.has_garbage:
-        before = subject.v3.previous_record(change)
+        before = subject.v3.watchers.previous_record(change)
         assert before is None or mod_revision_of(before) == 2
         subject.v3.collect_garbage(1)
 
@@ -219,12 +219,12 @@ def test_deleting_all_keys_and_compacting_frees_all_space(subject):
     revision = subject.v3.revision
     subject.compact(revision)
     received = []
-    subject.v3.watch(
+    subject.v3.watchers.watch(
         (b"", None),
         position=revision,
         callback=lambda changes, _: received.extend(changes) or True,
     )
-    while subject.v3.notify_unsynced() or subject.v3.publish():
+    while subject.v3.watchers.notify_unsynced() or subject.v3.publish():
         pass
     assert len(received) == 9, "a watcher can still start at the deletions"
     subject.collect_all_garbage()
@@ -250,7 +250,9 @@ class SlowWatchClient:
         self.heard = []
         self.before = []
         self.accepts = True
-        self.watcher = self.v3.watch((b"a", b"b"), position=2, callback=self.on_changes)
+        self.watcher = self.v3.watchers.watch(
+            (b"a", b"b"), position=2, callback=self.on_changes
+        )
         for _ in range(5):
             self.subject.put(b"a", b"v" * 100)
             publish(self.subject)
@@ -262,22 +264,22 @@ class SlowWatchClient:
             self.heard += [mod_revision_of(change) for change in changes] or [
                 "compacted"
             ]
-            self.before += map(self.v3.previous_record, changes)
+            self.before += map(self.v3.watchers.previous_record, changes)
         return self.accepts
 
     def take_the_rest(self):
         while self.v3.has_garbage:
             self.v3.collect_garbage(1)
         self.accepts = True
-        self.v3.resume(self.watcher)
-        while self.v3.notify_unsynced():
+        self.v3.watchers.resume(self.watcher)
+        while self.v3.watchers.notify_unsynced():
             pass
         return self.heard
 
 
 def test_compaction_retains_changes_for_slow_watchers():
     reader = SlowWatchClient()
-    reader.v3.release_stalled_watcher_history()
+    reader.v3.watchers.release_stalled_watcher_history()
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
     reader.subject.collect_all_garbage()
     assert reader.v3.size == reader.v3.live_size
@@ -296,7 +298,7 @@ def test_compaction_retains_previous_key_values_for_slow_watchers(compacted):
 def test_stalled_watcher_loses_its_compacted_history_after_two_cleanup_intervals():
     reader = SlowWatchClient()
     for _ in range(2):
-        reader.v3.release_stalled_watcher_history()
+        reader.v3.watchers.release_stalled_watcher_history()
     assert reader.take_the_rest() == [2, "compacted"]
 
 
@@ -320,14 +322,14 @@ def test_pinned_prev_kv_survives_compaction_until_it_is_unpinned():
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
     change = subject.v3._store.log.at(3)
-    hold = subject.v3.pin_prev_kv_records(change)
+    hold = subject.v3.watchers.pin_prev_kv_records(change)
     subject.compact(4)
     subject.v3.publish()
     subject.collect_all_garbage()
-    assert mod_revision_of(subject.v3.previous_record(change)) == 2
+    assert mod_revision_of(subject.v3.watchers.previous_record(change)) == 2
     del hold
     subject.collect_all_garbage()
-    assert subject.v3.previous_record(change) is None
+    assert subject.v3.watchers.previous_record(change) is None
 
 
 def test_snapshot_releases_the_history_that_it_has_encoded(subject):
@@ -368,16 +370,19 @@ def test_watcher_that_replays_compacted_history_is_canceled_if_writes_need_space
     for _ in range(5):
         subject.put(b"a")
     v3.publish()
-    v3.watch(
+    v3.watchers.watch(
         (b"a", b"b"),
         position=2,
         callback=lambda changes, _: batches.append(len(changes)) is None,
         owner="client",
     )
     subject.compact(v3.revision)
-    v3.needs_space = needs_space
-    assert (v3.is_catching_up("client"), v3.is_catching_up(None)) == (True, False)
-    while v3.notify_unsynced("client"):
+    v3.watchers.needs_space = needs_space
+    assert (v3.watchers.is_catching_up("client"), v3.watchers.is_catching_up(None)) == (
+        True,
+        False,
+    )
+    while v3.watchers.notify_unsynced("client"):
         pass
     assert batches == [0 if needs_space else 5]
 
@@ -385,6 +390,8 @@ def test_watcher_that_replays_compacted_history_is_canceled_if_writes_need_space
 def test_canceled_watcher_leaves_no_backlog(subject):
     v3 = subject.v3
     subject.put(b"a")
-    v3.cancel(v3.watch((b"a", b"b"), position=2, callback=lambda *_: True))
-    assert not v3.notify_unsynced()
-    assert not v3.is_catching_up(None)
+    v3.watchers.cancel(
+        v3.watchers.watch((b"a", b"b"), position=2, callback=lambda *_: True)
+    )
+    assert not v3.watchers.notify_unsynced()
+    assert not v3.watchers.is_catching_up(None)

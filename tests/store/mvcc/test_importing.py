@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.alarms import CORRUPT, NO_SPACE
 from kvd.store.mvcc.importing import (
     BAD_KEY_COUNT,
     BAD_REVISIONS,
@@ -12,7 +13,6 @@ from kvd.store.mvcc.importing import (
     REVISION_MAX,
 )
 from kvd.store.mvcc.intervals import EVERYTHING
-from kvd.store.mvcc.machine import CORRUPT, NO_SPACE
 from kvd.store.protobuf import messages as pb
 from tests.store.mvcc.conftest import Subject, finished
 
@@ -39,12 +39,12 @@ def watch(subject, position):
         received.append(changes)
         return True
 
-    subject.v3.watch(EVERYTHING, position=position, callback=receive)
+    subject.v3.watchers.watch(EVERYTHING, position=position, callback=receive)
     return received
 
 
 def publish(subject):
-    while subject.v3.publish() or subject.v3.notify_unsynced():
+    while subject.v3.publish() or subject.v3.watchers.notify_unsynced():
         pass
 
 
@@ -82,7 +82,7 @@ def test_import_compacts_all_older_revisions(subject):
     with pytest.raises(rpc_errors.RequestRejected) as raised:
         everything(subject, revision=6)
     assert raised.value.rejection == rpc_errors.COMPACTED
-    assert subject.v3.oldest_watchable_revision == 8
+    assert subject.v3.watchers.oldest_watchable_revision == 8
 
 
 @pytest.mark.parametrize("position", range(2, 9))
@@ -141,10 +141,10 @@ def test_readers_that_started_before_an_import_do_not_see_it(subject):
         subject.put(b"%04d" % number)
     request = pb.RangeRequest(key=b"\0", range_end=b"\0")
     expected = (
-        finished(subject.v3.evaluate_range(request)),
+        finished(subject.v3.reader.evaluate_range(request)),
         finished(subject.v3.compute_checksum()),
     )
-    readers = subject.v3.evaluate_range(request), subject.v3.compute_checksum()
+    readers = subject.v3.reader.evaluate_range(request), subject.v3.compute_checksum()
     chunks, saved = subject.v3.snapshot().chunks, list(subject.v3.snapshot().chunks)
     next(readers[0])
     import_keys(subject, kv(b"1400"), kv(b"new"))
@@ -164,7 +164,10 @@ def test_txn_applied_just_before_an_import_reads_the_state_from_before_it(subjec
     for value in (b"1", b"2"):
         selections += subject.txn(success=[read]).value.results
         import_keys(subject, kv(b"a", 2, 2, value=value))
-    found = [finished(subject.v3.evaluate_range(s.request, s.view)) for s in selections]
+    found = [
+        finished(subject.v3.reader.evaluate_range(s.request, s.view))
+        for s in selections
+    ]
     values = [pb.KeyValue.FromString(result.records[0]).value for result in found]
     assert values == [b"0", b"1"]
 
@@ -172,7 +175,9 @@ def test_txn_applied_just_before_an_import_reads_the_state_from_before_it(subjec
 def test_imported_keys_that_share_a_revision_stay_distinct_in_an_etcd_export(subject):
     import_keys(subject, kv(b"a"), kv(b"c"))
     import_keys(subject, kv(b"b"), kv(b"d", modified=8))
-    names = [name for items in subject.v3.export_key_bucket()() for name, _ in items]
+    names = [
+        name for items in subject.v3.reader.export_key_bucket()() for name, _ in items
+    ]
     assert len(names) == 4
     assert names == sorted(set(names))
 
@@ -199,7 +204,11 @@ def test_checksum_after_imports_does_not_depend_on_garbage_collection_or_restore
         for body in eager.bodies[len(lazy.bodies) :]:
             lazy.apply(body)
         states = [
-            (finished(v3.compute_checksum()), finished(v3.hash_kv(0)), v3.live_size)
+            (
+                finished(v3.compute_checksum()),
+                finished(v3.reader.hash_kv(0)),
+                v3.live_size,
+            )
             for v3 in (eager.v3, lazy.v3, eager.restored().v3)
         ]
         assert states[0] == states[1] == states[2]
@@ -241,7 +250,11 @@ def test_watch_can_start_at_exactly_the_revision_set_by_a_revision_bump(
     assert finished(subject.v3.compute_checksum()) == finished(
         original.v3.compute_checksum()
     )
-    assert subject.v3.oldest_watchable_revision == subject.v3.compacted_revision == 900
+    assert (
+        subject.v3.watchers.oldest_watchable_revision
+        == subject.v3.compacted_revision
+        == 900
+    )
     received = watch(subject, 900)
     subject.put(b"b")
     publish(subject)

@@ -116,7 +116,7 @@ def test_a_lease_granted_without_authentication_has_no_owner():
     subject.become("root")
     subject.submit(auth_disable=pb.AuthDisableRequest())
     subject.grant(8)
-    assert subject.v3.leases[8].owner is None
+    assert subject.v3.lessor.leases[8].owner is None
 
 
 @pytest.mark.parametrize("request_", USES)

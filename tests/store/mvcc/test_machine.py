@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.errors import StorageError
-from kvd.store.mvcc import machine, rpc_errors, snapshot
+from kvd.store.mvcc import rpc_errors, snapshot
 from kvd.store.mvcc.records import encode_deletion, encode_record
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
@@ -69,17 +69,17 @@ def test_corrupt_alarm_blocks_writes_except_lease_checkpoints(subject):
     checkpoints = [pb.LeaseCheckpoint(ID=item, remaining_TTL=5) for item in (6, 7)]
     request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
     assert subject.submit(lease_checkpoint=request).revision == 1
-    assert subject.v3.leases[7].remaining == 5
+    assert subject.v3.lessor.leases[7].remaining == 5
 
 
 def test_an_alarm_is_listed_once_for_each_member(subject):  # T36
     for member in (5, 3, 5):
         change_alarm(subject, NOSPACE, member=member)
-    assert subject.v3.alarms == [(3, NOSPACE), (5, NOSPACE)]
+    assert list(subject.v3.alarms) == [(3, NOSPACE), (5, NOSPACE)]
     assert change_alarm(subject, 0) == []
     change_alarm(subject, NOSPACE, "DEACTIVATE", 3)
     assert change_alarm(subject, NOSPACE, "DEACTIVATE", 3) == []
-    assert subject.v3.alarms == [(5, NOSPACE)]
+    assert list(subject.v3.alarms) == [(5, NOSPACE)]
 
 
 def test_snapshot_preserves_leases_alarms_and_attached_keys(subject):  # T27
@@ -90,9 +90,9 @@ def test_snapshot_preserves_leases_alarms_and_attached_keys(subject):  # T27
     subject.put(b"b")
     change_alarm(subject, NOSPACE)
     other = subject.restored()
-    assert other.v3.leases[-7].ttl == 100
-    assert list(other.v3.leases[-7].keys.iter_from(b"")) == [b"a"]
-    assert other.v3.alarms == [(5, NOSPACE)]
+    assert other.v3.lessor.leases[-7].ttl == 100
+    assert list(other.v3.lessor.leases[-7].keys.iter_from(b"")) == [b"a"]
+    assert list(other.v3.alarms) == [(5, NOSPACE)]
     assert finished(other.v3.compute_checksum()) == finished(
         subject.v3.compute_checksum()
     )
@@ -198,13 +198,13 @@ def test_watcher_gets_all_of_a_revision_despite_a_snapshot_restore_mid_delivery(
     received = []
 
     def watch():
-        subject.v3.watch(
+        subject.v3.watchers.watch(
             (b"0", b"a"),
             position=keys + 2,
             callback=lambda changes, _: received.append(len(changes)) or True,
         )
 
-    deliver = subject.v3.notify_unsynced if late else subject.v3.publish
+    deliver = subject.v3.watchers.notify_unsynced if late else subject.v3.publish
     if not late:
         watch()
     subject.delete(b"0", b"a")
@@ -226,7 +226,7 @@ def test_hash_kv_rejects_compacted_and_future_revisions(subject):
     subject.compact(3)
     for revision, rejection in ((2, rpc_errors.COMPACTED), (6, rpc_errors.FUTURE_REV)):
         with pytest.raises(RequestRejected) as rejected:
-            subject.v3.hash_kv(revision)
+            subject.v3.reader.hash_kv(revision)
         assert rejected.value.rejection is rejection
 
 
@@ -235,7 +235,7 @@ def test_checksum_of_a_large_store_is_computed_incrementally():
     for number in range(40):
         subject.put(b"%d" % (number % 30), b"x" * 100_000)
     for _ in range(2):
-        for make in (lambda: subject.v3.hash_kv(0), subject.v3.compute_checksum):
+        for make in (lambda: subject.v3.reader.hash_kv(0), subject.v3.compute_checksum):
             assert sum(1 for _ in make()) >= 2
         subject.compact(subject.v3.revision)
         while subject.v3.publish():
@@ -272,14 +272,18 @@ def test_read_only_transaction_is_validated_and_evaluated_without_raft(
     read = pb.RequestOp(request_range=pb.RangeRequest(key=b"a", revision=5))
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=1)
     txn = pb.TxnRequest(compare=[compare], failure=[read])
-    done = finished(subject.v3.evaluate_read_only_txn(txn))
+    done = finished(subject.v3.reader.evaluate_read_only_txn(txn))
     assert (done.revision, done.value.succeeded) == (3, True)
     with pytest.raises(RequestRejected, match="future revision"):
-        finished(subject.v3.evaluate_read_only_txn(pb.TxnRequest(success=[read])))
-    monkeypatch.setattr(machine, "_TXN_COST_BASE", 0)
+        finished(
+            subject.v3.reader.evaluate_read_only_txn(pb.TxnRequest(success=[read]))
+        )
+    monkeypatch.setattr("kvd.store.mvcc.txn_costs._TXN_COST_BASE", 0)
     with pytest.raises(RequestRejected, match="too many operations"):
         finished(
-            subject.v3.evaluate_read_only_txn(pb.TxnRequest(compare=[compare] * 100))
+            subject.v3.reader.evaluate_read_only_txn(
+                pb.TxnRequest(compare=[compare] * 100)
+            )
         )
 
 
@@ -303,7 +307,7 @@ def test_snapshot_built_from_records_and_changes_restores_keys_leases_and_users(
     other = Subject()
     run_to_completion(other.v3.prepare_restore(version=1, chunks=history))()
     assert other.v3.revision == 4
-    assert other.v3.leases.keys() == {7}
+    assert other.v3.lessor.leases.keys() == {7}
     assert other.v3.accounts.users.keys() == {"ann"}
     assert other.v3.accounts.roles.keys() == {"web"}
     assert other.range(b"a")[0] == []
@@ -311,19 +315,19 @@ def test_snapshot_built_from_records_and_changes_restores_keys_leases_and_users(
 
 
 def test_oldest_watchable_revision_advances_with_compaction(subject):
-    assert subject.v3.oldest_watchable_revision == 0
+    assert subject.v3.watchers.oldest_watchable_revision == 0
     for _ in range(3):
         subject.put(b"a")
     subject.compact(3)
     subject.collect_all_garbage()
-    assert subject.v3.oldest_watchable_revision == 3
+    assert subject.v3.watchers.oldest_watchable_revision == 3
 
 
 def test_count_and_scan_cover_the_keys_of_a_range_up_to_the_limit(subject):
     for key in (b"a", b"b", b"c"):
         subject.put(key)
     assert subject.v3.count((b"b", None)) == 2
-    keys, records = subject.v3.scan((b"a", b"c"), 1)
+    keys, records = subject.v3.reader.scan((b"a", b"c"), 1)
     assert keys == [b"a"]
     assert pb.KeyValue.FromString(records[0]).key == b"a"
 
@@ -331,7 +335,7 @@ def test_count_and_scan_cover_the_keys_of_a_range_up_to_the_limit(subject):
 def test_export_in_etcds_boltdb_format_uses_revisions_as_keys(subject):
     subject.put(b"a")
     subject.delete(b"a")
-    items = [item for step in subject.v3.export_key_bucket()() for item in step]
+    items = [item for step in subject.v3.reader.export_key_bucket()() for item in step]
     names = [
         (2).to_bytes(8) + b"_" + bytes(8),
         (3).to_bytes(8) + b"_" + bytes(8) + b"t",
@@ -340,7 +344,7 @@ def test_export_in_etcds_boltdb_format_uses_revisions_as_keys(subject):
 
 
 def test_the_number_of_alarms_has_a_limit(subject, monkeypatch):
-    monkeypatch.setattr(machine, "ALARMS_MAX", 1)
+    monkeypatch.setattr("kvd.store.mvcc.alarms.ALARMS_MAX", 1)
     change_alarm(subject, NOSPACE)
     alarm = pb.AlarmRequest(action="ACTIVATE", memberID=6, alarm=NOSPACE)
     assert subject.submit(alarm=alarm) is rpc_errors.TOO_MANY_REQUESTS
@@ -350,7 +354,7 @@ def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
     """The test also checks that dropping the sub-revisions would be detected."""
 
     def names(v3):
-        return [item for items in v3.export_key_bucket()() for item in items]
+        return [item for items in v3.reader.export_key_bucket()() for item in items]
 
     puts = [pb.PutRequest(key=key) for key in (b"b", b"a", b"c")]
     subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])

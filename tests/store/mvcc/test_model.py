@@ -74,7 +74,7 @@ class CheckedWatcher:
         self.position = position
         self.changes = []
         self.compacted = False
-        self.watcher = subject.v3.watch(
+        self.watcher = subject.v3.watchers.watch(
             self.key_range, position=position, callback=self.on_changes
         )
 
@@ -135,7 +135,7 @@ def run(subject, model, step, received):
         case ("publish",):
             subject.v3.publish()
         case ("late",):
-            subject.v3.notify_unsynced()
+            subject.v3.watchers.notify_unsynced()
         case ("restore",):
             section = subject.v3.snapshot()
             chunks = list(section.chunks)
@@ -169,7 +169,7 @@ def test_reads_at_every_revision_match_the_reference_model(taken):
         for item in received:
             item.check(model, complete=False)
     check(subject, model)
-    while subject.v3.publish() or subject.v3.notify_unsynced():
+    while subject.v3.publish() or subject.v3.watchers.notify_unsynced():
         pass
     for item in received:
         item.check(model, complete=True)
@@ -203,7 +203,7 @@ def test_kv_hashes_match_a_reference_hash_and_survive_compaction_and_snapshots(t
     for step in taken:
         run(subject, model, step, [])
     for revision in range(max(1, model.compacted), model.revision + 1):
-        found = finished(subject.v3.hash_kv(revision))
+        found = finished(subject.v3.reader.hash_kv(revision))
         assert found == (etcd_hash(model, revision), model.compacted)
     other = subject.restored()
     assert finished(other.v3.compute_checksum()) == finished(
@@ -213,7 +213,9 @@ def test_kv_hashes_match_a_reference_hash_and_survive_compaction_and_snapshots(t
     assert finished(other.v3.compute_checksum()) == finished(
         subject.v3.compute_checksum()
     )
-    assert finished(other.v3.hash_kv(0)) == finished(subject.v3.hash_kv(0))
+    assert finished(other.v3.reader.hash_kv(0)) == finished(
+        subject.v3.reader.hash_kv(0)
+    )
     check(other, model)
 
 
@@ -225,7 +227,7 @@ def test_store_size_is_the_same_after_a_restore(taken):
         run(subject, model, step, [])
     other = subject.restored()
     for item in (subject, other):
-        while item.v3.publish() or item.v3.notify_unsynced():
+        while item.v3.publish() or item.v3.watchers.notify_unsynced():
             pass
         item.collect_all_garbage()
     again = other.v3
@@ -238,8 +240,8 @@ def test_range_in_progress_is_unaffected_by_a_snapshot_restore():
     for number in range(1100):
         subject.put(b"%d" % number)
     everything = pb.RangeRequest(key=b"\0", range_end=b"\0")
-    expected = finished(subject.v3.evaluate_range(everything))
-    reading = subject.v3.evaluate_range(everything)
+    expected = finished(subject.v3.reader.evaluate_range(everything))
+    reading = subject.v3.reader.evaluate_range(everything)
     next(reading)
     run_to_completion(subject.v3.prepare_restore(version=0, chunks=()))()
     for _ in range(1000):

@@ -88,8 +88,8 @@ def test_put_fast_path_gives_the_same_results_and_state_as_the_general_path(requ
     one, other = (b"".join(subject.v3.snapshot().chunks) for subject in subjects)
     assert one == other
     assert finished(short.v3.compute_checksum()) == finished(long.v3.compute_checksum())
-    for lease, held in long.v3.leases.items():
-        assert list(short.v3.leases[lease].keys.iter_from(b"")) == list(
+    for lease, held in long.v3.lessor.leases.items():
+        assert list(short.v3.lessor.leases[lease].keys.iter_from(b"")) == list(
             held.keys.iter_from(b"")
         )
 

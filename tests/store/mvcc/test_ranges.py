@@ -40,17 +40,17 @@ def test_sorted_range_yields_to_the_reactor_even_when_its_filter_matches_nothing
     for number in range(40):
         subject.put(b"%02d" % number)
     request = pb.RangeRequest(**EVERYTHING, sort_target="MOD", min_mod_revision=1000)
-    assert sum(1 for _ in subject.v3.evaluate_range(request)) >= 20
+    assert sum(1 for _ in subject.v3.reader.evaluate_range(request)) >= 20
 
 
 def test_range_memory_estimate_includes_the_copies_made_to_sort_by_value(subject):
     """Otherwise concurrent requests could copy values without any memory limit."""
     for number in range(3):
         subject.put(b"%d" % number, bytes(1 << 20))
-    by_key = subject.v3.estimate_range_size(pb.RangeRequest(**EVERYTHING))
+    by_key = subject.v3.reader.estimate_range_size(pb.RangeRequest(**EVERYTHING))
     by_value = pb.RangeRequest(**EVERYTHING, sort_target="VALUE", limit=1)
     assert by_key == 3
-    assert subject.v3.estimate_range_size(by_value) * 16 >= 3 << 20
+    assert subject.v3.reader.estimate_range_size(by_value) * 16 >= 3 << 20
 
 
 @pytest.fixture(scope="module")
@@ -132,11 +132,11 @@ def test_range_over_many_keys_is_evaluated_in_several_steps(subject, monkeypatch
     for key in (b"a", b"b", b"c", b"d"):
         subject.put(key)
     request = pb.RangeRequest(**EVERYTHING)
-    assert subject.v3.evaluate_small_range(request) is None
+    assert subject.v3.reader.evaluate_small_range(request) is None
     request.limit = 3
-    assert subject.v3.evaluate_small_range(request).more
+    assert subject.v3.reader.evaluate_small_range(request).more
     request.count_only = True
-    assert subject.v3.evaluate_small_range(request).count == 4
+    assert subject.v3.reader.evaluate_small_range(request).count == 4
 
 
 def test_range_rejects_compacted_and_future_revisions(subject):
@@ -158,7 +158,7 @@ def test_incrementally_evaluated_range_sees_a_consistent_view_of_the_store(subje
         pb.RangeRequest(**EVERYTHING),
         pb.RangeRequest(**EVERYTHING, sort_order="DESCEND"),
     ):
-        finding = subject.v3.evaluate_range(request)
+        finding = subject.v3.reader.evaluate_range(request)
         expected = subject.range(**EVERYTHING)[0]
         for number in itertools.count():
             subject.put(b"%d" % (number % 9), b"new")
@@ -193,7 +193,7 @@ def test_range_in_a_transaction_sees_only_the_writes_that_precede_it(
     subject.delete(**EVERYTHING)  # The ranges are evaluated after this later write.
     seen = []
     for item in ranges_:
-        found = finished(subject.v3.evaluate_range(item.request, item.view))
+        found = finished(subject.v3.reader.evaluate_range(item.request, item.view))
         kvs = [pb.KeyValue.FromString(record) for record in found.records]
         assert found.count == len(kvs)
         seen.append(b" ".join(kv.key + kv.value for kv in kvs))
@@ -202,7 +202,7 @@ def test_range_in_a_transaction_sees_only_the_writes_that_precede_it(
 
 def test_range_in_progress_protects_its_revision_from_garbage_collection(subject):
     subject.put(b"a", b"1")
-    finding = subject.v3.evaluate_range(pb.RangeRequest(key=b"a"), ReadView(2))
+    finding = subject.v3.reader.evaluate_range(pb.RangeRequest(key=b"a"), ReadView(2))
     subject.put(b"a", b"2")
     subject.put(b"a", b"3")
     subject.compact(4)
@@ -220,7 +220,7 @@ def test_number_of_records_in_a_range_is_estimated_without_evaluating_it(subject
     subject.put(b"0")
 
     def size(**request):
-        return subject.v3.estimate_range_size(pb.RangeRequest(**request))
+        return subject.v3.reader.estimate_range_size(pb.RangeRequest(**request))
 
     everything = {"key": b"\0", "range_end": b"\0"}
     assert size(key=b"0") == 1
@@ -238,7 +238,7 @@ def test_transaction_cost_grows_with_the_keys_examined(subject):
     subject.put(b"b")
     compare = pb.Compare(key=b"\0", range_end=b"\0", target="VERSION", version=1)
     few, many = (pb.TxnRequest(compare=[compare] * number) for number in (1, 2))
-    assert subject.v3.txn_cost(few) < subject.v3.txn_cost(many)
+    assert subject.v3.reader.txn_cost(few) < subject.v3.reader.txn_cost(many)
 
 
 def test_key_filtered_out_by_min_mod_revision_is_still_counted(
@@ -256,7 +256,7 @@ def test_cost_of_a_small_range_does_not_grow_with_later_creations(subject):
     for number in range(3000):
         subject.put(b"b%d" % number)
     request = pb.RangeRequest(key=b"a", range_end=b"b", revision=revision)
-    assert len(list(subject.v3.evaluate_range(request))) <= 4
+    assert len(list(subject.v3.reader.evaluate_range(request))) <= 4
 
 
 @pytest.mark.parametrize(
@@ -271,8 +271,8 @@ def test_cost_of_a_range_overtaken_by_a_write_does_not_grow_with_tombstones(opti
         subject.put(b"b")
         subject.put(b"c")
         request = pb.RangeRequest(**EVERYTHING, **options)
-        expected = finished(subject.v3.evaluate_range(request)).records
-        counted, checked = (subject.v3.evaluate_range(request) for _ in range(2))
+        expected = finished(subject.v3.reader.evaluate_range(request)).records
+        counted, checked = (subject.v3.reader.evaluate_range(request) for _ in range(2))
         subject.delete(b"b")
         assert finished(checked).records == expected
         return len(list(counted))

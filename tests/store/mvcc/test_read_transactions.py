@@ -43,7 +43,9 @@ def compact(subject):
 def summarize(subject, result):
     """Return the branches that a result took, and the records of its ranges."""
     if hasattr(result, "request"):
-        return finished(subject.v3.evaluate_range(result.request, result.view)).records
+        return finished(
+            subject.v3.reader.evaluate_range(result.request, result.view)
+        ).records
     return result.succeeded, [summarize(subject, inner) for inner in result.results]
 
 
@@ -81,9 +83,9 @@ def test_read_only_transaction_interleaved_with_writes_gives_an_atomic_result(se
     ]
     txn = pb.TxnRequest(success=[pb.RequestOp(request_txn=item) for item in branches])
     expected = {}
-    steps = subject.v3.evaluate_read_only_txn(txn)
+    steps = subject.v3.reader.evaluate_read_only_txn(txn)
     while True:
-        atomic = finished(subject.v3.evaluate_read_only_txn(txn))
+        atomic = finished(subject.v3.reader.evaluate_read_only_txn(txn))
         expected[atomic.revision] = summarize(subject, atomic.value)
         try:
             next(steps)
@@ -100,7 +102,7 @@ def begin_long_compare(subject, *operations):
     for key in KEYS:
         subject.put(key)
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=1)
-    steps = subject.v3.evaluate_read_only_txn(
+    steps = subject.v3.reader.evaluate_read_only_txn(
         pb.TxnRequest(compare=[compare], success=operations)
     )
     next(steps)

@@ -32,7 +32,7 @@ def test_restore_revokes_tokens_of_the_lost_history(lost, restored):
 def test_clearing_the_alarms_of_lost_members_allows_writes_again():
     subject = Subject()
     subject.submit(alarm=pb.AlarmRequest(action=1, memberID=7, alarm=1))
-    subject.v3.keep_alarms_of({7})
-    assert subject.v3.alarms == [(7, 1)]
-    subject.v3.keep_alarms_of({8})
+    subject.v3.alarms.keep_only({7})
+    assert list(subject.v3.alarms) == [(7, 1)]
+    subject.v3.alarms.keep_only({8})
     assert subject.put(b"a").revision == 2

@@ -79,20 +79,20 @@ def stepping(make):
 
 
 READS = {
-    "a range": lambda v3: v3.evaluate_range(pb.RangeRequest(**EVERYTHING)),
-    "a sorted range": lambda v3: v3.evaluate_range(
+    "a range": lambda v3: v3.reader.evaluate_range(pb.RangeRequest(**EVERYTHING)),
+    "a sorted range": lambda v3: v3.reader.evaluate_range(
         pb.RangeRequest(**EVERYTHING, sort_target="VALUE", sort_order="DESCEND")
     ),
-    "the last created key": lambda v3: v3.evaluate_range(
+    "the last created key": lambda v3: v3.reader.evaluate_range(
         pb.RangeRequest(
             **EVERYTHING, sort_target="CREATE", sort_order="DESCEND", limit=1
         )
     ),
-    "an old revision": lambda v3: v3.evaluate_range(
+    "an old revision": lambda v3: v3.reader.evaluate_range(
         pb.RangeRequest(**EVERYTHING, revision=2)
     ),
     "a checksum": lambda v3: v3.compute_checksum(),
-    "a checksum of etcd's": lambda v3: v3.hash_kv(0),
+    "a checksum of etcd's": lambda v3: v3.reader.hash_kv(0),
     "a snapshot": lambda v3: iter(v3.snapshot().chunks),
 }
 
@@ -132,7 +132,9 @@ def test_no_phase_of_deleting_all_keys_blocks_the_reactor_for_long(chunks):
 
     def run(iteration):
         v3 = copied(chunks)
-        v3.watch((b"", None), position=v3.revision + 1, callback=lambda *_: True)
+        v3.watchers.watch(
+            (b"", None), position=v3.revision + 1, callback=lambda *_: True
+        )
         done = []
 
         def deleting():
@@ -161,6 +163,8 @@ def test_no_phase_of_deleting_all_keys_blocks_the_reactor_for_long(chunks):
         v3.apply(index=1, time_ns=0, body=compaction.SerializeToString())
         stepping(publishing)(iteration)
         stepping(forgetting)(iteration)
-        assert finished(v3.evaluate_range(pb.RangeRequest(**EVERYTHING))).count == 1
+        assert (
+            finished(v3.reader.evaluate_range(pb.RangeRequest(**EVERYTHING))).count == 1
+        )
 
     assert longest_iteration_ms(run, limit=MAX_MS) < MAX_MS

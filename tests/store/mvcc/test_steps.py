@@ -8,7 +8,6 @@ from kvd.base.sorted_map import SortedMap
 from kvd.store.mvcc import (
     backend_items,
     checksums,
-    machine,
     ranges,
     rpc_errors,
     snapshot,
@@ -82,7 +81,7 @@ def test_checksum_yields_to_the_reactor_while_skipping_deleted_keys(full):
 def test_hash_kv_yields_to_the_reactor_while_skipping_compacted_changes(full):
     full.delete(b"0", b"1")
     full.compact(full.v3.revision)
-    assert steps_of(full.v3.hash_kv(0)) > KEYS // 2
+    assert steps_of(full.v3.reader.hash_kv(0)) > KEYS // 2
 
 
 @pytest.mark.parametrize("last", [b"0", b"z"])
@@ -99,9 +98,10 @@ def test_range_in_a_transaction_skips_many_deleted_keys_in_small_steps(full, las
     )
     selected = result.value.results[1]
     assert (
-        steps_of(full.v3.evaluate_range(selected.request, selected.view)) > 1.2 * KEYS
+        steps_of(full.v3.reader.evaluate_range(selected.request, selected.view))
+        > 1.2 * KEYS
     )
-    found = finished(full.v3.evaluate_range(selected.request, selected.view))
+    found = finished(full.v3.reader.evaluate_range(selected.request, selected.view))
     assert (found.count, len(found.records)) == (1, 1)
 
 
@@ -152,7 +152,7 @@ def test_sorted_map_without_some_keys_is_copied_in_several_steps():
 
 
 def test_transaction_that_examines_too_many_keys_is_rejected(subject, monkeypatch):
-    monkeypatch.setattr(machine, "_TXN_COST_BASE", 0)
+    monkeypatch.setattr("kvd.store.mvcc.txn_costs._TXN_COST_BASE", 0)
     fill(subject)
     compare = pb.Compare(**EVERYTHING, target=pb.Compare.VERSION, version=1)
     assert subject.txn(compare=[compare] * 7).value.succeeded
@@ -166,7 +166,7 @@ def test_many_readers_do_not_slow_down_garbage_collection(subject):
         subject.put(b"a")
     subject.v3.publish()
     reading = pb.RangeRequest(**EVERYTHING, revision=2000)
-    readers = [subject.v3.evaluate_range(reading) for _ in range(60_000)]
+    readers = [subject.v3.reader.evaluate_range(reading) for _ in range(60_000)]
     subject.compact(2000)
 
     def run(iteration):
@@ -184,7 +184,9 @@ def test_large_values_are_sorted_incrementally(subject, limit):
         **EVERYTHING, sort_target=pb.RangeRequest.VALUE, limit=limit
     )
     assert (
-        steps_of(subject.v3.evaluate_range(request, ReadView(subject.v3.revision)))
+        steps_of(
+            subject.v3.reader.evaluate_range(request, ReadView(subject.v3.revision))
+        )
         >= 10
     )
 
@@ -196,7 +198,7 @@ def test_large_values_are_compared_incrementally(subject):
     request = pb.Request(txn=pb.TxnRequest(compare=[compare]))
     body = request.SerializeToString()
     assert steps_of(subject.v3.apply(index=1, time_ns=0, body=body).steps) >= 10
-    assert steps_of(subject.v3.evaluate_read_only_txn(request.txn)) >= 10
+    assert steps_of(subject.v3.reader.evaluate_read_only_txn(request.txn)) >= 10
 
 
 def nested(txn, times):

@@ -126,12 +126,12 @@ def test_transaction_creates_one_revision_with_its_changes_in_order(subject):
     assert nested.results == [PutResult(None)]
     assert (done.value.unchanged, nested.unchanged) == (0, 0)
     received = []
-    subject.v3.watch(
+    subject.v3.watchers.watch(
         (b"\0", None),
         position=3,
         callback=lambda *arguments: bool(received.append(arguments)) or True,
     )
-    while subject.v3.notify_unsynced():
+    while subject.v3.watchers.notify_unsynced():
         pass
     ((changes, revision),) = received
     assert revision == 3
@@ -161,7 +161,7 @@ def test_put_with_ignore_value_or_ignore_lease_keeps_the_existing_one(subject):
     first, second = subject.range(**EVERYTHING)[0]
     assert (first.value, first.lease) == (b"1", 0)
     assert (second.value, second.lease) == (b"2", 7)
-    assert list(subject.v3.leases[7].keys.iter_from(b"")) == [b"b"]
+    assert list(subject.v3.lessor.leases[7].keys.iter_from(b"")) == [b"b"]
 
 
 @pytest.mark.parametrize(
@@ -213,7 +213,9 @@ def test_compacted_revision_is_unreadable_even_before_garbage_collection():  # T
                 assert response is expected
                 continue
             selected = response.value.results[1]
-            found = finished(member.v3.evaluate_range(selected.request, selected.view))
+            found = finished(
+                member.v3.reader.evaluate_range(selected.request, selected.view)
+            )
             (record,) = found.records
             assert pb.KeyValue.FromString(record).mod_revision == revision
     assert len({finished(item.v3.compute_checksum()) for item in members}) == 1
@@ -244,7 +246,7 @@ def test_readers_never_see_part_of_a_write_that_is_applied_incrementally(subject
                 assert subject.range(**EVERYTHING) == before
         assert subject.v3.revision == revision + 1
     assert [kv.key for kv in subject.range(**EVERYTHING)[0]] == [b"x"]
-    assert subject.v3.leases == {}
+    assert subject.v3.lessor.leases == {}
 
 
 def test_key_is_detached_from_its_lease_when_deleted_or_attached_to_another_lease(
@@ -257,7 +259,7 @@ def test_key_is_detached_from_its_lease_when_deleted_or_attached_to_another_leas
     subject.delete(b"a")
     subject.put(b"b", lease=8)
     subject.put(b"c", lease=7)
-    assert list(subject.v3.leases[7].keys.iter_from(b"")) == [b"c"]
+    assert list(subject.v3.lessor.leases[7].keys.iter_from(b"")) == [b"c"]
     subject.revoke(7)
     subject.revoke(8)
     assert subject.range(**EVERYTHING)[0] == []

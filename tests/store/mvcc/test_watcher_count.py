@@ -7,9 +7,11 @@ from kvd.store.protobuf.messages import PutRequest, Request
 
 def test_watcher_stops_counting_as_synced_when_its_callback_cannot_accept_an_event():
     store = V3()
-    store.watch(EVERYTHING, position=store.revision + 1, callback=lambda *_: False)
-    assert store.synced_watcher_count == 1
+    store.watchers.watch(
+        EVERYTHING, position=store.revision + 1, callback=lambda *_: False
+    )
+    assert store.watchers.synced_watcher_count == 1
     put = Request(put=PutRequest(key=b"k"))
     store.apply(index=1, time_ns=0, body=put.SerializeToString())
     store.publish()
-    assert store.synced_watcher_count == 0
+    assert store.watchers.synced_watcher_count == 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.errors import WatchersFailed
-from kvd.store.mvcc import machine, watchers
+from kvd.store.mvcc import watchers
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.watchers import prefix_range_end
@@ -22,7 +22,7 @@ class RecordingWatcher:
         self.accepts = accepts
         self.received = []
         self.then = lambda: None
-        self.watcher = subject.v3.watch(
+        self.watcher = subject.v3.watchers.watch(
             interval(key, end),
             position=position or subject.v3.revision + 1,
             callback=self.on_changes,
@@ -45,7 +45,7 @@ def put(subject, *keys):
 
 
 def deliver_all(subject):
-    while subject.v3.publish() or subject.v3.notify_unsynced():
+    while subject.v3.publish() or subject.v3.watchers.notify_unsynced():
         pass
 
 
@@ -79,8 +79,8 @@ def test_key_prefix_and_range_watchers_receive_only_matching_changes(subject):
         ["+b2"],
     ]
     for item in recorders:
-        subject.v3.cancel(item.watcher)
-        subject.v3.cancel(item.watcher)
+        subject.v3.watchers.cancel(item.watcher)
+        subject.v3.watchers.cancel(item.watcher)
         put(subject, b"a", b"ab", b"aab", b"b")
         deliver_all(subject)
     assert [len(item.received) for item in recorders] == [1, 6, 3, 8, 5, 18, 7]
@@ -106,7 +106,7 @@ def test_watcher_callback_may_cancel_other_watchers(subject):
 
     def cancel_all():
         for item in recorders:
-            subject.v3.cancel(item.watcher)
+            subject.v3.watchers.cancel(item.watcher)
 
     for item in recorders:
         item.then = cancel_all
@@ -127,11 +127,11 @@ def test_events_that_a_blocked_watcher_could_not_accept_are_delivered_on_resume(
     deliver_all(subject)
     put(subject, b"a")
     deliver_all(subject)
-    assert not subject.v3.is_synced(slow.watcher)
+    assert not subject.v3.watchers.is_synced(slow.watcher)
     slow.accepts = True
-    subject.v3.resume(slow.watcher)
+    subject.v3.watchers.resume(slow.watcher)
     deliver_all(subject)
-    assert subject.v3.is_synced(slow.watcher)
+    assert subject.v3.watchers.is_synced(slow.watcher)
     assert slow.received == other.received == ["+a2", "+a3", "+a4"]
 
 
@@ -139,16 +139,16 @@ def test_previous_value_of_a_key_is_available_until_its_revision_is_compacted(su
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
     changes = [subject.range(b"a", revision=item)[1].records[0] for item in (2, 3, 4)]
-    before = [subject.v3.previous_record(item) for item in changes]
+    before = [subject.v3.watchers.previous_record(item) for item in changes]
     assert before == [None, *changes[:2]]
     subject.compact(3)
     deliver_all(subject)
     subject.collect_all_garbage()
-    before = [subject.v3.previous_record(item) for item in changes]
+    before = [subject.v3.watchers.previous_record(item) for item in changes]
     assert before == [None, None, changes[1]], "as in etcd"
     subject.compact(4)
     subject.collect_all_garbage()
-    assert subject.v3.previous_record(changes[1]) is None
+    assert subject.v3.watchers.previous_record(changes[1]) is None
 
 
 def test_snapshot_restore_cancels_watchers_that_missed_compacted_changes(subject):
@@ -158,7 +158,7 @@ def test_snapshot_restore_cancels_watchers_that_missed_compacted_changes(subject
         RecordingWatcher(subject, b"a", position=9),
     )
     ended = RecordingWatcher(subject, b"a")
-    behind.then = lambda: subject.v3.cancel(ended.watcher)
+    behind.then = lambda: subject.v3.watchers.cancel(ended.watcher)
     other = type(subject)()
     for _ in range(6):
         other.put(b"a")
@@ -183,8 +183,8 @@ def test_watcher_can_be_canceled_while_catching_up():
         subject.put(b"a")
     deliver_all(subject)
     recorders = RecordingWatcher(subject, b"a", position=2)
-    assert subject.v3.notify_unsynced()
-    subject.v3.cancel(recorders.watcher)
+    assert subject.v3.watchers.notify_unsynced()
+    subject.v3.watchers.cancel(recorders.watcher)
     deliver_all(subject)
     assert recorders.received == ["+a2"]
 
@@ -198,7 +198,7 @@ def test_large_deletion_is_delivered_to_a_thousand_watchers_in_few_batches(subje
     recorders = []
 
     def watch():
-        subject.v3.watch(
+        subject.v3.watchers.watch(
             (b"0", b"a"),
             position=subject.v3.revision + 1,
             callback=lambda changes, _: recorders.append(len(changes)) or True,
@@ -234,7 +234,7 @@ def record_deliveries(subject, count, *, position=2):
     """Add watchers of one key, and return the list of changes of each delivery."""
     deliveries = []
     for _ in range(count):
-        subject.v3.watch(
+        subject.v3.watchers.watch(
             interval(b"a", b""),
             position=position,
             callback=lambda changes, _: deliveries.append(changes) or True,
@@ -323,7 +323,7 @@ def test_delivery_does_not_restart_its_scan_of_queued_watchers_for_each_watcher(
             searches.append(len(self))
             return super().items()
 
-    subject.v3._live._queued = Gathered()
+    subject.v3.watchers._live._queued = Gathered()
     recorders = [
         RecordingWatcher(subject, b"a", b"b%d" % number)
         for number in range(watchers.CALLBACKS_MAX + 1)
@@ -346,7 +346,7 @@ def test_prefix_watchers_still_match_beyond_the_limit_on_distinct_prefix_lengths
     deliver_all(subject)
     assert [len(item.received) for item in recorders] == [2, 2, 1]
     for item in recorders:
-        subject.v3.cancel(item.watcher)
+        subject.v3.watchers.cancel(item.watcher)
     put(subject, b"aaa")
     deliver_all(subject)
     assert [len(item.received) for item in recorders] == [2, 2, 1]
@@ -356,19 +356,19 @@ def test_nearly_synced_watcher_catches_up_before_watchers_that_are_far_behind(
     monkeypatch,
 ):
     subject = Subject(matches_max=10)
-    monkeypatch.setattr(machine, "NEAR_REVISIONS", 5)
+    monkeypatch.setattr("kvd.store.mvcc.watch_hub.NEAR_REVISIONS", 5)
     for _ in range(300):
         subject.put(b"a")
     while subject.v3.publish():
         pass
     far = [RecordingWatcher(subject, b"a", position=2) for _ in range(10)]
-    subject.v3.notify_unsynced()
+    subject.v3.watchers.notify_unsynced()
     near = RecordingWatcher(subject, b"a", position=299)
     for _ in range(4):
-        assert subject.v3.notify_unsynced()
+        assert subject.v3.watchers.notify_unsynced()
     assert near.received == ["+a299", "+a300", "+a301"]
     assert len(far[0].received) < 30
-    subject.v3.cancel(far.pop().watcher)
+    subject.v3.watchers.cancel(far.pop().watcher)
     deliver_all(subject)
     assert {len(item.received) for item in far} == {300}
     subject.put(b"a")
@@ -396,11 +396,11 @@ def test_watcher_gets_previous_key_values_despite_a_compaction(subject):
     before = []
 
     def on_changes(changes, _revision):
-        before.extend(subject.v3.previous_record(item) for item in changes)
+        before.extend(subject.v3.watchers.previous_record(item) for item in changes)
         return True
 
     def watch():
-        subject.v3.watch((b"a", b"b"), position=4, callback=on_changes)
+        subject.v3.watchers.watch((b"a", b"b"), position=4, callback=on_changes)
 
     put(subject, b"a")
     put(subject, b"a")
@@ -429,11 +429,11 @@ def test_callback_exception_cancels_only_the_watchers_being_notified_with_it(
         if changes:
             raise ZeroDivisionError
         ended.append(revision)
-        subject.v3.cancel(others.pop())
+        subject.v3.watchers.cancel(others.pop())
         return True
 
     others = [
-        subject.v3.watch((b"a", b"b"), position=position, callback=on_changes)
+        subject.v3.watchers.watch((b"a", b"b"), position=position, callback=on_changes)
         for _ in range(4)
     ]
     unaffected = RecordingWatcher(subject, b"a", position=5 - position)
@@ -463,9 +463,9 @@ def test_many_watchers_of_compacted_revisions_are_canceled_in_small_batches(subj
     subject.collect_all_garbage()
     for item in recorders:
         item.accepts = True
-        subject.v3.resume(item.watcher)
+        subject.v3.watchers.resume(item.watcher)
     iterations = 0
-    while subject.v3.notify_unsynced():
+    while subject.v3.watchers.notify_unsynced():
         iterations += 1
         received = sum(len(item.received) for item in recorders)
         assert received <= iterations * watchers.CALLBACKS_MAX
@@ -474,13 +474,13 @@ def test_many_watchers_of_compacted_revisions_are_canceled_in_small_batches(subj
 
 def test_watcher_added_after_a_delivery_failure_is_unaffected(subject):
     def on_changes(changes, revision):
-        subject.v3.cancel(first)
+        subject.v3.watchers.cancel(first)
         return True
 
-    first = subject.v3.watch((b"a", b"b"), position=2, callback=on_changes)
+    first = subject.v3.watchers.watch((b"a", b"b"), position=2, callback=on_changes)
     subject.put(b"a")
     changes = {b"a": b""}
-    subject.v3._live._unmatched_changes = iter(
+    subject.v3.watchers._live._unmatched_changes = iter(
         changes
     )  # This iterator raises on every use.
     changes[b"b"] = b""
@@ -500,9 +500,9 @@ def test_delivery_callback_runs_once_when_all_watchers_have_their_events(subject
     def count_served():
         served.append(sum(len(recorder.received) for recorder in recorders))
 
-    subject.v3.call_when_delivered(count_served)
+    subject.v3.watchers.call_when_delivered(count_served)
     put(subject, b"a")
-    subject.v3.call_when_delivered(count_served)
+    subject.v3.watchers.call_when_delivered(count_served)
     subject.v3.publish(is_paused=True)
     assert served == [0]
     deliver_all(subject)

@@ -111,7 +111,7 @@ def _leader_response(
 ) -> Encoded:
     """Encode a LeaderResponse. A large, current record is shared with the store."""
     if record.ByteSize() > SHORT_BYTES:
-        found = store.evaluate_small_range(pb.RangeRequest(key=record.key))
+        found = store.reader.evaluate_small_range(pb.RangeRequest(key=record.key))
         if found is not None and found.records == [record.SerializeToString()]:
             prefix = pb.LeaderResponse(header=header).SerializeToString()
             return record_response(prefix, found.records[0])

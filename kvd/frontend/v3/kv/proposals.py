@@ -25,11 +25,11 @@ from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
 from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS, ProposalPermit
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.machine import iter_txn_puts, txn_operations
 from kvd.store.mvcc.results import (
     ApplyResult,
 )
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
+from kvd.store.mvcc.txn_costs import iter_txn_puts, txn_operations
 from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.wire import varint
 
@@ -137,7 +137,7 @@ class KeyProposer:
 
     def txn_seconds(self, request: pb.TxnRequest, cost: int) -> float:
         """Return a transaction's share of the apply budget, or 0 if it is cheap."""
-        keys = self._context.store.txn_cost(request)
+        keys = self._context.store.reader.txn_cost(request)
         copies = sum([put.ignore_value for put in iter_txn_puts(request)])
         seconds = self.copy_seconds(copies, cost) if copies else 0.0
         if keys > _CHEAP_TXN_KEYS_MAX or _has_range_comparison(request):

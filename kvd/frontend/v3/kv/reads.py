@@ -122,7 +122,7 @@ class KeyReader:
         store = self._store
         if store.accounts.enabled:
             self._authorization.check(caller, request)
-        found = store.evaluate_small_range(request)
+        found = store.reader.evaluate_small_range(request)
         if found is not None:
             header = self._headers.encode_header_field(store.revision)
             copied_max = self._chunking_threshold_bytes()
@@ -177,7 +177,7 @@ class KeyReader:
         """
         self._authorization.check(caller, request)
         header = self._headers.encode_header_field(self._store.revision)
-        return header, (yield from self._store.evaluate_range(request))
+        return header, (yield from self._store.reader.evaluate_range(request))
 
     # -- Transactions ------------------------------------------------------------------
 
@@ -215,7 +215,7 @@ class KeyReader:
         self, caller: Caller, request: pb.TxnRequest
     ) -> Generator[None, None, Encoded]:
         self._authorization.check(caller, request)
-        result = yield from self._store.evaluate_read_only_txn(request)
+        result = yield from self._store.reader.evaluate_read_only_txn(request)
         selected = _range_results(cast(TxnResult, result.value))
         return (yield from self._encode_txn(result, self._start_range_reads(selected)))
 
@@ -244,7 +244,10 @@ class KeyReader:
         Protect all ranges' revisions from compaction before the first range is read.
         """
         return iter(
-            [self._store.evaluate_range(item.request, item.view) for item in selected]
+            [
+                self._store.reader.evaluate_range(item.request, item.view)
+                for item in selected
+            ]
         )
 
     def _encode_txn(
@@ -361,7 +364,7 @@ class KeyReader:
 
     def _estimate_result_bytes(self, ranges: list[pb.RangeRequest]) -> int:
         """Estimate the memory needed for the result lists of these range requests."""
-        estimate = self._store.estimate_range_size
+        estimate = self._store.reader.estimate_range_size
         return ITEM_BYTES * sum([estimate(request) for request in ranges])
 
     def _chunking_threshold_bytes(self) -> int:

@@ -39,13 +39,13 @@ from kvd.frontend.v3.kv.validation import (
 from kvd.frontend.v3.long_responses import SHED_ERROR, SHED_WRITE_ERROR
 from kvd.frontend.v3.quota_costs import put_cost, put_list_cost, txn_cost
 from kvd.net.admission.memory_ledger import SMALL_BYTES
-from kvd.store.mvcc.machine import txn_operations
 from kvd.store.mvcc.put_fast_path import parse_put_txn
 from kvd.store.mvcc.results import (
     ApplyResult,
     DeleteResult,
     PutResult,
 )
+from kvd.store.mvcc.txn_costs import txn_operations
 from kvd.store.protobuf import messages as pb
 
 _PUT: Final = pb.field_tag(pb.Request, "put")

@@ -210,7 +210,7 @@ class LeaseClock:
         if self._has_unapplied_change(lease_ids, index):
             await self._member.read_index()
             await self._confirm_leadership()
-        now, leases = self._now(), self._machine.leases
+        now, leases = self._now(), self._machine.lessor.leases
         return [
             max(0, int(self._deadline(lease_id, leases[lease_id]) - now))
             if lease_id in leases
@@ -226,7 +226,7 @@ class LeaseClock:
         :func:`kvd.frontend.v3.lease.deadlines.lease_id_of` on each.
         """
         if not self._is_still_leader() or self._unscheduled is not None:
-            return list(self._machine.leases)
+            return list(self._machine.lessor.leases)
         self._apply_grants_and_revocations()
         return self._deadlines.sort_keys()
 
@@ -266,7 +266,7 @@ class LeaseClock:
         :param index: the commit index that a quorum confirmed for this renewal.
         """
         is_undecided = self._unapplied.has_grant_or_revoke(lease_id, index)
-        lease = self._machine.leases.get(lease_id)
+        lease = self._machine.lessor.leases.get(lease_id)
         if lease is None:
             return RETRY_LATER if is_undecided else NOT_FOUND
         if lease_id in self._revoking or self._deadline(lease_id, lease) <= arrived:
@@ -316,11 +316,11 @@ class LeaseClock:
             self._start_term()
 
     def _start_term(self) -> None:
-        now, leases = self._now(), self._machine.leases
+        now, leases = self._now(), self._machine.lessor.leases
         self._term = self._member.term
         self._elected_at = now
         self._checkpoint_at = now + CHECKPOINT_SECONDS
-        self._machine.lease_changes = []
+        self._machine.lessor.changes = []
         self._unapplied.sync_with_log()
         self._unscheduled = iter(list(leases))
         self._spread = DeadlineSpreader() if len(leases) >= SPREAD_THRESHOLD else None
@@ -339,7 +339,7 @@ class LeaseClock:
             # Clients need that time to find the next leader after an outage.
             self._freed.append(self._deadlines)
         self._term = 0
-        self._machine.lease_changes = None
+        self._machine.lessor.changes = None
         self._inheriting = set()
         self._deadlines = LeaseDeadlines()
         self._unscheduled = self._spread = None
@@ -454,11 +454,11 @@ class LeaseClock:
     def _apply_grants_and_revocations(self) -> None:
         """Update the deadlines for leases granted or revoked since the last call."""
         self._unapplied.sync_with_log()
-        changes = self._machine.lease_changes
+        changes = self._machine.lessor.changes
         if not changes:
             return
-        self._machine.lease_changes = []
-        now, leases = self._now(), self._machine.leases
+        self._machine.lessor.changes = []
+        now, leases = self._now(), self._machine.lessor.leases
         for lease_id in changes:
             self._revoking.discard(lease_id)
             self._inheriting.discard(lease_id)
@@ -479,7 +479,7 @@ class LeaseClock:
         deadlines, spread = self._deadlines, self._spread
         scheduled: list[int] = []
         for lease_id in batch:
-            lease = self._machine.leases.get(lease_id)
+            lease = self._machine.lessor.leases.get(lease_id)
             if lease is not None and lease_id not in deadlines:
                 deadline = self._initial_deadline(lease_id, lease)
                 if spread is not None:
@@ -556,7 +556,7 @@ class LeaseClock:
             self._checkpoint_at = now + CHECKPOINT_SECONDS
             self._cursor = LeaseDeadlines.cursor_at(now + CHECKPOINT_SECONDS)
         page, cursor = self._deadlines.list_page(self._cursor, CHECKPOINTS_MAX)
-        leases, last_index = self._machine.leases, self._member.last_index
+        leases, last_index = self._machine.lessor.leases, self._member.last_index
         # Skip leases with an unapplied grant or revocation, because their IDs may be
         # reused by new leases.
         left = {

@@ -115,7 +115,9 @@ class Leases:
         if request.TTL > TTL_MAX:
             raise RequestRejected(rpc_errors.LEASE_TTL_TOO_LARGE)
         lease_id = request.ID
-        while not lease_id or (not request.ID and lease_id in self.machine.leases):
+        while not lease_id or (
+            not request.ID and lease_id in self.machine.lessor.leases
+        ):
             lease_id = 1 + self._randbelow(_IDS)
         ttl = max(request.TTL, self._ttl_min)
         grant = pb.LeaseGrantRequest(TTL=ttl, ID=lease_id)
@@ -149,10 +151,10 @@ class Leases:
             if request.keys:
                 # The leader's response has resumed this call outside the client's flow.
                 await self._scheduler.wait_to_start_request(flow)
-            if request.keys or lease_id not in self.machine.leases:
+            if request.keys or lease_id not in self.machine.lessor.leases:
                 await self._member.read_index()
             self._authorize(caller, request)
-            lease = self.machine.leases.get(lease_id)
+            lease = self.machine.lessor.leases.get(lease_id)
         header = self.headers.encode_header_field(self.machine.revision)
         if lease is None:
             gone = pb.LeaseTimeToLiveResponse(ID=lease_id, TTL=-1)
@@ -169,7 +171,9 @@ class Leases:
 
     async def lease_leases(self, caller: Caller, _: pb.LeaseLeasesRequest) -> Encoded:
         begin = partial(self._list_leases, caller.principal)
-        result = self._responses.build(ITEM_BYTES * len(self.machine.leases), begin)
+        result = self._responses.build(
+            ITEM_BYTES * len(self.machine.lessor.leases), begin
+        )
         return await result if isinstance(result, Deferred) else result
 
     def _list_leases(

@@ -136,5 +136,5 @@ class UnappliedLeases:
             for change in reversed(changes):
                 if change.checkpoint is not None:
                     return change.checkpoint, change.index
-        lease = self._machine.leases.get(lease_id)
+        lease = self._machine.lessor.leases.get(lease_id)
         return (0 if lease is None else lease.remaining), 0

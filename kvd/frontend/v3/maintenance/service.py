@@ -54,7 +54,7 @@ class Maintenance:
         if request.action == request.GET:
             # As in etcd, list the alarms of all members, regardless of ``memberID``.
             await self._context.member.read_index()
-            alarms = self._context.store.alarms
+            alarms = list(self._context.store.alarms)
             if request.alarm:
                 alarms = [(id_, kind) for id_, kind in alarms if kind == request.alarm]
             return self._alarm_response(self._context.store.revision, alarms)
@@ -123,7 +123,7 @@ class Maintenance:
     def _compute_hash_response(self, revision: int) -> Generator[None, None, Encoded]:
         machine = self._context.store
         hashed = revision or machine.revision
-        checksum, compacted = yield from machine.hash_kv(revision)
+        checksum, compacted = yield from machine.reader.hash_kv(revision)
         response = pb.HashKVResponse(
             hash=checksum,
             # As in etcd, compact_revision is -1 before the first compaction.

@@ -173,7 +173,7 @@ class Watches:
 
     def schedule_catch_up(self, owner: Principal | None, flow: Flow) -> None:
         """Schedule an owner's unsynced watchers to catch up from the history."""
-        if owner not in self._catching_up and self.store.is_catching_up(owner):
+        if owner not in self._catching_up and self.store.watchers.is_catching_up(owner):
             self._catching_up.add(owner)
             self.scheduler.queue_task(
                 partial(self._sync_lagging_watchers, owner, flow),
@@ -183,7 +183,7 @@ class Watches:
     def _sync_lagging_watchers(self, owner: Principal | None, flow: Flow) -> None:
         self._catching_up.remove(owner)
         try:
-            self.store.notify_unsynced(owner)
+            self.store.watchers.notify_unsynced(owner)
         except WatchersFailed:
             _log.failure(
                 "internal error while sending events to watchers; their watches were "
@@ -201,7 +201,9 @@ class Watches:
         last = self._last_encoded_with_previous if previous else self._last_encoded
         # Do not reuse the cached events after a compaction, which may have removed the
         # ``prev_kv`` values in them.
-        first_revision = self.store.oldest_watchable_revision if previous else 0
+        first_revision = (
+            self.store.watchers.oldest_watchable_revision if previous else 0
+        )
         if changes == last.changes and first_revision == last.first_revision:
             return last.events
         if len(changes) > SHORT_CHANGES or (
@@ -212,7 +214,7 @@ class Watches:
         events = []
         left = SHORT_BYTES
         for change in changes:
-            before = self.store.previous_record(change) if previous else None
+            before = self.store.watchers.previous_record(change) if previous else None
             left -= len(change) + len(before or b"")
             if left < 0:
                 return None
@@ -237,7 +239,9 @@ class Watches:
     ) -> IDelayedCall:
         """Call ``send`` after a delay, as soon as no events are awaiting delivery."""
         guarded = partial(_send_progress_or_log_failure, send)
-        return self.clock.callLater(seconds, self.store.call_when_delivered, guarded)
+        return self.clock.callLater(
+            seconds, self.store.watchers.call_when_delivered, guarded
+        )
 
     def _schedule_progress_check(self) -> None:
         if self._progress_timer is None:
@@ -431,7 +435,7 @@ class WatchCall:
         self._memory.resize(self._memory.size + _estimate_watcher_bytes(key_range))
         if self._unconfirmed:
             self._unconfirmed.append(watcher)
-        if position < store.oldest_watchable_revision:
+        if position < store.watchers.oldest_watchable_revision:
             watcher.cancel_as_compacted()
         else:
             watcher.start(position)
@@ -580,7 +584,7 @@ class _OpenWatcher:
         """Start receiving changes from the revision ``position``."""
         service = self._service
         owner = service.catch_up_owner(self.principal)
-        self._watcher = service.store.watch(
+        self._watcher = service.store.watchers.watch(
             self.key_range, position=position, callback=self._on_changes, owner=owner
         )
         if self._wants_progress:
@@ -595,13 +599,13 @@ class _OpenWatcher:
             self._call.waiting[self] = None
             return
         self._watcher.owner = owner = self._service.catch_up_owner(self.principal)
-        self._service.store.resume(self._watcher)
+        self._service.store.watchers.resume(self._watcher)
         self._service.schedule_catch_up(owner, self._call.flow)
 
     def end(self) -> None:
         """Cancel the watcher and release its resources."""
         if self._watcher is not None:
-            self._service.store.cancel(self._watcher)
+            self._service.store.watchers.cancel(self._watcher)
             self._watcher = None
         encoding, self._encoding = self._encoding, None
         if encoding is not None:
@@ -614,7 +618,7 @@ class _OpenWatcher:
         """
         self.end()
         # Report the compact revision, from which the client can restart its watch.
-        first = self._service.store.oldest_watchable_revision
+        first = self._service.store.watchers.oldest_watchable_revision
         response = WatchResponse(
             watch_id=self.watch_id, canceled=True, compact_revision=first
         )
@@ -659,7 +663,7 @@ class _OpenWatcher:
             and self._encoding is None
             and self not in self._call.waiting
             and watcher.position <= store.revision + 1
-            and store.is_synced(watcher)
+            and store.watchers.is_synced(watcher)
         )
 
     def send_progress(self) -> None:
@@ -722,7 +726,7 @@ class _OpenWatcher:
         # compaction may run before the first encoding step.
         if self._previous:
             encoding = _run_protected_from_compaction(
-                service.store.pin_prev_kv_records(changes[0]), encoding
+                service.store.watchers.pin_prev_kv_records(changes[0]), encoding
             )
         self._encoding = service.scheduler.queue_generator(encoding, self._call.flow)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
@@ -741,7 +745,9 @@ class _OpenWatcher:
                 self._response_prefix,
                 revision,
                 changes,
-                self._service.store.previous_record if self._previous else None,
+                self._service.store.watchers.previous_record
+                if self._previous
+                else None,
                 self._bytes_max,
             )
         )

@@ -61,9 +61,9 @@ def test_lease_expires_soon_after_its_ttl_and_never_before():
     member = start_member()
     member.grant(7, 5)
     member.run(4.9)
-    assert 7 in member.machine.leases
+    assert 7 in member.machine.lessor.leases
     member.run(0.4)
-    assert 7 not in member.machine.leases
+    assert 7 not in member.machine.lessor.leases
 
 
 def test_lease_expiry_and_checkpoints_need_no_authenticated_user():
@@ -99,8 +99,8 @@ def test_follower_neither_tracks_nor_renews_leases():
     member = start_member(leads=False)
     member.grant(7, 2)
     member.run(10)
-    assert 7 in member.machine.leases
-    assert member.machine.lease_changes is None
+    assert 7 in member.machine.lessor.leases
+    assert member.machine.lessor.changes is None
     assert isinstance(renew(member, 7), PeerError)
 
 
@@ -133,9 +133,9 @@ def test_lost_revocation_is_retried_and_ttl_is_never_negative():
     assert renew(member, 7) == [RETRY_LATER]
     member.propose_if_leader = real
     member.run(1)
-    assert 7 in member.machine.leases
+    assert 7 in member.machine.lessor.leases
     member.run(3)
-    assert 7 not in member.machine.leases
+    assert 7 not in member.machine.lessor.leases
     assert len(member.requests("lease_revoke")) == 1
 
 
@@ -144,11 +144,11 @@ def test_leases_neither_expire_nor_renew_without_a_quorum():
     member.grant(7, 2)
     member.quorum = False
     member.run(10)
-    assert 7 in member.machine.leases
+    assert 7 in member.machine.lessor.leases
     assert isinstance(renew(member, 7), Unavailable)
     member.quorum = True
     member.run(0.5)
-    assert 7 not in member.machine.leases
+    assert 7 not in member.machine.lessor.leases
 
 
 def test_new_leader_resets_lease_deadlines_to_ttl_plus_election_timeout():
@@ -158,9 +158,9 @@ def test_new_leader_resets_lease_deadlines_to_ttl_plus_election_timeout():
     member.lead()
     assert remaining_ttl(member, 7) == 7
     member.run(6.9)
-    assert 7 in member.machine.leases
+    assert 7 in member.machine.lessor.leases
     member.run(0.8)
-    assert 7 not in member.machine.leases
+    assert 7 not in member.machine.lessor.leases
 
 
 def test_lease_can_be_renewed_before_a_new_leader_computes_its_deadline():
@@ -226,7 +226,7 @@ def test_process_pause_does_not_count_against_leases():
     member.clock.advance(60)
     assert renew(member, 7) == [5]
     member.run(5.7)
-    assert 7 not in member.machine.leases
+    assert 7 not in member.machine.lessor.leases
 
 
 def renew_while_lagging(member, *lease_ids):
@@ -279,7 +279,7 @@ def test_unauthorized_revoke_requests_do_not_keep_a_lease_from_expiring():
     member.revoke(7, user="intruder")
     member.run(2.5)
     member.apply_all()
-    assert 7 not in member.machine.leases
+    assert 7 not in member.machine.lessor.leases
 
 
 @pytest.mark.parametrize("committed", [True, False])
@@ -297,7 +297,7 @@ def test_expiry_does_not_revoke_a_new_lease_with_the_same_id(
     member.grant(7, 60)
     member.run(10)
     member.apply_all()
-    assert member.machine.leases[7].ttl == 60
+    assert member.machine.lessor.leases[7].ttl == 60
 
 
 @pytest.mark.parametrize("committed", [True, False])
@@ -365,9 +365,9 @@ def change_leader(prepare=lambda old: None, *, transfer=True, terms=1):
 def test_leadership_transfer_extends_a_lease_by_only_one_election_timeout():
     _, new = change_leader()
     new.run(20.9)
-    assert 7 in new.machine.leases
+    assert 7 in new.machine.lessor.leases
     new.run(0.4)
-    assert 7 not in new.machine.leases
+    assert 7 not in new.machine.lessor.leases
 
 
 def grant_again_without_applying(old):
@@ -449,7 +449,7 @@ def test_lease_just_granted_via_another_member_can_be_renewed():
     renew(member)
     member.held = True
     member.grant(7, 60)
-    assert 7 not in member.machine.leases
+    assert 7 not in member.machine.lessor.leases
     assert renew(member, 7) == [60]
 
 
@@ -479,22 +479,22 @@ def test_slow_lease_expiry_checks_do_not_starve_ttl_checkpoints(first_end):
         member.grant(lease_id, 10)
         member.run(0.1)
     member.run(6)
-    assert 179 in member.machine.leases
-    assert member.machine.leases[7].remaining
+    assert 179 in member.machine.lessor.leases
+    assert member.machine.lessor.leases[7].remaining
 
 
 def test_lease_renewal_clears_the_ttl_checkpoint_before_responding():
     member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
-    assert member.machine.leases[7].remaining == 701  # 700.1, rounded up
+    assert member.machine.lessor.leases[7].remaining == 701  # 700.1, rounded up
     member.held = True
     got = []
     Deferred.fromCoroutine(member.times.renew([7])).addCallback(got.append)
     assert got == []
     member.apply_all()
     assert got == [[1000]]
-    assert member.machine.leases[7].remaining == 0
+    assert member.machine.lessor.leases[7].remaining == 0
     member.lead(is_leader=False)
     member.lead()
     assert remaining_ttl(member, 7) == 1001
@@ -507,19 +507,19 @@ def test_lease_renewal_also_clears_an_uncommitted_ttl_checkpoint():
     member.held, member.committed = True, False
     member.run(1.5)
     assert len(member.log) == 1  # the checkpoint
-    assert member.machine.leases[7].remaining == 0
+    assert member.machine.lessor.leases[7].remaining == 0
     got = []
     Deferred.fromCoroutine(member.times.renew([7])).addCallback(got.append)
     assert got == []
     member.apply_all()
     assert got == [[1000]]
-    assert member.machine.leases[7].remaining == 0
+    assert member.machine.lessor.leases[7].remaining == 0
 
 
 def test_renewal_returns_retry_later_if_its_ttl_checkpoint_cannot_be_cleared():
     member = start_member()
     member.grant(7, 1000)
-    member.machine.leases[7].remaining = 5
+    member.machine.lessor.leases[7].remaining = 5
     member.machine.lease_checkpoint = lambda _: None
     assert renew(member, 7) == [RETRY_LATER]
 
@@ -532,7 +532,7 @@ def test_failure_to_clear_a_checkpoint_does_not_expire_any_lease():
     propose = member.propose
     member.run(59)
     renew(member, 8)
-    member.machine.leases[7].remaining = 5  # a checkpoint of an earlier leader
+    member.machine.lessor.leases[7].remaining = 5  # a checkpoint of an earlier leader
     full = Unavailable(UnavailableReason.DISK_FULL, may_take_effect=False)
     member.propose = lambda *_: fail(full)
     assert renew(member, 7, 8, 9) == [RETRY_LATER, 60, NOT_FOUND]
@@ -561,7 +561,7 @@ def test_many_lease_ttl_checkpoints_are_split_across_log_entries():
         len(request.checkpoints) for request in member.requests("lease_checkpoint")
     ]
     assert entries == [1000, 1000, 500]
-    assert all(lease.remaining for lease in member.machine.leases.values())
+    assert all(lease.remaining for lease in member.machine.lessor.leases.values())
 
 
 def test_lease_expiries_are_spread_out_after_an_election():
@@ -570,13 +570,13 @@ def test_lease_expiries_are_spread_out_after_an_election():
         member.grant(lease_id, 10)
     member.lead()
     for second in range(20):
-        before = len(member.machine.leases)
+        before = len(member.machine.lessor.leases)
         member.run(1)
-        ended = before - len(member.machine.leases)
+        ended = before - len(member.machine.lessor.leases)
         assert ended <= (
             0 if second < 10 else EXPIRIES_PER_SECOND_MAX + 100
         )  # allow one extra tick
-    assert len(member.machine.leases) == 0
+    assert len(member.machine.lessor.leases) == 0
 
 
 def test_negative_lease_ids_are_renewed_and_expired():
@@ -605,7 +605,7 @@ def test_lease_timer_logs_an_internal_error_and_continues(logged_failures):
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
     logged_failures.clear()
     member.run(3)
-    assert 7 not in member.machine.leases
+    assert 7 not in member.machine.lessor.leases
 
 
 def test_no_lease_expires_after_the_lease_timer_is_stopped():
@@ -614,7 +614,7 @@ def test_no_lease_expires_after_the_lease_timer_is_stopped():
     member.times.stop()
     member.times.stop()
     member.run(5)
-    assert 7 in member.machine.leases
+    assert 7 in member.machine.lessor.leases
 
 
 @pytest.mark.parametrize("leads", [False, True])
@@ -630,7 +630,7 @@ def test_revoked_leases_leave_no_state_behind(leads):
     times = member.times
     assert not len(times._deadlines)
     assert not times._deadlines._order.runs()
-    assert not (times._revoking or times._unapplied or member.machine.lease_changes)
+    assert not (times._revoking or times._unapplied or member.machine.lessor.changes)
 
 
 class _Grant:

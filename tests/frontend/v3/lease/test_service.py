@@ -148,7 +148,7 @@ def test_negative_lease_id_is_accepted(service):
 
 def test_second_revoke_of_a_lease_returns_not_found(service):
     service.grant(60, 7)
-    service.machine.leases[7].keys.put(b"key", None)
+    service.machine.lessor.leases[7].keys.put(b"key", None)
     response = service.call("LeaseRevoke", LeaseRevokeRequest(ID=7))
     assert response.header.revision == 2
     again = service.call("LeaseRevoke", LeaseRevokeRequest(ID=7))
@@ -212,7 +212,7 @@ def test_keep_alive_for_an_expired_lease_waits_for_revocation_and_returns_ttl_ze
     assert outlet.responses == []
     service.member.propose_if_leader = real
     service.member.run(0.7)
-    assert 7 not in service.machine.leases
+    assert 7 not in service.machine.lessor.leases
     assert ttls(outlet) == [(7, 0), (8, 60)]
 
 
@@ -238,7 +238,7 @@ def test_delayed_keep_alive_response_subtracts_the_delay_from_the_reported_ttl(s
     service.member.propose_if_leader = real
     service.member.run(0.7)
     assert ttls(outlet) == [(7, 0), (8, 56), (9, 0)]
-    assert list(service.machine.leases) == [8]
+    assert list(service.machine.lessor.leases) == [8]
 
 
 def test_half_closed_stream_ends_after_its_last_response(service):
@@ -329,13 +329,13 @@ def test_time_to_live_returns_many_attached_keys_in_order(service):
     service.grant(60, 7)
     keys = [b"%06d" % number for number in range(20_000)]
     for key in (b"b", b"a", *keys):
-        service.machine.leases[7].keys.put(key, None)
+        service.machine.lessor.leases[7].keys.put(key, None)
     request = LeaseTimeToLiveRequest(ID=7, keys=True)
     response = service.call("LeaseTimeToLive", request)
     assert list(response.keys) == [*keys, b"a", b"b"]
     assert response.grantedTTL == 60
     service.grant(60, 8)
-    service.machine.leases[8].keys.put(b"k", None)
+    service.machine.lessor.leases[8].keys.put(b"k", None)
     response = service.call("LeaseTimeToLive", LeaseTimeToLiveRequest(ID=8, keys=True))
     assert list(response.keys) == [b"k"]
 
@@ -348,7 +348,7 @@ def test_unknown_lease_has_ttl_minus_one_and_no_error(service):
 def test_lease_that_expires_during_a_ttl_query_has_ttl_minus_one(service):
     service.grant(60, 7)
     service.leases.seconds_left = lambda _lease_id: succeed(59)
-    service.member.read_index = lambda: succeed(service.machine.leases.clear())
+    service.member.read_index = lambda: succeed(service.machine.lessor.leases.clear())
     request = LeaseTimeToLiveRequest(ID=7, keys=True)
     assert service.call("LeaseTimeToLive", request).TTL == -1
 

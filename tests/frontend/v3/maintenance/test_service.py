@@ -8,7 +8,7 @@ from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.health import HealthService
 from kvd.frontend.v3.maintenance.service import Maintenance
-from kvd.store.mvcc import machine, rpc_errors
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
@@ -54,7 +54,7 @@ def test_alarms_are_raised_listed_and_disarmed(harness):
 
 def test_number_of_active_alarms_is_limited(harness, monkeypatch):
     """Applying any request scans all active alarms."""
-    monkeypatch.setattr(machine, "ALARMS_MAX", 2)
+    monkeypatch.setattr("kvd.store.mvcc.alarms.ALARMS_MAX", 2)
     alarm(harness, 1, 1, NOSPACE)
     alarm(harness, 1, 2, NOSPACE)
     assert alarm(harness, 1, 3, NOSPACE) == rpc_errors.TOO_MANY_REQUESTS

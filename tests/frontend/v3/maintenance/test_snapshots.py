@@ -213,7 +213,7 @@ def test_slow_snapshot_times_out(harness):
     put(harness, b"a")
     apply(harness, compaction=pb.CompactionRequest(revision=3))
     harness.v3.collect_garbage(100)
-    assert harness.v3.oldest_watchable_revision == 3
+    assert harness.v3.watchers.oldest_watchable_revision == 3
 
 
 @pytest.mark.parametrize("responses", [0, 1, 5])

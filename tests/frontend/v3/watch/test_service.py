@@ -74,7 +74,7 @@ class WatchHarness:
     def expire_stalled_watchers(self):
         """Exceed the time for which a compaction waits for stalled watchers."""
         for _ in range(2):
-            self.v3.release_stalled_watcher_history()
+            self.v3.watchers.release_stalled_watcher_history()
 
     def iterate(self):
         """Run all pending work without advancing the clock."""
