@@ -64,6 +64,27 @@ _log: Final = Logger(__name__)
 _READ_AHEAD_MAX: Final = 16 << 10
 _SERVICE_UNAVAILABLE = "503 Service Unavailable"
 
+# The states below are integers because each request tests them a dozen times, and
+# Python 3.11 takes several times as long to look up an enum member.
+#
+# The state of the loop that parses and starts requests:
+#
+#     READY <--> SERVING --> YIELDED <--> READY        any state --> CLOSING
+_READY: Final = 0  # the loop may run once the previous response is complete
+_SERVING: Final = 1  # the loop is on the stack, and will flush the responses
+_YIELDED: Final = 2  # the loop is queued while other clients use the CPU
+_CLOSING: Final = 3  # further input is ignored
+
+# What the client sends next:  HEADERS <--> BODY        either --> NOTHING
+_HEADERS: Final = 4
+_BODY: Final = 5
+_NOTHING: Final = 6  # the client has half-closed the connection
+
+# What follows the current response:  KEEP_ALIVE --> CLOSE        either --> LINGER
+_KEEP_ALIVE: Final = 7
+_CLOSE: Final = 8
+_LINGER: Final = 9  # half-close first, so that a client that still sends can read it
+
 
 class Http1Connection:
     """
@@ -86,21 +107,14 @@ class Http1Connection:
         self._client = client
         self._parser = RequestParser(port)
         self._scheduler = port.scheduler
-        self._is_processing = False
+        self._state = _READY
+        self._expected = _HEADERS
+        self._after_response = _KEEP_ALIVE
         self._paused = False  # reading from the transport is paused
         self.is_blocked = False  # the client is not reading its responses
-        # this connection is waiting while other clients use the CPU
-        self._yielded = False
-        self._closing = False  # the connection is closing, so further input is ignored
-        self._close_after_response = False
-        # Whether to half-close the connection before closing it, so that a client that
-        # is still sending can read the response.
-        self._linger = False
-        self._awaits_body = False  # the headers are parsed, but the body is incomplete
         # Whether the current request is so large that it counts against the client's
         # memory budget.
         self._is_large = False
-        self._input_ended = False  # the client has half-closed the connection
         self.responses_sent = 0  # number of completed responses
         self._chunked = False  # the streamed response uses chunked encoding
         self._chunk_left = 0  # the unsent bytes of a chunk that is sent in parts
@@ -128,8 +142,8 @@ class Http1Connection:
         shrink_transport_buffers(self._transport)
         if self._port.admit_connection(self):
             self._transport.registerProducer(self, True)
-        elif not self._closing:
-            self._closing = True
+        elif self._state != _CLOSING:
+            self._state = _CLOSING
             self._transport.write(
                 encode_rejection(_SERVICE_UNAVAILABLE, "too many connections")
             )
@@ -137,7 +151,7 @@ class Http1Connection:
             self._buffer.half_close()
 
     def dataReceived(self, data: bytes) -> None:
-        if self._closing:
+        if self._state == _CLOSING:
             return  # Discard data that arrives while the connection is closing.
         self._parser.feed(data)
         if self._is_large:
@@ -155,7 +169,7 @@ class Http1Connection:
             self._process_requests()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
-        self._closing = True
+        self._state = _CLOSING
         self._parser.clear()
         self._on_input = None
         stream, self._stream = self._stream, None
@@ -169,17 +183,17 @@ class Http1Connection:
 
     def readConnectionLost(self) -> None:
         """Handle a half-close: the client sends no more, but may still be reading."""
-        if self._closing:
+        if self._state == _CLOSING:
             self._transport.loseConnection()
             return
-        self._input_ended = True
+        self._expected = _NOTHING
         if self._stream is not None:
             # A half-closed client is indistinguishable from a disconnected one, and a
             # watch could run forever. End the stream, as etcd does.
-            self._close_after_response = True
+            self._close_after_response()
             self._stream.finish()
         elif self._request is not None and self._request.is_open_ended:
-            self._close_after_response = True
+            self._close_after_response()
             self._cancel_pending_response()
         elif self._can_start_request():
             self._process_requests()
@@ -218,7 +232,7 @@ class Http1Connection:
         Handle an expired timeout: respond with 408 if a request is incomplete, or abort
         the connection if it is taking too long to close.
         """
-        if self._closing:
+        if self._state == _CLOSING:
             self._transport.abortConnection()
         else:
             self._reject_request(BadRequestError("408 Request Timeout"))
@@ -235,10 +249,11 @@ class Http1Connection:
         port = self._port
         is_final = port.has_failed or not port.awaits_last_requests
         if self._stream is not None:
-            self._close_after_response |= is_final
+            if is_final:
+                self._close_after_response()
             self._stream.finish()
         elif self._request is not None:
-            self._close_after_response = True
+            self._close_after_response()
             if self._request.is_open_ended:
                 self._cancel_pending_response()
         elif port.has_failed or (
@@ -250,7 +265,7 @@ class Http1Connection:
         """
         Close immediately, discarding unsent data and canceling a pending response.
         """
-        self._closing = True
+        self._state = _CLOSING
         self._cancel_pending_response()
         self._transport.abortConnection()
 
@@ -299,9 +314,7 @@ class Http1Connection:
     # -- Reading requests --------------------------------------------------------------
 
     def _can_start_request(self) -> bool:
-        if self._request is not None or self._is_processing or self.is_blocked:
-            return False
-        if self._yielded or self._closing:
+        if self._request is not None or self._state != _READY or self.is_blocked:
             return False
         return self._port.is_open or self._parser.request_line_starts_with(
             self._port.early
@@ -312,7 +325,7 @@ class Http1Connection:
         scheduler = self._scheduler
         if not self._parser.unparsed_bytes:
             self._buffer.flush()
-            if not self._closing:
+            if self._state != _CLOSING:
                 self._wait_for_more_input()
         elif scheduler.can_run_now():
             previous = scheduler.switch_flow(self._flow)
@@ -334,11 +347,13 @@ class Http1Connection:
         return not self._scheduler.has_time_left()
 
     def _yield_to_other_clients(self) -> None:
-        self._yielded = True
+        if self._state != _CLOSING:
+            self._state = _YIELDED
         self._scheduler.queue_task(self._resume_after_yield, self._flow)
 
     def _resume_after_yield(self) -> None:
-        self._yielded = False
+        if self._state == _YIELDED:
+            self._state = _READY
         if self._can_start_request():
             self._serve_requests()
 
@@ -347,12 +362,16 @@ class Http1Connection:
         Serve buffered requests in order, until one is incomplete or its handler returns
         a Deferred.
         """
-        self._is_processing = True
+        self._state = _SERVING
         parser = self._parser
         is_open = self._port.is_open
         is_pipelined = False
         try:
-            while self._request is None and not self.is_blocked and not self._closing:
+            while (
+                self._request is None
+                and not self.is_blocked
+                and self._state != _CLOSING
+            ):
                 if not is_open and not parser.request_line_starts_with(
                     self._port.early
                 ):
@@ -372,9 +391,10 @@ class Http1Connection:
         except BadRequestError as rejection:
             self._reject_request(rejection)
         finally:
-            self._is_processing = False
+            if self._state == _SERVING:
+                self._state = _READY
         self._buffer.flush()
-        if not self._closing:
+        if self._state != _CLOSING:
             self._wait_for_more_input()
 
     def _upgrade_to_http2(self, preface: Http2PrefaceError) -> None:
@@ -384,7 +404,7 @@ class Http1Connection:
         if successor is None:
             self._reject_request(preface)
             return
-        self._closing = True
+        self._state = _CLOSING
         self._request_memory.close()
         self._unsent_memory.close()
         self._transport.unregisterProducer()
@@ -397,12 +417,12 @@ class Http1Connection:
         if (
             self._request is not None
             or self.is_blocked
-            or self._yielded
+            or self._state == _YIELDED
             or not self._port.is_open
         ):
             self._limit_read_ahead()
             return
-        if self._input_ended:
+        if self._expected == _NOTHING:
             self._handle_end_of_input()
             return
         if parser.received_bytes > SMALL_BYTES and not self._reserve_memory():
@@ -410,8 +430,8 @@ class Http1Connection:
             self._pause_reading()
             return
         if parser.is_reading_body:
-            if not self._awaits_body:
-                self._awaits_body = True
+            if self._expected != _BODY:
+                self._expected = _BODY
                 # The headers arrived in time. The body gets its own timeout.
                 self._port.clear_timeout(self)
             if parser.continue_due:
@@ -439,7 +459,8 @@ class Http1Connection:
         if parsed is None:
             self._close()
         else:
-            self._close_after_response = self._close_after_response or parsed.last
+            if parsed.last:
+                self._close_after_response()
             self._start_request(parsed.handler, parsed.request, unread=False)
 
     def _reserve_memory(self) -> bool:
@@ -468,17 +489,18 @@ class Http1Connection:
 
     def _start_request(self, handler: Handler, request: Request, unread: bool) -> None:
         self._request = request
-        self._awaits_body = False
+        if self._expected == _BODY:
+            self._expected = _HEADERS
         self._flow.requests += 1
         request.client = self._client
         block = request.headers
         if unread:
-            self._close_after_response = self._linger = True
+            self._after_response = _LINGER
         elif (
             not (block.keep_alive_http10 if request.is_http10 else block.keep_alive)
             or self._port.is_draining
         ):
-            self._close_after_response = True
+            self._close_after_response()
         if self._port.deadlines:
             self._port.clear_timeout(self)
         head_bytes = self._parser.head_bytes
@@ -507,8 +529,10 @@ class Http1Connection:
             self._pending_response = response
             response.addCallbacks(self._on_deferred_response, self._on_handler_failure)
             response.addErrback(self._on_write_failure)
-            if request.is_open_ended and (self._input_ended or self._port.is_draining):
-                self._close_after_response = True
+            if request.is_open_ended and (
+                self._expected == _NOTHING or self._port.is_draining
+            ):
+                self._close_after_response()
                 self._cancel_pending_response()
 
     def _on_pending_response(self, response: AnyResponse) -> None:
@@ -524,7 +548,7 @@ class Http1Connection:
 
     def _on_deferred_response(self, response: AnyResponse) -> None:
         self._pending_response = None
-        if self._request is not None and not self._closing:
+        if self._request is not None and self._state != _CLOSING:
             self._send_response(self._request, response)
 
     def _cancel_pending_response(self) -> None:
@@ -534,7 +558,7 @@ class Http1Connection:
 
     def _on_handler_failure(self, failure: Failure) -> None:
         self._pending_response = None
-        if self._closing and isinstance(failure.value, CancelledError):
+        if self._state == _CLOSING and isinstance(failure.value, CancelledError):
             return
         _log.failure("internal error while handling a request", failure)
         self._on_deferred_response(INTERNAL_ERROR)
@@ -553,16 +577,16 @@ class Http1Connection:
             self._open_stream(request, response)
             return
         if (
-            self._close_after_response
+            self._after_response != _KEEP_ALIVE
             or response.last
             or request.is_http10
             or request.method == "HEAD"
         ):
-            data, self._close_after_response = (
-                self._framing.encode_special_case_response(
-                    response, request, last=self._close_after_response
-                )
+            data, is_last = self._framing.encode_special_case_response(
+                response, request, last=self._after_response != _KEEP_ALIVE
             )
+            if is_last:
+                self._close_after_response()
             self._buffer.put(data)
         else:
             self._buffer.put(
@@ -579,21 +603,21 @@ class Http1Connection:
             limit_kernel_send_queue(self._transport)
         self._chunked = response.length is None and not request.is_http10
         if response.length is None and request.is_http10:
-            self._close_after_response = True
+            self._close_after_response()
         head = self._framing.encode_stream_headers(
-            response, request, last=self._close_after_response
+            response, request, last=self._after_response != _KEEP_ALIVE
         )
         self._buffer.put(head)
         if response.status == SWITCHING_PROTOCOLS:
             # After a protocol upgrade, no further HTTP request can follow.
-            self._close_after_response = True
+            self._close_after_response()
         served, stream = self.responses_sent, response.begin(self)
         if self.responses_sent == served:
             self._stream = stream
-            if not self._is_processing:
+            if self._state != _SERVING:
                 self._buffer.flush()
-            if self._port.is_draining or self._input_ended:
-                self._close_after_response = True
+            if self._port.is_draining or self._expected == _NOTHING:
+                self._close_after_response()
                 stream.finish()
 
     def _on_response_complete(self) -> None:
@@ -604,13 +628,13 @@ class Http1Connection:
             self._request_memory.release()
         self._request = None
         self._stream = None
-        if self._close_after_response:
+        if self._after_response != _KEEP_ALIVE:
             # Closing a socket with unread requests resets it, which may discard this
             # response before the client has read it.
             if self._port.is_draining and self._parser.unparsed_bytes:
-                self._linger = True
+                self._after_response = _LINGER
             self._close()
-        elif not self._is_processing:
+        elif self._state != _SERVING:
             if self._can_start_request():
                 self._process_requests()
             else:
@@ -626,7 +650,7 @@ class Http1Connection:
             self._buffer.put(data_chunk if self._chunk_left else data_chunk + b"\r\n")
         else:
             self._buffer.put(encode_chunk(data_chunk) if self._chunked else data_chunk)
-        if not self._is_processing:
+        if self._state != _SERVING:
             self._buffer.flush()
 
     def start_chunk(self, size: int) -> None:
@@ -659,6 +683,10 @@ class Http1Connection:
 
     # -- Closing -----------------------------------------------------------------------
 
+    def _close_after_response(self) -> None:
+        if self._after_response == _KEEP_ALIVE:
+            self._after_response = _CLOSE
+
     def _reject_request(self, rejection: BadRequestError) -> None:
         """
         Send the error response for a bad request, and close the connection.
@@ -667,14 +695,14 @@ class Http1Connection:
         """
         if rejection.status:
             self._buffer.put(encode_rejection(rejection.status, rejection.body))
-            self._linger = True
+            self._after_response = _LINGER
         self._close()
 
     def _close(self) -> None:
-        if self._closing:
+        if self._state == _CLOSING:
             return
         self._buffer.flush()
-        self._closing = True
+        self._state = _CLOSING
         self._parser.clear()
         self._port.clear_timeout(self)
         self._request_memory.release()
@@ -682,7 +710,7 @@ class Http1Connection:
         if self._paused:
             self._paused = False
             self._transport.resumeProducing()
-        if self._linger:
+        if self._after_response == _LINGER:
             self._port.start_linger_timeout(self)
             self._buffer.half_close()
         else:
