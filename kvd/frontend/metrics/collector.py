@@ -142,7 +142,7 @@ class MemberCollector(Collector):
             etcd_server_proposals_failed_total=node.proposals.expired,
             etcd_server_read_indexes_failed_total=node.reads.expired,
             etcd_server_snapshot_apply_in_progress_total=node.driver.is_restoring_snapshot,
-            etcd_server_slow_apply_total=node.driver.slow_applies,
+            etcd_server_slow_apply_total=node.driver.apply_loop.slow_applies,
             kvd_feature_level=cluster.feature_level,
             kvd_feature_level_max=cluster.feature_level_max,
             kvd_raft_term=raft.term,

@@ -251,7 +251,7 @@ class Uploader:
     ) -> None:
         self._current, self._next = current, upcoming
         indexes = [it.tip.position.log_index for it in (current, upcoming) if it]
-        self._node.driver.archived_index = min(indexes, default=None)
+        self._node.compactor.archived_index = min(indexes, default=None)
 
     async def _run(self, task: _Task, work: Callable[[], Awaitable[bool]]) -> None:
         """Run a task if it is due. ``work`` returns False if it had nothing to do."""

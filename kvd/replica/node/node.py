@@ -65,6 +65,7 @@ from kvd.replica.node.leadership_transfer import (
     run_leadership_transfer,
 )
 from kvd.replica.node.linearizable_reads import LinearizableReads
+from kvd.replica.node.log_compaction import LogCompactor
 from kvd.replica.node.lost_forwards import LostForwards
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.promotion import LearnerPromoter
@@ -167,17 +168,23 @@ class Node:
             on_saved=self._on_snapshot_saved,
             failed=self._on_failure,
         )
+        self.compactor = LogCompactor(
+            context,
+            self.snapshots,
+            on_compacted=self._log_compacted,
+            failed=self._on_failure,
+        )
         self.driver = Driver(
             context,
             traffic=self.traffic,
             proposals=self.proposals,
             reads=self.reads,
             snapshots=self.snapshots,
+            compactor=self.compactor,
             callbacks=DriverCallbacks(
                 fatal=self._on_fatal_error,
                 membership_changed=self._membership.sync_members,
                 leader_changed=self._leader_changed,
-                log_compacted=self._log_compacted,
             ),
         )
 
@@ -337,7 +344,7 @@ class Node:
     @property
     def applied_term(self) -> int:
         """The Raft term of the last applied entry."""
-        return self.driver.applied_term
+        return self.driver.apply_loop.applied_term
 
     def propose(
         self, machine: str, body: bytes, observer: ApplyObserver | None = None
@@ -682,7 +689,9 @@ class Node:
     def _on_snapshot_saved(
         self, meta: SnapshotMeta, before: SnapshotMeta | None
     ) -> None:
-        self.driver.on_snapshot_saved(meta, before)
+        self.driver.run_guarded(
+            partial(self.compactor.compact_after_snapshot, meta, before)
+        )
 
     def _log_compacted(self) -> None:
         for callback in self._compaction_callbacks:
@@ -823,7 +832,7 @@ class Node:
 
     def _stop_after_removal(self, reason: str) -> None:
         """Stop this removed member, after responding to the request that removed it."""
-        self.driver.acknowledge_member_removals(self._raft.applied_index)
+        self.driver.apply_loop.acknowledge_member_removals(self._raft.applied_index)
         self._on_removed(reason)
 
     def _stall_changed(self) -> None:

@@ -8,7 +8,7 @@ from kvd.client.v3 import prefix
 from kvd.replica.archive import timelines, uploader
 from kvd.replica.archive.planner import RecoveryTarget
 from kvd.replica.archive.stores import ArchiveError, ArchiveUnreachable
-from kvd.replica.node import driver
+from kvd.replica.node import driver, log_compaction
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.ranges import iter_record_batches
 from kvd.store.protobuf.messages import KeyValue
@@ -92,7 +92,7 @@ def test_short_archive_outage_leaves_no_gap_although_the_raft_log_is_compacted(
 def test_long_archive_outage_lets_the_raft_log_be_compacted_and_reports_a_gap(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(driver, "UNARCHIVED_BYTES_MAX", 500)
+    monkeypatch.setattr(log_compaction, "UNARCHIVED_BYTES_MAX", 500)
     live = start(snapshot_count=5)
     store.fault = "down"
     live.write(20)

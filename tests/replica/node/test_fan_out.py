@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.replica.node.driver import (
+from kvd.replica.node.fan_out import (
     FAN_OUT_ENTRIES_MAX,
     FAN_OUT_SECONDS_MAX,
     FAN_OUT_SECONDS_PER_ENTRY,

@@ -38,7 +38,7 @@ from kvd.replica.apply.request import (
     add_request_id_to_change,
     encode_request,
 )
-from kvd.replica.node import driver
+from kvd.replica.node import driver, log_compaction
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.promotion import LearnerPromoter
 from kvd.replica.node.snapshots import FINISH_SECONDS, IDLE_SECONDS, SHORT_BATCH_SECONDS
@@ -751,7 +751,7 @@ def test_large_entries_trigger_a_snapshot_and_log_compaction():
 
 
 def test_long_raft_log_is_freed_over_several_reactor_iterations(monkeypatch):
-    monkeypatch.setattr(driver, "COMPACTED_BYTES_MAX", 25_000)
+    monkeypatch.setattr(log_compaction, "COMPACTED_BYTES_MAX", 25_000)
     world = World(1, snapshot_log_bytes=100_000).start()
     one = world[1]
     firsts = [one.node.status().raft.first_index]

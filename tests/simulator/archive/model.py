@@ -151,7 +151,8 @@ class Member:
     def start(self):
         cluster, state = self.cluster, self.cluster.state
         self.process = SimulatedProcess(cluster.timeline, self.clock, crashed=None)
-        self.driver = SimpleNamespace(is_apply_in_progress=False, archived_index=None)
+        self.driver = SimpleNamespace(is_apply_in_progress=False)
+        self.compactor = SimpleNamespace(archived_index=None)
         self.handlers = {}
         source = BackupSource(
             node=self,
