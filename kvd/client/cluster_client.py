@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import copy
 from math import inf
-from typing import Any, ClassVar, Final, Self
+from typing import Any, ClassVar, Self
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -24,9 +24,6 @@ from kvd.client.timeouts import Timeouts
 from kvd.client.tls import TLS
 from kvd.client.validation import checked
 from kvd.client.values import Member
-
-# A position in a (user, password) pair.
-_USER: Final = 0
 
 
 def _limits_or_default(limits: Limits | None) -> Limits:
@@ -66,7 +63,8 @@ class ClusterClient:
             raise TypeError(
                 "reactor must be a Twisted reactor; see also kvd.client.sync"
             )
-        if self._sends_password and self._auth and ":" in self._auth[_USER]:
+        user, _ = self._auth or ("", "")
+        if self._sends_password and ":" in user:
             raise ValueError("a v2 user name must not contain a colon (RFC 7617)")
         self.clock: IReactorTime = self._reactor
         self._transport = HttpTransport(

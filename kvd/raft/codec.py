@@ -57,7 +57,8 @@ from kvd.raft.messages import (
     new_entry,
 )
 
-# Positions in every Raft message.
+# Positions in every Raft message. Native code indexes a union of named tuples directly,
+# but would look up their fields by name.
 _TO: Final = 0
 _SENDER: Final = 1
 _TERM: Final = 2

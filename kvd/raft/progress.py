@@ -24,7 +24,8 @@ from typing import Final
 
 from kvd.errors import InvariantViolated
 
-# Positions in an item of ``Progress.inflight``.
+# Positions in an item of ``Progress.inflight``. Each append builds one, so it is a
+# plain tuple (see docs/design/native-build.rst).
 _LAST_INDEX: Final = 0
 _SIZE: Final = 1
 

@@ -24,7 +24,8 @@ from kvd.raft.messages import (
 from kvd.raft.quorum import highest_value_on_quorum
 from kvd.raft.state import State
 
-# A position in an item of ``PendingReads.rounds``.
+# A position in an item of ``PendingReads.rounds``. A single client's every read builds
+# one, so it is a plain tuple (see docs/design/native-build.rst).
 _ROUND: Final = 0
 
 

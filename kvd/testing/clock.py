@@ -11,7 +11,8 @@ from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface import implementer
 
-# A position in an item of the timer heap.
+# A position in an item of the timer heap. Each simulated event builds one, so it is a
+# plain tuple (see docs/design/native-build.rst).
 _TIME: Final = 0
 
 _Function: TypeAlias = Callable[..., object]

@@ -20,9 +20,6 @@ from kvd.net.admission.principals import FairShareNode, Flow, Principal, client_
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.slow_requests import SlowRequestLog
 
-# A position in the key of a logged warning.
-_PRINCIPAL: Final = 0
-
 _log: Final = Logger(__name__)
 
 SHED: Final = (
@@ -171,7 +168,7 @@ class AdmissionControl:
             if principal.flows or principal.reserved_bytes
         }
         self._logged = {
-            entry for entry in self._logged if entry[_PRINCIPAL] in self._principals
+            (name, event) for name, event in self._logged if name in self._principals
         }
         self._prune_at = len(self._principals) + _IDLE_PRINCIPALS_MAX
 

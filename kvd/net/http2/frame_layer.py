@@ -9,7 +9,7 @@ The sans-IO framing layer of an HTTP/2 connection: bytes to streams and back. ::
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.principals import Flow
@@ -20,9 +20,6 @@ from kvd.net.http2.header_decoder import HeaderBlockError
 from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeaderReader
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.net.http2.stream import Http2Stream, RequestHeaders
-
-# A position in an incomplete header block.
-_STREAM_ID: Final = 0
 
 OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 """Rate limit for frames that carry no request data, such as PING and SETTINGS."""
@@ -41,6 +38,12 @@ _RESET_COST: Final = 2
 # A SETTINGS or CONTINUATION frame counts as this many frames against the control frame
 # rate limit.
 _SETTINGS_COST: Final = 10
+
+
+class _OpenBlock(NamedTuple):
+    stream_id: int
+    flags: int
+    fragment: bytes
 
 
 class Http2ConnectionError(Exception):
@@ -86,7 +89,7 @@ class FrameLayer(FrameSender):
         self._has_settings = False
         # The stream ID, flags and data of a header block that awaits CONTINUATION
         # frames.
-        self._open_block: tuple[int, int, bytes] | None = None
+        self._open_block: _OpenBlock | None = None
         self._stream_window = WINDOW_BYTES  # the send window for new streams
         budget_bytes = admission.ledger.budget_bytes
         self._full_window: Final = min(
@@ -310,10 +313,10 @@ class FrameLayer(FrameSender):
         if flags & frames.END_HEADERS:
             self._read_header_block(stream_id, flags, block)
         else:
-            self._open_block = stream_id, flags, block
+            self._open_block = _OpenBlock(stream_id, flags, block)
 
     def _read_continuation(self, stream_id: int, flags: int, content: bytes) -> None:
-        if self._open_block is None or self._open_block[_STREAM_ID] != stream_id:
+        if self._open_block is None or self._open_block.stream_id != stream_id:
             raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "unexpected CONTINUATION frame"
             )
@@ -328,7 +331,7 @@ class FrameLayer(FrameSender):
             self._open_block = None
             self._read_header_block(stream_id, first_flags, block)
         else:
-            self._open_block = stream_id, first_flags, block
+            self._open_block = _OpenBlock(stream_id, first_flags, block)
 
     def _read_header_block(self, stream_id: int, flags: int, block: bytes) -> None:
         """

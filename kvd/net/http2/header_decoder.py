@@ -16,7 +16,8 @@ from hpack.table import HeaderTable
 
 from kvd.net.http2.frames import COMPRESSION_ERROR
 
-# Positions in a header field.
+# Positions in a header field. Each request builds several, so they are plain tuples
+# (see docs/design/native-build.rst).
 _NAME: Final = 0
 _VALUE: Final = 1
 

@@ -29,9 +29,6 @@ from kvd.replica.archive.timelines import (
     timeline_names,
 )
 
-# A position in a (sort key, point) pair.
-_POINT: Final = 1
-
 _UNWATCHED_NS_MAX: Final = 600 * 10**9
 
 
@@ -176,11 +173,10 @@ def _describe_gap(timelines: Sequence[BackupTimeline], target: RecoveryTarget) -
         for position in timeline.positions
         if (value := getattr(position, target.field)) < target.value
     ]
-    return f"the archive does not cover {target}; " + (
-        f"the last point before it is {max(earlier)[_POINT]}"
-        if earlier
-        else "it starts later"
-    )
+    if not earlier:
+        return f"the archive does not cover {target}; it starts later"
+    _, point = max(earlier)
+    return f"the archive does not cover {target}; the last point before it is {point}"
 
 
 def find_routes(

@@ -14,13 +14,9 @@ from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.timing import RequestTiming
 
-# Positions in the pair that stands for a confirmed read.
-_READ_INDEX: Final = 0
-_WAITER: Final = 1
-
 
 class _PendingRead:
-    __slots__ = ("flow", "needs_apply", "result", "started_at", "timing")
+    __slots__ = ("flow", "index", "needs_apply", "result", "started_at", "timing")
 
     def __init__(
         self,
@@ -35,6 +31,7 @@ class _PendingRead:
         self.needs_apply: Final = needs_apply
         self.flow: Final = flow
         self.timing: Final = timing
+        self.index = 0  # the read index, once a quorum has confirmed it
 
 
 class _ReadIndexRound(NamedTuple):
@@ -72,11 +69,11 @@ class LinearizableReads:
         self.expired = 0
         self._queued: list[_PendingRead] = []
         self._rounds: dict[int, _ReadIndexRound] = {}
-        # Reads that a quorum has confirmed, each paired with its read index. Reads in
+        # Reads that a quorum has confirmed, each with its read index. Reads in
         # _confirmed still wait until that index is applied. Reads in _releasable are
         # only leadership checks, and can complete at once.
-        self._confirmed: deque[tuple[int, _PendingRead]] = deque()
-        self._releasable: deque[tuple[int, _PendingRead]] = deque()
+        self._confirmed: deque[_PendingRead] = deque()
+        self._releasable: deque[_PendingRead] = deque()
 
     def __len__(self) -> int:
         return self._count
@@ -132,7 +129,8 @@ class LinearizableReads:
         if found is not None:
             for waiter in found.waiters:
                 queue = self._confirmed if waiter.needs_apply else self._releasable
-                queue.append((index, waiter))
+                waiter.index = index
+                queue.append(waiter)
 
     def requeue_unconfirmed_reads(self, context: int) -> None:
         """
@@ -156,13 +154,13 @@ class LinearizableReads:
         time.
         """
         while self._releasable:
-            index, waiter = self._releasable.popleft()
+            waiter = self._releasable.popleft()
             self._count -= 1
-            _complete_read(waiter.result, index)
+            _complete_read(waiter.result, waiter.index)
         scheduler = self._scheduler
         previous = scheduler.current
-        while self._confirmed and self._confirmed[0][_READ_INDEX] <= applied_index:
-            _, waiter = self._confirmed.popleft()
+        while self._confirmed and self._confirmed[0].index <= applied_index:
+            waiter = self._confirmed.popleft()
             self._count -= 1
             result, flow, timing = waiter.result, waiter.flow, waiter.timing
             scheduler.switch_flow(flow)
@@ -204,12 +202,8 @@ class LinearizableReads:
             return kept
 
         self._queued = filter_unexpired(self._queued)
-        self._confirmed = deque(
-            pair for pair in self._confirmed if filter_unexpired([pair[_WAITER]])
-        )
-        self._releasable = deque(
-            pair for pair in self._releasable if filter_unexpired([pair[_WAITER]])
-        )
+        self._confirmed = deque(filter_unexpired(list(self._confirmed)))
+        self._releasable = deque(filter_unexpired(list(self._releasable)))
         for context, found in list(self._rounds.items()):
             kept = filter_unexpired(found.waiters)
             if kept:

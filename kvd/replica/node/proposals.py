@@ -19,7 +19,8 @@ from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import AppliedResult, ApplyObserver, ProposalListener
 
-# A position in the (time, data) pair of a queued request.
+# A position in the (time, data) pair of a queued request. Each write builds one, so it
+# is a plain tuple (see docs/design/native-build.rst).
 _DATA: Final = 1
 
 BATCH_BYTES_MAX: Final = 1 << 20

@@ -5,16 +5,8 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Sequence
-from typing import Final
 
 from kvd.raft.messages import AppendEntries, AppendResponse, Entry, Message
-
-# Positions in the pair that stands for a timed append.
-_LAST_INDEX: Final = 0
-_SENT_AT: Final = 1
-
-# A position in a (time, size) sample.
-_TIME: Final = 0
 
 
 class AppendRate:
@@ -38,10 +30,11 @@ class AppendRate:
         Return AppendEntries messages and bytes per second, or zeros if idle for 1 s.
         """
         window = self._window
-        if not window or now - window[-1][_TIME] > self.STALE_SECONDS:
+        if not window:
             return 0.0, 0.0
-        seconds = now - window[0][_TIME]
-        if seconds <= 0:
+        (oldest_at, _), (newest_at, _) = window[0], window[-1]
+        seconds = now - oldest_at
+        if seconds <= 0 or now - newest_at > self.STALE_SECONDS:
             return 0.0, 0.0
         return len(window) / seconds, sum(size for _, size in window) / seconds
 
@@ -118,13 +111,14 @@ class RaftTraffic:
             )
         elif type(message) is AppendResponse:
             measured = self._measured.get(message.sender)
-            if measured is not None and (
-                message.rejected or message.index >= measured[_LAST_INDEX]
-            ):
+            if measured is None:
+                return
+            last_index, sent_at = measured
+            if message.rejected or message.index >= last_index:
                 del self._measured[message.sender]
                 if not message.rejected:
                     self._follower_latency(message.sender).record_success(
-                        (now - measured[_SENT_AT]) * 1000
+                        (now - sent_at) * 1000
                     )
 
     def record_unreachable(self, member_id: int) -> None:

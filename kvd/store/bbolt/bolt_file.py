@@ -12,7 +12,8 @@ from typing import Final, TypeAlias
 
 from kvd.store.bbolt import bolt_format as bolt
 
-# A position in an element of a leaf or branch page.
+# A position in an element of a leaf or branch page. Each exported key builds one, so it
+# is a plain tuple (see docs/design/native-build.rst).
 _KEY: Final = 0
 
 PAGE_BYTES: Final = 4096

@@ -19,9 +19,6 @@ from kvd.store.mvcc.snapshot import encode_history
 from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.messages import DecodeError
 
-# A position in a decoded revision key, and in a change.
-_REVISION: Final = 0
-
 _DELETED: Final = b"t"
 
 
@@ -78,14 +75,14 @@ def _scan_revisions(
     meta = dict(database.items(b"meta"))
     compactions = [meta[name] for name in COMPACTIONS if name in meta]
     compacted = max(
-        (REVISION_KEY.unpack(key)[_REVISION] for key in compactions), default=0
+        (main for main, _, _ in map(REVISION_KEY.unpack, compactions)), default=0
     )
     revision = 1
     detached: dict[bytes, int] = {}
     # The keys seen so far in the revision that is being scanned.
     keys: set[bytes] = set()
     for name, record in database.items(b"key"):
-        changed = REVISION_KEY.unpack_from(name)[_REVISION]
+        changed, _, _ = REVISION_KEY.unpack_from(name)
         # ``etcdutl snapshot restore --bump-revision`` records the new revision as an
         # item without a value in the key bucket.
         if not record:
@@ -147,13 +144,9 @@ def _changes_after_compaction(
     """
     Yield the database's key changes since its last compaction, one list per revision.
     """
-    later = (
-        item
-        for item in _read_changes(database, detached)
-        if item[_REVISION] > compacted
-    )
-    for _, group in groupby(later, key=itemgetter(_REVISION)):
-        yield [change for *_, change in group]
+    for revision, group in groupby(_read_changes(database, detached), itemgetter(0)):
+        if revision > compacted:
+            yield [change for *_, change in group]
 
 
 def _read_leases(database: BoltReader) -> dict[int, int]:

@@ -16,6 +16,7 @@ from kvd.base.value_class import ValueClass
 FastPathPut: TypeAlias = tuple[bytes, bytes, int]
 """A put as (non-empty key, value, lease ID or 0)."""
 
+# Each put builds one, so it is a plain tuple (see docs/design/native-build.rst).
 _KEY_POSITION: Final = 0
 _NO_PUT: Final[FastPathPut] = (b"", b"", 0)
 

@@ -8,10 +8,6 @@ from typing import Any, Final
 from kvd.base.sorted_map import SortedMap
 from kvd.store.v2.tree import path_bytes
 
-# Positions in the tuple that stands for an expiring node.
-EXPIRATION: Final = 0
-PATH: Final = 1
-
 SECOND_NS = 1_000_000_000
 _TWO_64 = 1 << 64
 _TWO_63 = 1 << 63
@@ -124,7 +120,7 @@ class ExpiryIndex:
         Nodes with the same expiration are ordered by path.
         """
         soonest = self._next_expirations.first()
-        return soonest and (soonest[EXPIRATION], soonest[PATH])
+        return soonest and soonest[:2]
 
     def count_expired(self, time_ns: int, *, limit: int) -> int:
         """Count the nodes that expire by ``time_ns``, stopping at ``limit``."""

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 from kvd.errors import Cause, ErrorCode, RequestError
 from kvd.store.v2.commands import Command
 from kvd.store.v2.events import Event, NodeView
-from kvd.store.v2.expiry import EXPIRATION, PATH, expiration_for_new_node
+from kvd.store.v2.expiry import expiration_for_new_node
 from kvd.store.v2.history import HistoryEvent, event_size
 from kvd.store.v2.store import Store, expiration_of, key_node_view, node_view
 from kvd.store.v2.text import Value, as_bytes
@@ -247,9 +247,11 @@ def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
     events: list[Event] = []
     while cutoff is not None and (not command.limit or len(events) < command.limit):
         due = store.expiries.first()
-        if due is None or due[EXPIRATION] > cutoff:
+        if due is None:
             break
-        path = due[PATH]
+        expiration, path = due
+        if expiration > cutoff:
+            break
         store.stats.expirations += 1
         event = _remove_node(store, "expire", path, store.find(path), time_ns)
         events.append(event)

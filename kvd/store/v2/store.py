@@ -28,7 +28,7 @@ from kvd.store.v2.tree import (
 )
 from kvd.store.v2.watchers import WatcherHub
 
-# A position in a (name, node) pair.
+# A position in a (name, node) pair from ``dict.items``.
 _NAME: Final = 0
 
 # A directory listing yields to the reactor after sorting this many children, or after

@@ -56,6 +56,7 @@ _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
 
 _FILE: Final = struct.Struct(">QQq")  # created index, modified index, expiration
+# Positions in the plain tuple that ``struct`` returns for that layout.
 _MODIFIED: Final = 1
 _EXPIRATION: Final = 2
 FILE_BYTES_MIN: Final = _FILE.size

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import chain
-from typing import Final
 
 from kvd.testing.clock import MachineClock, Timeline
 from kvd.testing.memory.errors import WaitTimeout
@@ -14,10 +13,6 @@ from kvd.testing.memory.net import LOCALHOST, MemoryNetwork, MemoryReactor
 from kvd.testing.memory.site import MemorySite, PendingRequest
 from kvd.testing.memory.timeline_runner import TimelineRunner, describe_delayed_calls
 from kvd.testing.pipes import HOP_SECONDS, OrderedLink
-
-# Positions in the pair that stands for a leader.
-_TERM: Final = 0
-_HOST: Final = 1
 
 MEMBERS_MAX = 9
 _SHOWN_MAX = 8
@@ -58,12 +53,12 @@ class World:
 
     def leader(self) -> Host | None:
         """Return the host of the leader with the highest term, or None."""
-        leading = [
-            (parts.raft.term, host)
+        terms = {
+            host: parts.raft.term
             for host in self.hosts
             if (parts := host.parts) is not None and parts.node.is_leader
-        ]
-        return max(leading, key=lambda item: item[_TERM], default=(0, None))[_HOST]
+        }
+        return max(terms, key=lambda host: terms[host], default=None)
 
     def client_link(self, host: Host) -> OrderedLink:
         """Return the link between a member and its clients."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import CommandError
@@ -20,16 +20,17 @@ from kvd.cli.kvctl.node import V2Node
 from kvd.cli.kvctl.other_api import missing_key_hint
 from kvd.cli.kvctl.v3.keys import decode_base64_text
 
-# Positions in the pair that stands for an open directory.
-_PREFIX: Final = 0
-_CHILDREN: Final = 1
-
 DEPTH_MAX: Final = 100
 """Maximum directory depth of a tree. Deeper slashes are treated as part of the name."""
 _KEYS_PER_PAGE: Final = 1000
 # Request fewer keys per page when values are included, because each value may exceed a
 # megabyte.
 _VALUES_PER_PAGE: Final = 100
+
+
+class _OpenDirectory(NamedTuple):
+    prefix: str
+    children: list[V2Node]
 
 
 def scan_prefix(
@@ -110,26 +111,26 @@ def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> V2Node
     :raises CommandError: if ``bytes_max`` is exceeded.
     """
     top: list[V2Node] = []
-    # A stack of (directory name, its children), from the root to the current directory.
-    path = [(directory, top)]
+    # A stack of directories, from the root to the current one.
+    path = [_OpenDirectory(directory, top)]
     for kv in kvs:
         value = kv.get("value", "")
         bytes_max -= len(kv["key"]) + len(value)
         if bytes_max < 0:
             raise CommandError("the tree is larger than --response-bytes-max")
         key = decode_base64_text(kv["key"])
-        while not key.startswith(path[-1][_PREFIX]):
+        while not key.startswith(path[-1].prefix):
             path.pop()
         while (
             len(path) < DEPTH_MAX
-            and (child := _direct_child(key, path[-1][_PREFIX])) != key
+            and (child := _direct_child(key, path[-1].prefix)) != key
         ):
             below: list[V2Node] = []
-            path[-1][_CHILDREN].append(
+            path[-1].children.append(
                 V2Node(child[:-1], is_dir=True, value="", nodes=below)
             )
-            path.append((child, below))
-        path[-1][_CHILDREN].append(
+            path.append(_OpenDirectory(child, below))
+        path[-1].children.append(
             V2Node(key, is_dir=False, value=decode_base64_text(value), nodes=None)
         )
     return V2Node(directory, is_dir=True, value="", nodes=top)

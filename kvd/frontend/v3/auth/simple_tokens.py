@@ -18,9 +18,6 @@ from kvd.store.membership.feature_level import HASHED_TOKENS
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.protobuf.messages import IssueTokenRequest
 
-# A position in the (user, time) pair of a token.
-_LAST_USED: Final = 1
-
 TOKENS_MAX: Final = 100_000
 """
 Maximum number of tokens. The least recently used are evicted, and their clients must
@@ -117,12 +114,9 @@ class SimpleTokens:
         now = self._context.clock.seconds()
         age = (self._context.wall_time_ns() - time_ns) / 1e9
         issued = min(now, max(now - age, self._current_at))
-        for _ in range(2):
-            oldest = next(iter(self._tokens.values()), None)
-            if oldest is None or (
-                now - oldest[_LAST_USED] <= self._ttl_seconds
-                and len(self._tokens) < TOKENS_MAX
-            ):
+        for _eviction in range(min(2, len(self._tokens))):
+            _, last_used = next(iter(self._tokens.values()))
+            if now - last_used <= self._ttl_seconds and len(self._tokens) < TOKENS_MAX:
                 break
             self._tokens.popitem(last=False)
         self._tokens[token] = principal, issued

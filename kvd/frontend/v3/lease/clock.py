@@ -30,7 +30,8 @@ from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.leases import Lease
 from kvd.store.protobuf import messages as pb
 
-# A position in the result of ``latest_checkpoint``.
+# A position in the result of ``latest_checkpoint``. Each renewal builds one, so it is a
+# plain tuple (see docs/design/native-build.rst).
 _REMAINING_TTL: Final = 0
 
 _log: Final = Logger(__name__)

@@ -9,9 +9,6 @@ from kvd.replica.node.node import Node
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
 
-# A position in a (Raft index, lease ID) pair.
-_INDEX: Final = 0
-
 # The protobuf tags that start a Raft entry for a lease grant, revocation or checkpoint.
 _LEASE_REQUEST_TAGS: Final = b"".join(
     pb.field_tag(pb.Request, kind)
@@ -50,8 +47,8 @@ class UnappliedLeases:
         self._scanned_index = 0
         # The unapplied changes of each lease ID, in log order.
         self._changes: dict[int, deque[_LeaseChange]] = {}
-        # (Raft index, lease ID) of each unapplied change, in log order
-        self._order: deque[tuple[int, int]] = deque()
+        # The lease ID of each unapplied change, in log order
+        self._order: deque[int] = deque()
 
     def __len__(self) -> int:
         return len(self._order)
@@ -63,8 +60,8 @@ class UnappliedLeases:
         """Forget the entries that were applied, and scan those that were appended."""
         member, order = self._member, self._order
         applied_index = member.applied_index
-        while order and order[0][_INDEX] <= applied_index:
-            _, lease_id = order.popleft()
+        while order and self._changes[order[0]][0].index <= applied_index:
+            lease_id = order.popleft()
             changes = self._changes[lease_id]
             changes.popleft()
             if not changes:
@@ -95,7 +92,7 @@ class UnappliedLeases:
 
     def _add_lease_change(self, lease_id: int, change: _LeaseChange) -> None:
         self._changes.setdefault(lease_id, deque()).append(change)
-        self._order.append((change.index, lease_id))
+        self._order.append(lease_id)
 
     def has_grant_or_revoke(self, lease_id: int, index: int) -> bool:
         """
