@@ -71,10 +71,6 @@ class Cluster:
         self._pause = pause
         self._preferred_index = 0
 
-    def reshuffle(self) -> None:
-        """Shuffle the order in which endpoints are tried."""
-        self._endpoints = tuple(self._shuffle(self._endpoints))
-
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The URLs of the cluster's endpoints, in their shuffled order."""
