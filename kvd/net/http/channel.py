@@ -442,9 +442,7 @@ class Http1Connection:
             self._port.start_request_timeout(self, body=False)
         elif self._settings.idle_timeout:
             self._port.start_idle_timeout(self)
-        if self._paused:
-            self._paused = False
-            self._transport.resumeProducing()
+        self._resume_reading()
 
     def _handle_end_of_input(self) -> None:
         """
@@ -479,11 +477,18 @@ class Http1Connection:
     def _limit_read_ahead(self) -> None:
         if self._parser.unparsed_bytes > _READ_AHEAD_MAX:
             self._pause_reading()
+        elif self._paused and self._request is not None:
+            self._resume_reading()  # A paused transport does not report a disconnect.
 
     def _pause_reading(self) -> None:
         if not self._paused:
             self._paused = True
             self._transport.pauseProducing()
+
+    def _resume_reading(self) -> None:
+        if self._paused:
+            self._paused = False
+            self._transport.resumeProducing()
 
     # -- Sending responses -------------------------------------------------------------
 
@@ -668,9 +673,8 @@ class Http1Connection:
         self._on_input = on_more
         data = self._parser.unparsed_data()
         self._parser.clear()
-        if self._paused and not data:
-            self._paused = False
-            self._transport.resumeProducing()
+        if not data:
+            self._resume_reading()
         return data
 
     def end(self, last: bytes = b"") -> None:
@@ -707,9 +711,7 @@ class Http1Connection:
         self._port.clear_timeout(self)
         self._request_memory.release()
         self._transport.unregisterProducer()
-        if self._paused:
-            self._paused = False
-            self._transport.resumeProducing()
+        self._resume_reading()
         if self._after_response == _LINGER:
             self._port.start_linger_timeout(self)
             self._buffer.half_close()

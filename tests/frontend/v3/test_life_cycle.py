@@ -59,3 +59,16 @@ def test_handler_of_a_stream_that_ends_while_it_opens_is_stopped(port, start):
     counts = start(OBSERVE)
     (watch,) = port.watches
     assert (watch.requests, watch.notified, counts.succeeded) == ([], ["stop"], 1)
+
+
+@pytest.mark.parametrize("path", [WATCH, OBSERVE])
+def test_disconnect_is_noticed_after_a_large_request_had_to_wait(port, path):
+    port.put_result = Deferred()
+    client = port.connect().send(post(ROUTES[PUT], "{}"))
+    client.send(post(ROUTES[path], "{}".ljust(20_000)))
+    assert not client.wire.reading
+    port.put_result.callback(b"")
+    port.clock.advance(1)
+    assert len(port.watches) == 1
+    # Only a transport that is reading can report a disconnect.
+    assert client.wire.reading
