@@ -27,7 +27,8 @@ RUN apt-get update && apt-get install --no-install-recommends -y ca-certificates
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --system --gid 999 kvd \
     && useradd --system --uid 999 --gid kvd --create-home --home-dir /var/lib/kvd \
-        --shell /usr/sbin/nologin kvd
+        --shell /usr/sbin/nologin kvd \
+    && chmod 755 /var/lib/kvd
 COPY --from=build /opt/kvd /opt/kvd
 # Manifests that were written for etcd's image name these commands.
 RUN ln -s /opt/kvd/bin/kvd /usr/local/bin/etcd && ln -s /opt/kvd/bin/kvctl /usr/local/bin/etcdctl

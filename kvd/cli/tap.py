@@ -128,6 +128,8 @@ class Options(usage.Options):
             )
             if "check-config" in names:
                 _report_check_and_exit(self.loaded)
+            if not twistd.get("chroot"):
+                _check_working_directory(run_dir)
             # With --uid, twistd switches to another user later, so do not check who
             # owns the data directory.
             if not twistd.get("uid"):
@@ -265,6 +267,15 @@ def _report_check_and_exit(loaded: Loaded) -> NoReturn:
         _exit_with_errors(loaded.warnings, _EXIT_BAD_CONFIGURATION)
     sys.stderr.writelines(f"kvd: warning: {line}\n" for line in loaded.warnings)
     _print_and_exit("kvd: the options are valid\n")
+
+
+def _check_working_directory(path: str) -> None:
+    """Raise :class:`ConfigError` where twistd would fail with a traceback."""
+    if not os.access(path, os.X_OK):
+        raise ConfigError(
+            f"cannot enter the working directory {os.path.abspath(path)}; start kvd in "
+            "one that exists, and that its user may access"
+        )
 
 
 def check_data_dir_owner(

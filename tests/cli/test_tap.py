@@ -294,6 +294,14 @@ def test_member_does_not_start_open_if_its_password_has_the_wrong_prefix(
     assert parse_options().config.root_password_file == "/password"
 
 
+def test_inaccessible_working_directory_is_reported_without_a_traceback(capsys):
+    options = Options()
+    options.parent = {"rundir": "/missing"}
+    with pytest.raises(SystemExit):
+        options.parseOptions([])
+    assert "cannot enter the working directory /missing" in capsys.readouterr().err
+
+
 def test_help_fits_one_screen_and_says_how_to_see_all_options(capsys):
     status, out, err = parse_and_exit(capsys, "--name", "x", "--help")
     assert (status, err) == (0, "")
