@@ -1,7 +1,7 @@
 """
 Fills and drains large queues on a member with default options (``make large-queue``).
 
-This takes about 20 minutes, so it is not part of ``make test-all``.
+This takes about 30 CPU-minutes, so it is not part of ``make test-all``.
 """
 
 from __future__ import annotations
@@ -46,7 +46,6 @@ def run_in_batches(member, operation, count, threads):
 
 
 # With several workers, the store changes during a worker's search for the oldest item.
-# Their races double the cost of an item.
 @pytest.mark.parametrize(
     ("count", "item_bytes", "workers"),
     [(500, 1_000_000, 4), (3000, 20, 4), (100_000, 20, 1)],
