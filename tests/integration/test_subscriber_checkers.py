@@ -33,8 +33,8 @@ class SubscriberLogBuilder(LogBuilder):
         self.now += 1
         self.note(who, self.now, what, **facts)
 
-    def list(self, who, *there):
-        self.tell(who, "list", of="each", there=list(there))
+    def list(self, who, *there, index=0):
+        self.tell(who, "list", of="each", there=list(there), index=index)
 
     def found(self, who, what="found"):
         self.tell(who, what, of="each")
@@ -100,6 +100,18 @@ def test_registered_instance_missing_from_list_is_detected(builder):
     builder.list("a", "a", "b")
     builder.list("b", "a", "b")
     assert "does not know it" in builder.lists()[0]
+
+
+@pytest.mark.parametrize(("registered_at", "violations"), [(5, 1), (7, 0)])
+def test_instance_may_be_unlisted_only_before_its_registration(
+    builder, registered_at, violations
+):
+    builder.tell("b", "registered", of="each", index=registered_at)
+    builder.list("a", "a", "b", index=5)
+    builder.list("a", "a", index=6)
+    builder.list("a", "a", "b", index=7)
+    builder.list("b", "a", "b", index=7)
+    assert len(builder.lists()) == violations
 
 
 def test_checker_accepts_a_service_list_without_paused_leaving_or_dead_instances(

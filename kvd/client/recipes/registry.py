@@ -399,7 +399,8 @@ class ServiceRegistry(RecipeWithLeasedKeys):
         """
         Register an instance, retrying through failures.
 
-        Cancel the Deferred to give up.
+        Cancel the Deferred to give up. An attempt whose response is lost is undone and
+        repeated, so the instance may be listed and unlisted before the Deferred fires.
 
         :param address: a URL or a ``host:port`` pair.
         :raises ValueError: the service name, ID or address is invalid.

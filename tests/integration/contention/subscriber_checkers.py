@@ -66,6 +66,16 @@ def may_be_gone(record: RunLog, who: str, of: str, at: float) -> bool:
     return any(note.who == who and since <= note.at <= at for note in words)
 
 
+def precedes_registration(record: RunLog, who: str, listing: LogEntry) -> bool:
+    """
+    Return whether a list is older than the key that a process's ``register()`` kept.
+
+    An attempt whose response is lost is undone and repeated, and lists show both steps.
+    """
+    notes = record.of("registered", of=listing["of"])
+    return any(note.who == who and listing["index"] < note["index"] for note in notes)
+
+
 def check_instance_lists(record: RunLog, of: str, ttl: float) -> list[str]:
     """
     Check the instance lists that the processes received.
@@ -83,6 +93,7 @@ def check_instance_lists(record: RunLog, of: str, ttl: float) -> list[str]:
                 f"{of}: {gone} is not in {after}, and does not know it"
                 for gone in set(before["there"]) - set(after["there"])
                 if not may_be_gone(record, gone, of, after.at)
+                and not precedes_registration(record, gone, after)
             ]
         problems += _stale_instances(record, of, who, lists, ttl)
     if not converged(record, of):

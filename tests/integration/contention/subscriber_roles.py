@@ -61,6 +61,8 @@ async def track_registration(
     work: RoleContext, of: str, registration: Registration
 ) -> None:
     """Log each time the registration is established or lost, until the worker stops."""
+    with suppress(AttributeError):  # kvd 2.0 does not keep this revision.
+        work.note("registered", of=of, index=registration._leased_key.revision)
     try:
         while True:
             work.note("found", of=of)
@@ -90,7 +92,8 @@ async def log_instances(work: RoleContext, of: str) -> None:
     """Log the service's instance list each time it changes."""
 
     def subscribe_new(now: tuple[Instance, ...]) -> None:
-        work.note("list", of=of, there=[instance.metadata["who"] for instance in now])
+        there = [instance.metadata["who"] for instance in now]
+        work.note("list", of=of, there=there, index=instances.index)
 
     instances = registry_of(work).instances(of, subscribe_new)
     try:
