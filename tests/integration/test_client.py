@@ -341,7 +341,7 @@ def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
             assert "TLS" in str(problem)
             await stranger.close()
         await anna.auth.create_user("root", "pw")
-        await anna.auth.create_role("reader", read=["/tls"])
+        await anna.auth.create_role("reader", read=["/tls", "/web/*"])
         await anna.auth.create_user("ann", "secret", ["reader"])
         await anna.auth.enable()
         root = client(reactor, "anna", ("root", "pw"))
@@ -349,6 +349,10 @@ def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
         await root.auth.revoke_permissions("guest", ["/*"], ["/*"])
         ann = client(reactor, "anna", ("ann", "secret"))
         assert (await ann.get("/tls")).node.value == "1"
+        written = await root.set("/web/a", "1")
+        assert (await ann.get("/web/", recursive=True)).node.nodes[0].key == "/web/a"
+        watch = ann.watch("/web/", recursive=True, after_index=written.etcd_index - 1)
+        assert (await watch.next()).node.key == "/web/a"
         await expect_error(Unauthorized, ann.set("/tls", "2"))
         await expect_error(Unauthorized, anna.get("/tls"))
         await expect_error(Unauthorized, ann.watch("/other", after_index=1).next())

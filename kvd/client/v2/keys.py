@@ -16,6 +16,8 @@ def key_url_path(key: Text) -> str:
     """
     Return the percent-encoded URL path of a v2 key.
 
+    A trailing slash is kept, because ``/a/*`` grants access to ``/a/`` but not ``/a``.
+
     :raises ValueError: the key contains ``.`` or ``..``, which the server would resolve
         as a relative path.
     """
@@ -23,6 +25,8 @@ def key_url_path(key: Text) -> str:
     parts = [component for component in path.split(b"/") if component]
     if b"." in parts or b".." in parts:
         raise ValueError("a key must not contain . or .. as a path component")
+    if path.endswith(b"/"):
+        parts.append(b"")
     return "/v2/keys/" + "/".join(quote_from_bytes(part, safe="") for part in parts)
 
 

@@ -91,7 +91,8 @@ def test_each_key_method_sends_the_expected_request(
     [
         ("/", "/"),
         ("", "/"),
-        ("a//b/", "/a/b"),
+        ("a//b", "/a/b"),
+        ("/a//", "/a/"),
         ("/_hidden/.x/...", "/_hidden/.x/..."),
         ("/a b?#%2F;+&", "/a%20b%3F%23%252F%3B%2B%26"),
         ("/ключ", "/%D0%BA%D0%BB%D1%8E%D1%87"),
