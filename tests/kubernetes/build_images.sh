@@ -21,7 +21,7 @@ if [ ! -e "$out/pause.tar" ]; then
     mmdebstrap --quiet --variant=minbase trixie "$out/base.tar"
     container=$(buildah from scratch)
     buildah add -q "$container" "$out/base.tar" /
-    buildah config --env PATH=/usr/sbin:/usr/bin "$container"
+    buildah config --env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$container"
     buildah commit -q "$container" $base > /dev/null
     buildah config --entrypoint '["sleep", "infinity"]' "$container"
     buildah commit -q --rm "$container" pause > /dev/null
