@@ -142,6 +142,15 @@ class FrameLayer(FrameSender):
         self.has_backlog = True
         return len(self._unread)
 
+    def close(self) -> None:
+        """
+        Also discard the unread input, which no limit covers once the connection is
+        lost. Dropping the streams can take many reactor iterations.
+        """
+        super().close()
+        self._unread = b""
+        self._open_block = None
+
     @property
     def has_partial_frame(self) -> bool:
         """Whether the preface, a frame or a header block is only partly received."""

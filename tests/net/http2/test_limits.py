@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from h2.connection import H2Connection
 
@@ -296,6 +298,28 @@ def test_messages_in_one_frame_yield_when_the_time_slice_is_used_up():
     port.settle()
     assert len(called.requests) == 200
     assert called.notified == ["half closed"]
+
+
+@pytest.mark.parametrize(
+    "unread",
+    [
+        frame(frames.DATA, 0, 1, bytes(16_000))[:-1],
+        frame(frames.HEADERS, 0, 1, bytes(16_000)),
+    ],
+    ids=["partial frame", "partial header block"],
+)
+def test_lost_connection_frees_its_input_while_it_is_still_referenced(unread):
+    """Cleanup tasks refer to it, but ``connections-max`` no longer counts it."""
+    client = RawClient(GrpcPort())
+    tracemalloc.start()
+    try:
+        client.send(unread[:9], unread[9:])
+        connected, _ = tracemalloc.get_traced_memory()
+        client.client.lose()
+        lost, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert connected - lost > 12_000
 
 
 def test_open_streams_of_one_address_cannot_exceed_the_memory_budget():
