@@ -49,10 +49,10 @@ def is_nearly_full(size: int, quota_bytes: int) -> bool:
 
 
 class _Sighting(NamedTuple):
-    """When an alarm may be cleared at the earliest, and the largest size under it."""
+    """When an alarm may be cleared at the earliest, and the least space under it."""
 
     not_before: float
-    size: int
+    free_bytes: int
 
 
 class NoSpaceAlarm:
@@ -91,10 +91,11 @@ class NoSpaceAlarm:
         own_id = self._member.member_id
         if self.is_raising or own_id in self.raised_by:
             return
+        quota = self._limit.enforced_bytes
 
         def on_proposed(_: bool) -> None:
             self.is_raising = False
-            self._sightings[own_id] = _Sighting(0.0, size)
+            self._sightings[own_id] = _Sighting(0.0, quota - size)
             done()
 
         self.is_raising = True
@@ -102,13 +103,13 @@ class NoSpaceAlarm:
             "the data has reached quota-backend-bytes ({size} of {quota} bytes), so "
             "all members reject puts until keys are deleted or the quota is raised",
             size=size,
-            quota=self._limit.enforced_bytes,
+            quota=quota,
         )
         self._propose(AlarmRequest.ACTIVATE, own_id).addCallback(on_proposed)
 
     def clear_if_resolved(self, size: int) -> None:
         """
-        Clear an alarm if the data fits, and has shrunk or is far from the quota.
+        Clear an alarm if the free space has grown under it, or is ample.
 
         Two alarms of a peer within one poll look like one, so the second may be cleared
         early. That is harmless: the next write that does not fit raises it again.
@@ -118,10 +119,15 @@ class NoSpaceAlarm:
         now, before = self._seconds(), self._sightings
         self._sightings = {}
         for member_id in self.raised_by:
-            seen = before.get(member_id) or _Sighting(now + PEER_ALARM_SECONDS, size)
-            self._sightings[member_id] = seen._replace(size=max(seen.size, size))
             quota = min(self._limit.enforced_bytes, self._limit.bytes_of(member_id))
-            fits = size < min(seen.size, quota) or not is_nearly_full(size, quota)
+            free = quota - size
+            # If this member does not remember its own alarm, it has restarted since,
+            # perhaps with a larger quota.
+            first = 0 if member_id == self._member.member_id else free
+            seen = before.get(member_id) or _Sighting(now + PEER_ALARM_SECONDS, first)
+            least = min(seen.free_bytes, free)
+            self._sightings[member_id] = seen._replace(free_bytes=least)
+            fits = free > max(least, 0) or not is_nearly_full(size, quota)
             if fits and now >= seen.not_before and not self._is_clearing:
                 self._is_clearing = True
                 clearing = self._propose(AlarmRequest.DEACTIVATE, member_id)

@@ -255,6 +255,31 @@ def test_alarm_of_another_member_is_cleared_unless_that_member_is_full(
     assert list(harness.v3.alarms) == ([(8, 2)] if is_cleared else [(7, 1), (8, 2)])
 
 
+@pytest.mark.parametrize(("quota_bytes", "is_cleared"), [(13_000, True), (9000, False)])
+def test_restart_with_a_slightly_larger_quota_clears_the_alarm(quota_bytes, is_cleared):
+    harness = make_harness(quota_bytes, live_bytes=10_000)
+    own_id = harness.member.member_id
+    change(harness, alarm=pb.AlarmRequest(action=1, memberID=own_id, alarm=1))
+    harness.quota.start()
+    run(harness, PEER_ALARM_SECONDS + 3)
+    assert (put(harness) is None) == is_cleared
+    fill(harness)
+    run(harness, 30)
+    assert list(harness.v3.alarms) == [(own_id, 1)]
+
+
+def test_alarm_is_cleared_when_the_smallest_quota_grows_slightly():
+    harness = make_harness(14_000, live_bytes=10_000)
+    set_peers(harness, {7: 11_000})
+    harness.quota.start()
+    change(harness, alarm=pb.AlarmRequest(action=1, memberID=7, alarm=1))
+    run(harness, 30)
+    assert harness.v3.alarms
+    set_peers(harness, {7: 13_000})
+    run(harness, 3)
+    assert not harness.v3.alarms
+
+
 LIMITED = {"memory_limit_bytes": 256 << 20}
 MEGABYTE = 10**6
 
