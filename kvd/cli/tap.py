@@ -185,6 +185,10 @@ def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
     while rest:
         name, text = pop_flag(rest, _takes_value)
         name = _SHORT.get(name, name)
+        if name == "check-config" and text is not None:
+            raise FlagError(
+                "--check-config takes no value; use --check-config --config FILE"
+            )
         if text is None:
             text = "true" if _IS_BOOLEAN_FLAG.get(current_option_name(name)) else ""
         flags.append((name, text))

@@ -276,6 +276,13 @@ def test_check_config_validates_without_starting(
     assert os.listdir(tmp_path) == ["kvd.yml"]
 
 
+@pytest.mark.parametrize("value", ["missing.yml", ""])
+def test_check_config_does_not_pass_by_ignoring_a_file_name(capsys, value):
+    status, _, err = parse_and_exit(capsys, f"--check-config={value}")
+    assert status == 2
+    assert "--check-config --config FILE" in err
+
+
 def test_check_config_fails_on_a_variable_with_the_wrong_prefix(capsys, monkeypatch):
     monkeypatch.setenv("ETCD_AUDIT_LOG", "/log")
     status, _, err = parse_and_exit(capsys, "--check-config")
