@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
+from math import inf
 
-from kvd.frontend.grpc.requests import MessageParser
+from kvd.frontend.grpc import requests
 from kvd.frontend.grpc.unary import UnaryMethod
 from kvd.frontend.v3.kv.reads import KeyReader
 from kvd.frontend.v3.watch.service import _OpenWatcher
@@ -47,7 +48,7 @@ def _watcher_keeps_request() -> None:
     def keep(watcher, _call, _watch_id, request, _within) -> None:
         watcher.request = request
 
-    MessageParser._is_long_lived = property(lambda _parser: False)
+    requests._PADDING_BYTES_MAX = inf
     _after(_OpenWatcher, "__init__", keep)
 
 

@@ -26,8 +26,8 @@ operations and 128 comparisons has 2,000. A million fields take 0.2 s to parse.
 _SMALL_BYTES: Final = 16 << 10
 _VARINT_BYTES_MAX: Final = 10
 _TRANSACTION: Final = "TxnRequest"
-# Requests larger than this are copied after parsing if their call is long-lived. The
-# copy drops unknown and duplicate protobuf fields, which would waste memory.
+# Requests larger than this are stripped of unknown and duplicate protobuf fields, which
+# take several times their size in memory while the call waits.
 _PADDING_BYTES_MAX: Final = 512
 
 
@@ -129,7 +129,6 @@ class MessageParser:
     def __init__(self, method: Method) -> None:
         self._read = method.request.FromString
         self._schema = build_message_schema(method.request.DESCRIPTOR)
-        self._is_long_lived = method.server_streams or "patient" in method.traits
         self._too_many = (
             TOO_MANY_OPS
             if method.request.DESCRIPTOR.name == _TRANSACTION
@@ -152,11 +151,13 @@ class MessageParser:
             raise RequestRejected(self._too_many)
         try:
             request = self._read(body)
-            if self._is_long_lived and len(body) > _PADDING_BYTES_MAX:
-                # Copy the message, because protobuf does not free the memory of
-                # discarded or overwritten fields until the message itself is freed.
+            if len(body) > _PADDING_BYTES_MAX:
                 request.DiscardUnknownFields()
-                return self._read(request.SerializeToString())
+                stripped = request.SerializeToString()
+                if len(stripped) < len(body):
+                    # Copy the message, because protobuf does not free the memory of
+                    # discarded or overwritten fields until the message itself is freed.
+                    return self._read(stripped)
             return request
         except DecodeError as error:
             text = f"grpc: error unmarshalling request: {error}"

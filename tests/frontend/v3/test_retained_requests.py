@@ -21,7 +21,10 @@ from tests.frontend.v3.audit_helpers import AuditedPort
 PADDING_BYTES = 100_000
 LOCK = "/v3lockpb.Lock/Lock"
 CAMPAIGN = "/v3electionpb.Election/Campaign"
-RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
+RANGE, RANGE_STREAM, PUT, DELETE, TXN = (
+    f"/etcdserverpb.KV/{name}"
+    for name in ("Range", "RangeStream", "Put", "DeleteRange", "Txn")
+)
 
 
 def field(number, content):
@@ -62,26 +65,29 @@ def test_watcher_keeps_no_reference_to_its_request(member):
     assert not any(isinstance(value, pb.Message) for value in vars(watcher).values())
 
 
-@pytest.mark.parametrize("path", [WATCH, OBSERVE, LOCK, CAMPAIGN, RANGE_STREAM])
-def test_unknown_protobuf_fields_are_dropped_from_long_lived_requests(path):
+@pytest.mark.parametrize(
+    "path", [WATCH, OBSERVE, LOCK, CAMPAIGN, RANGE, RANGE_STREAM, PUT, DELETE, TXN]
+)
+def test_unknown_protobuf_fields_are_dropped_from_requests(path):
     method = pb.METHODS[path]
-    known = field(1, field(1, b"key"))
+    known = field(1, field(3 if path == TXN else 1, b"key"))
     request = MessageParser(method).parse(known + field(100, bytes(PADDING_BYTES)))
     assert request.SerializeToString() == known
 
 
-def test_duplicate_protobuf_fields_in_a_long_lived_request_do_not_retain_memory():
+@pytest.mark.parametrize("path", [LOCK, RANGE, PUT])
+def test_duplicate_protobuf_fields_in_a_request_do_not_retain_memory(path):
     """Protobuf's memory is invisible to tracemalloc, so this reads the process size."""
 
     def resident_bytes():
         pages = int(Path("/proc/self/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
-    parser = MessageParser(pb.METHODS[LOCK])
+    parser = MessageParser(pb.METHODS[path])
     body = field(1, b"x" * (1 << 20)) + field(1, b"name")
     before = resident_bytes()
     requests = [parser.parse(body) for _ in range(200)]
-    assert requests[-1].name == b"name"
+    assert requests[-1].SerializeToString() == field(1, b"name")
     assert resident_bytes() - before < 20 << 20
 
 
