@@ -154,7 +154,7 @@ class MessageParser:
             if len(body) > _PADDING_BYTES_MAX:
                 request.DiscardUnknownFields()
                 stripped = request.SerializeToString()
-                if len(stripped) < len(body):
+                if stripped != body:
                     # Copy the message, because protobuf does not free the memory of
                     # discarded or overwritten fields until the message itself is freed.
                     return self._read(stripped)

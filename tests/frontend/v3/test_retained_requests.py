@@ -75,8 +75,20 @@ def test_unknown_protobuf_fields_are_dropped_from_requests(path):
     assert request.SerializeToString() == known
 
 
-@pytest.mark.parametrize("path", [LOCK, RANGE, PUT])
-def test_duplicate_protobuf_fields_in_a_request_do_not_retain_memory(path):
+OVERWRITTEN = field(1, b"x" * (1 << 20)) + field(1, b"name")
+# Negative enums double in size when they are encoded again, which offsets the padding.
+NEGATIVE_FILTERS = field(1, field(5, b"\xff\xff\xff\xff\x0f" * 1000))
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        *((path, OVERWRITTEN) for path in (LOCK, RANGE, PUT)),
+        (WATCH, (field(1, b"") + field(2, b"")) * 1200 + NEGATIVE_FILTERS),
+    ],
+    ids=["lock", "range", "put", "watch"],
+)
+def test_duplicate_protobuf_fields_in_a_request_do_not_retain_memory(path, body):
     """Protobuf's memory is invisible to tracemalloc, so this reads the process size."""
 
     def resident_bytes():
@@ -84,10 +96,9 @@ def test_duplicate_protobuf_fields_in_a_request_do_not_retain_memory(path):
         return pages * os.sysconf("SC_PAGE_SIZE")
 
     parser = MessageParser(pb.METHODS[path])
-    body = field(1, b"x" * (1 << 20)) + field(1, b"name")
     before = resident_bytes()
-    requests = [parser.parse(body) for _ in range(200)]
-    assert requests[-1].SerializeToString() == field(1, b"name")
+    requests = [parser.parse(body) for _ in range(500)]
+    assert requests[-1] == pb.METHODS[path].request.FromString(body)
     assert resident_bytes() - before < 20 << 20
 
 
