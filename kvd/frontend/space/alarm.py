@@ -73,6 +73,7 @@ class NoSpaceAlarm:
         self._limit: Final = limit
         self._seconds: Final = seconds
         self._sightings: dict[int, _Sighting] = {}
+        self._has_polled = False
         self._is_clearing = False
         self.is_raising = False
 
@@ -117,13 +118,13 @@ class NoSpaceAlarm:
         :param size: the bytes that cannot be freed automatically.
         """
         now, before = self._seconds(), self._sightings
+        has_polled, self._has_polled = self._has_polled, True
         self._sightings = {}
         for member_id in self.raised_by:
             quota = min(self._limit.enforced_bytes, self._limit.bytes_of(member_id))
             free = quota - size
-            # If this member does not remember its own alarm, it has restarted since,
-            # perhaps with a larger quota.
-            first = 0 if member_id == self._member.member_id else free
+            # An alarm from before this member's start may be due to a smaller quota.
+            first = free if has_polled else 0
             seen = before.get(member_id) or _Sighting(now + PEER_ALARM_SECONDS, first)
             least = min(seen.free_bytes, free)
             self._sightings[member_id] = seen._replace(free_bytes=least)
