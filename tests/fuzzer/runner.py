@@ -55,7 +55,9 @@ _STEP_EXTENSIONS = 10
 _GROWTH_BYTES = 1 << 20
 _SAMPLE_SECONDS = 0.01
 _QUIET_SECONDS = 0.03  # longer than an fsync
-_HUNG_SECONDS = 60
+_HUNG_SECONDS = 60  # the CPU time of one reactor iteration
+# A slow crowd keeps a case running, while the member may serve a million requests.
+_CASE_SECONDS = 900
 _STUCK_SECONDS = 20.0  # the member's time for which a crowd waits without any data
 _PROBE = b"PUT /v2/keys/probe?value=1 HTTP/1.1\r\nHost: kvd\r\n\r\n"
 
@@ -359,17 +361,29 @@ def measure_here(member: Member, case: dict) -> Outcome:
     return attrs.evolve(outcome, error=errors[0])
 
 
+def _exit_when_hung(member: Member) -> None:
+    """Make SIGPROF end this process if a reactor iteration does not return."""
+    iterate = member.iterate
+
+    def iterate_with_watchdog() -> float:
+        signal.setitimer(signal.ITIMER_PROF, _HUNG_SECONDS)
+        return iterate()
+
+    member.iterate = iterate_with_watchdog
+
+
 def measure(
     member: Member,
     case: dict,
     plant: Callable = lambda: None,
-    cpu_seconds: int = _HUNG_SECONDS,
+    cpu_seconds: int = _CASE_SECONDS,
 ) -> Outcome:
     """
     Run a case in a child process, so that each one starts from the same state.
 
     :param plant: called first, to plant a bug.
-    :param cpu_seconds: the CPU time after which the case counts as hung.
+    :param cpu_seconds: the CPU time after which the case counts as hung, although
+        its reactor iterations end.
     """
     reader, writer = os.pipe()
     child = os.fork()
@@ -378,6 +392,7 @@ def measure(
             resource.setrlimit(resource.RLIMIT_CPU, (cpu_seconds, cpu_seconds))
             resource.setrlimit(resource.RLIMIT_DATA, (3 << 30, 3 << 30))
             signal.signal(signal.SIGINT, signal.SIG_DFL)
+            _exit_when_hung(member)
             plant()
             with os.fdopen(writer, "wb") as pipe:
                 pickle.dump(measure_here(member, case), pipe)

@@ -114,3 +114,33 @@ def test_fuzzer_detects_injected_bugs_that_harm_well_behaved_clients(tmp_path):
     result = fuzz(*planted, "--replay", *paths.values())
     for limit in paths:
         assert f"{limit}: {limit}\n" in result.stdout, result.stdout
+
+
+BUSY_MEMBER = """
+import sys, time
+from tests.fuzzer import runner
+
+class Member:
+    def iterate(self):
+        until = time.thread_time() + float(sys.argv[1])
+        while time.thread_time() < until:
+            pass
+
+def iterate_often(member, _case):
+    for _ in range(100):
+        member.iterate()
+    return runner.Outcome()
+
+runner._HUNG_SECONDS = 0.5
+runner.measure_here = iterate_often
+print(runner.measure(Member(), {}).error)
+"""
+
+
+def test_only_a_reactor_iteration_that_does_not_end_counts_as_a_hang():
+    def error(iteration_seconds):
+        command = [sys.executable, "-c", BUSY_MEMBER, iteration_seconds]
+        return subprocess.check_output(command, cwd=ROOT, text=True).strip()
+
+    assert error("0.01") == ""
+    assert "hung" in error("inf")
