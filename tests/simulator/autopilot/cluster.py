@@ -288,6 +288,8 @@ class AutopilotCluster(World):
 
     def on_member_started(self, machine: Machine, parts) -> None:
         identity, directory_id = parts.identity, parts.directory.directory_id
+        if self.newest is None:  # The member may not live until the next sample.
+            self.newest = parts.cluster
         self.cluster_id = self.cluster_id or identity.cluster_id
         if identity.cluster_id != self.cluster_id:
             raise Violated(f"rules 1 and 2: {machine.name} is in a second cluster")
