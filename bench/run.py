@@ -470,7 +470,9 @@ def _find_etcds(directories: Sequence[str]) -> dict[str, str]:
     :raises subprocess.CalledProcessError: ``etcd --version`` failed.
     """
     etcds = {}
-    for program in [f"{directory}/etcd" for directory in directories] or ["etcd"]:
+    # The servers start in their own directories.
+    programs = [os.path.abspath(f"{directory}/etcd") for directory in directories]
+    for program in programs or ["etcd"]:
         output = subprocess.check_output([program, "--version"], text=True)
         etcds[output.partition("\n")[0].removeprefix("etcd Version: ")] = program
     return etcds
