@@ -11,7 +11,7 @@ from matplotlib.figure import Figure
 
 from bench.report import SECURE, SINGLE, Results
 
-AHEAD, BEHIND, ETCD = "#1f6fb5", "#d9700a", "#9aa0a6"
+NATIVE, PURE, ETCD = "#1f6fb5", "#d9700a", "#9aa0a6"
 STYLE = {
     "font.size": 9,
     "font.sans-serif": ["DejaVu Sans", "Verdana", "Arial"],
@@ -28,8 +28,8 @@ STYLE = {
 def draw(results: Results, file: Path) -> None:
     """Write the chart, in the format that the file's suffix names."""
     with rc_context(STYLE):
-        figure = Figure(figsize=(9, 6.6), layout="constrained")
-        top, bottom = figure.subfigures(2, height_ratios=(5, 2))
+        figure = Figure(figsize=(9, 7.8), layout="constrained")
+        top, bottom = figure.subfigures(2, height_ratios=(3, 1))
         top.suptitle(
             f"v3 throughput relative to etcd {results.etcd}, on two shared cores "
             "(higher is better)",
@@ -41,7 +41,7 @@ def draw(results: Results, file: Path) -> None:
         top.legend(
             *panels[1].get_legend_handles_labels(),
             loc="outside lower center",
-            ncols=4,
+            ncols=3,
             frameon=False,
         )
         bottom.suptitle(
@@ -55,19 +55,18 @@ def draw(results: Results, file: Path) -> None:
 
 def _draw_throughput(axes: Axes, results: Results, setup: str) -> None:
     names = [name for group, name in results.native if group == SECURE]
-    for row, name in enumerate(names):
-        rounds = results.native[setup, name]["ratios"]
-        ratio = median(rounds)
-        color = AHEAD if ratio >= 1 else BEHIND
-        axes.barh(row, ratio - 1, left=1, height=0.7, color=color)
-        axes.hlines(row, min(rounds), max(rounds), color="black", linewidth=0.7)
-        axes.text(max(*rounds, 1) * 1.07, row, f"{ratio:.2f}", va="center")
-        if pure := results.pure.get((setup, name)):
-            axes.plot(median(pure["ratios"]), row, "ko", markersize=4.5, mfc="white")
-    axes.plot([], "s", color=AHEAD, label="native build, ahead")
-    axes.plot([], "s", color=BEHIND, label="native build, behind")
+    for build, figures, offset, color in (
+        ("native build", results.native, -0.21, NATIVE),
+        ("pure-Python build", results.pure, 0.21, PURE),
+    ):
+        for row, name in enumerate(names):
+            rounds = figures[setup, name]["ratios"]
+            ratio, y = median(rounds), row + offset
+            axes.barh(y, ratio - 1, left=1, height=0.38, color=color)
+            axes.hlines(y, min(rounds), max(rounds), color="black", linewidth=0.7)
+            axes.text(max(*rounds, 1) * 1.07, y, f"{ratio:.2f}", va="center", c=color)
+        axes.plot([], "s", color=color, label=build)
     axes.plot([], "k-", linewidth=0.7, label="range of rounds")
-    axes.plot([], "ko", markersize=4.5, mfc="white", label="pure-Python build")
     axes.axvline(1, color=ETCD, zorder=0)
     axes.set(title=setup, xscale="log", xmargin=0.12, ylim=(len(names) - 0.4, -0.6))
     axes.set_xticks([0.5, 1, 2, 4, 8], ["0.5x", "etcd", "2x", "4x", "8x"])
@@ -83,9 +82,8 @@ def _draw_failover(axes: Axes, results: Results) -> None:
     }
     for row, fault in enumerate(faults):
         kvd, etcd = results.failovers[f"3 members, {fault}"]
-        ours = AHEAD if float(kvd[0]) <= float(etcd[0]) else BEHIND
         for server, (pause, _, failed, _), offset, color in (
-            ("kvd", kvd, -0.21, ours),
+            ("kvd, native build", kvd, -0.21, NATIVE),
             ("etcd", etcd, 0.21, ETCD),
         ):
             bar = axes.barh(row + offset, float(pause), height=0.38, color=color)
@@ -93,6 +91,6 @@ def _draw_failover(axes: Axes, results: Results) -> None:
             axes.bar_label(bar, [label], padding=4)
     axes.set_yticks(range(len(faults)), faults.values())
     axes.invert_yaxis()
-    axes.margins(x=0.5)
+    axes.margins(x=0.6)
     axes.xaxis.set_visible(False)
     axes.spines.bottom.set_visible(False)

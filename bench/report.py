@@ -94,7 +94,8 @@ class Results:
 
     def _throughput(self, setup: str) -> Rows:
         etcd = self.etcd_v2 if setup == V2 else self.etcd
-        rows = [["Workload", "kvd", f"etcd {etcd}", "Ratio", "Pure-Python ratio"]]
+        ratios = ["Native ratio", "Pure-Python ratio"]
+        rows = [["Workload", "Native", f"etcd {etcd}", *ratios]]
         for key, figure in self.native.items():
             if key[0] == setup:
                 rates = (
