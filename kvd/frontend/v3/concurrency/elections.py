@@ -130,6 +130,7 @@ class _ObserveStream:
     _outlet: ResponseOutlet
 
     def __attrs_post_init__(self) -> None:
+        self._is_stopped = False
         self._running: Deferred[None] | None = None
         self._unblocked: Deferred[None] | None = None
 
@@ -148,6 +149,7 @@ class _ObserveStream:
             unblocked.callback(None)
 
     def stop(self) -> None:
+        self._is_stopped = True
         running, self._running = self._running, None
         if running is not None:
             running.cancel()
@@ -209,6 +211,9 @@ class _ObserveStream:
 
     async def _wait_until_client_reads(self) -> None:
         """Wait until the client can accept more responses."""
+        if self._is_stopped:
+            # Sending has ended the call, and a running coroutine cannot be canceled.
+            raise CancelledError
         if self._outlet.is_blocked:
             self._unblocked = Deferred()
             await self._unblocked
@@ -216,7 +221,7 @@ class _ObserveStream:
     def _on_failure(self, failure: Failure) -> None:
         # A canceled read of another service fails with an RPC error.
         is_canceled = isinstance(failure.value, CancelledError | RequestRejected)
-        if self._running is None and is_canceled:
+        if self._is_stopped and is_canceled:
             return
         self._running = None
         self._outlet.end(translate_failure(failure, "observing an election"))

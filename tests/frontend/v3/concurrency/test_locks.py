@@ -270,6 +270,18 @@ def test_election_observer_is_notified_of_every_new_leader_and_leader_value(call
     assert not calls.store.watches
 
 
+@pytest.mark.parametrize("has_leader", [False, True])
+def test_election_observer_can_be_stopped_while_it_is_sending(calls, has_leader):
+    if has_leader:
+        calls.campaign(7)
+    observer = calls.observe()
+    observer.send = lambda _response: observer.requests.stop()
+    calls.campaign(7, b"2")
+    calls.clock.advance(0)
+    assert not calls.store.watches
+    assert observer.rejection is None
+
+
 def test_election_observer_that_does_not_read_pauses_the_underlying_watch(calls):
     calls.campaign(7)
     observer = calls.observe()
