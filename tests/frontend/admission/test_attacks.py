@@ -314,6 +314,23 @@ def test_waiting_lock_or_election_call_counts_its_copies_of_the_request(
     assert member.ledger.used_bytes == 0
 
 
+@pytest.mark.parametrize("method", ["Lock", "Campaign"])
+def test_call_that_is_joining_a_lock_queue_uses_no_more_memory_than_is_counted(
+    start_member, method
+):
+    member = start_member()
+    member.call("LeaseGrant", pb.LeaseGrantRequest(ID=1, TTL=60))
+    attacker = member.connect("attacker")
+    for _ in range(20):
+        attacker.start(method, pb.LockRequest(name=bytes(12 * KIB), lease=1))
+    attacker._send_data()
+    data = bytes(attacker._output)
+    gc.collect()
+    before = heap_bytes()
+    attacker.client.send(data)  # Nothing is committed before the next iteration.
+    assert MIB < heap_bytes() - before < member.ledger.used_bytes
+
+
 def test_candidates_do_not_each_keep_a_copy_of_the_leaders_value(start_member):
     member = start_member()
     member.call("Campaign", pb.CampaignRequest(name=b"a", value=bytes(MIB)))

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, join_chunks
 from kvd.frontend.v3.long_responses import LongResponses
@@ -76,20 +77,21 @@ class ServiceClient:
         if size > self._request_bytes_max:
             raise _with_unknown_status(REQUEST_TOO_LARGE)
 
-    async def range(self, caller: Caller, request: pb.RangeRequest) -> pb.RangeResponse:
+    def range(
+        self, caller: Caller, request: pb.RangeRequest
+    ) -> Deferred[pb.RangeResponse]:
         """Read a range of keys through the KV service."""
-        return await self._call("KV/Range", caller, request, pb.RangeResponse)
+        return self._call("KV/Range", caller, request, pb.RangeResponse)
 
-    async def delete(
+    def delete(
         self, caller: Caller, request: pb.DeleteRangeRequest
-    ) -> pb.DeleteRangeResponse:
+    ) -> Deferred[pb.DeleteRangeResponse]:
         """Delete a range of keys through the KV service."""
-        kind = pb.DeleteRangeResponse
-        return await self._call("KV/DeleteRange", caller, request, kind)
+        return self._call("KV/DeleteRange", caller, request, pb.DeleteRangeResponse)
 
-    async def txn(self, caller: Caller, request: pb.TxnRequest) -> pb.TxnResponse:
+    def txn(self, caller: Caller, request: pb.TxnRequest) -> Deferred[pb.TxnResponse]:
         """Execute a transaction through the KV service."""
-        return await self._call("KV/Txn", caller, request, pb.TxnResponse)
+        return self._call("KV/Txn", caller, request, pb.TxnResponse)
 
     async def grant_lease(self, caller: Caller, ttl: int) -> int:
         """Grant a lease with a TTL in seconds, and return its ID."""
@@ -112,15 +114,14 @@ class ServiceClient:
             raise _with_unknown_status(rejected.rejection) from rejected
         return events
 
-    async def _call(
+    def _call(
         self, method: str, caller: Caller, request: pb.Message, kind: type[T]
-    ) -> T:
-        rpc = self._rpcs[f"/etcdserverpb.{method}"]
-        try:
-            response = await rpc.invoke(caller, request)
-        except RequestRejected as rejected:
-            raise _with_unknown_status(rejected.rejection) from rejected
-        return kind.FromString(join_chunks(response))
+    ) -> Deferred[T]:
+        # A coroutine would keep the request in memory until the response arrives.
+        response = self._rpcs[f"/etcdserverpb.{method}"].invoke(caller, request)
+        return response.addCallbacks(
+            lambda encoded: kind.FromString(join_chunks(encoded)), _replace_status
+        )
 
 
 class WatchEvents:
@@ -203,6 +204,12 @@ def _fire_unless_canceled(waiting: Deferred[None]) -> None:
     # A Deferred that was canceled has already fired, and must not fire again.
     if not waiting.called:
         waiting.callback(None)
+
+
+def _replace_status(failure: Failure) -> Failure:
+    if isinstance(failure.value, RequestRejected):
+        raise _with_unknown_status(failure.value.rejection)
+    return failure
 
 
 def _with_unknown_status(rejection: Rejection) -> RequestRejected:

@@ -59,16 +59,8 @@ class WaitQueue:
         self._client.check_write_size(_NAMES_IN_JOIN * len(self._name) + len(value))
         lease = lease or await self._client.grant_lease(self._caller, LEASE_SECONDS)
         key = b"%b/%x" % (self._name, lease)
-        put = pb.PutRequest(key=key, value=value, lease=lease)
-        first = pb.RequestOp(request_range=first_key_request(self._name))
-        first.request_range.keys_only = True
         response = await self._client.txn(
-            self._caller,
-            pb.TxnRequest(
-                compare=[compare_create_revision(key, 0)],
-                success=[pb.RequestOp(request_put=put), first],
-                failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key)), first],
-            ),
+            self._caller, self._join_request(key, lease, value)
         )
         revision = response.header.revision
         if not response.succeeded:
@@ -80,6 +72,17 @@ class WaitQueue:
         header = pb.ResponseHeader()
         header.CopyFrom(response.header)
         return QueueEntry(key, revision, lease, value, header, is_first)
+
+    def _join_request(self, key: bytes, lease: int, value: bytes) -> pb.TxnRequest:
+        """Build the transaction of :meth:`join`, which must not keep its parts."""
+        put = pb.PutRequest(key=key, value=value, lease=lease)
+        first = pb.RequestOp(request_range=first_key_request(self._name))
+        first.request_range.keys_only = True
+        return pb.TxnRequest(
+            compare=[compare_create_revision(key, 0)],
+            success=[pb.RequestOp(request_put=put), first],
+            failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key)), first],
+        )
 
     async def wait(self, entry: QueueEntry) -> pb.ResponseHeader:
         """
