@@ -50,6 +50,7 @@ from kvd.net.http.response_framing import (
     encode_rejection,
 )
 from kvd.net.http.write_buffer import (
+    NullTransport,
     PausableTransport,
     WriteBuffer,
     blocked_write_bytes,
@@ -172,6 +173,18 @@ class Http1Connection:
         self._state = _CLOSING
         self._parser.clear()
         self._on_input = None
+        # The handler may still write until it is canceled.
+        self._transport = NullTransport()
+        self._buffer = WriteBuffer(self._transport)
+        if self._request is None or self._scheduler.has_time_left():
+            self._clean_up()
+        else:
+            # Canceling a lock request can take a millisecond, and thousands of
+            # connections can close at once.
+            self._scheduler.queue_cleanup(self._clean_up, self._flow)
+
+    def _clean_up(self) -> None:
+        """Cancel a lost connection's request. Until then, it counts against limits."""
         stream, self._stream = self._stream, None
         if stream is not None:
             stream.stop()
@@ -555,6 +568,9 @@ class Http1Connection:
         self._pending_response = None
         if self._request is not None and self._state != _CLOSING:
             self._send_response(self._request, response)
+        elif isinstance(response, StreamedResponse):
+            # A watch is already running, and only its producer can stop it.
+            self._scheduler.queue_cleanup(response.begin(self).stop, self._flow)
 
     def _cancel_pending_response(self) -> None:
         awaited, self._pending_response = self._pending_response, None
