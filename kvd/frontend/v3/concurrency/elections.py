@@ -17,9 +17,11 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.concurrency.service_client import ServiceClient
 from kvd.frontend.v3.concurrency.wait_queue import (
+    KeyClaim,
     WaitQueue,
     compare_create_revision,
     first_key_request,
+    leave_request,
     queue_range_end,
 )
 from kvd.frontend.v3.failures import translate_failure
@@ -39,6 +41,7 @@ class Elections:
     def __init__(self, client: ServiceClient, store: V3) -> None:
         self._store: Final = store
         self._client: Final = client
+        self._claims: Final[dict[bytes, KeyClaim]] = {}
 
     def observe(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
         return _ObserveStream(self._client, self._store, caller, outlet)
@@ -48,14 +51,15 @@ class Elections:
         return await self._client.run(request, self._campaign(caller, request))
 
     async def _campaign(self, caller: Caller, request: pb.CampaignRequest) -> Encoded:
-        queue = WaitQueue(self._client, caller, request.name)
-        entry = await queue.join(lease=request.lease, value=request.value)
-        leader = pb.LeaderKey(
-            name=request.name, key=entry.key, rev=entry.revision, lease=entry.lease
-        )
-        if entry.value != request.value:
-            await self._put_candidate_value(caller, leader, request.value)
-        header = await queue.wait(entry)
+        queue = WaitQueue(self._client, self._claims, caller, request.name)
+        with closing(queue):
+            entry = await queue.join(lease=request.lease, value=request.value)
+            leader = pb.LeaderKey(
+                name=request.name, key=entry.key, rev=entry.revision, lease=entry.lease
+            )
+            if entry.value != request.value:
+                await self._put_candidate_value(caller, leader, request.value)
+            header = await queue.wait(entry)
         return pb.CampaignResponse(header=header, leader=leader).SerializeToString()
 
     async def proclaim(self, caller: Caller, request: pb.ProclaimRequest) -> Encoded:
@@ -90,9 +94,8 @@ class Elections:
 
     async def resign(self, caller: Caller, request: pb.ResignRequest) -> Encoded:
         leader = _require_leader_key(request)
-        queue = WaitQueue(self._client, caller, leader.name)
-        header = await queue.leave(key=leader.key, revision=leader.rev)
-        return pb.ResignResponse(header=header).SerializeToString()
+        response = await self._client.txn(caller, leave_request(leader.key, leader.rev))
+        return pb.ResignResponse(header=response.header).SerializeToString()
 
 
 def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:

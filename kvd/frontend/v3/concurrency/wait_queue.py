@@ -11,7 +11,6 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Final, NamedTuple
 
-from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -46,11 +45,40 @@ class QueueEntry(NamedTuple):
     is_first: bool
 
 
-class WaitQueue:
-    """One client's view of the queue for a named lock or election."""
+class KeyClaim:
+    """
+    What this member's concurrent calls with the same name and lease know of their key.
 
-    def __init__(self, client: ServiceClient, caller: Caller, name: bytes) -> None:
+    A client's retry can overtake the cancellation of its first attempt. If that then
+    deleted the key, two clients could hold the lock.
+
+    :ivar revision: the key's newest create revision for which a wait has ended.
+    :ivar abandoned_by: a caller whose wait for it failed, unless any has succeeded.
+    """
+
+    def __init__(self) -> None:
+        self.calls = 0
+        self.revision = 0
+        self.abandoned_by: Caller | None = None
+
+
+class WaitQueue:
+    """
+    One call's view of the queue for a named lock or election. It must be closed.
+
+    :param claims: the keys of the service's calls in progress.
+    """
+
+    def __init__(
+        self,
+        client: ServiceClient,
+        claims: dict[bytes, KeyClaim],
+        caller: Caller,
+        name: bytes,
+    ) -> None:
         self._client: Final = client
+        self._claims: Final = claims
+        self._key = b""
         self._caller: Final = caller
         self._name: Final = name
 
@@ -58,7 +86,8 @@ class WaitQueue:
         """Join the end of the queue, or return the lease's existing entry."""
         self._client.check_write_size(_NAMES_IN_JOIN * len(self._name) + len(value))
         lease = lease or await self._client.grant_lease(self._caller, LEASE_SECONDS)
-        key = b"%b/%x" % (self._name, lease)
+        self._key = key = b"%b/%x" % (self._name, lease)
+        self._claims.setdefault(key, KeyClaim()).calls += 1
         response = await self._client.txn(
             self._caller, self._join_request(key, lease, value)
         )
@@ -86,20 +115,37 @@ class WaitQueue:
 
     async def wait(self, entry: QueueEntry) -> pb.ResponseHeader:
         """
-        Wait until an entry is first in the queue. Delete the entry if the wait fails.
+        Wait until an entry is first in the queue.
 
         :raises RequestRejected: the entry's key was deleted because its lease ended.
         """
-        if entry.is_first:
-            return entry.header
+        claim = self._claims[entry.key]
         try:
-            return await self._wait_until_first(entry)
+            header = await self._wait_until_first(entry)
         except Exception:
-            leaving = self.leave(key=entry.key, revision=entry.revision)
-            Deferred.fromCoroutine(leaving).addErrback(_on_leave_failed)
+            if entry.revision > claim.revision:
+                claim.revision, claim.abandoned_by = entry.revision, self._caller
             raise
+        if entry.revision >= claim.revision:
+            claim.revision, claim.abandoned_by = entry.revision, None
+        return header
+
+    def close(self) -> None:
+        """End the call. The last one that shares an abandoned key deletes it."""
+        claim = self._claims.get(self._key)
+        if claim is None:
+            return
+        claim.calls -= 1
+        if claim.calls:
+            return
+        del self._claims[self._key]
+        if claim.abandoned_by is not None:
+            request = leave_request(self._key, claim.revision)
+            self._client.txn(claim.abandoned_by, request).addErrback(_on_leave_failed)
 
     async def _wait_until_first(self, entry: QueueEntry) -> pb.ResponseHeader:
+        if entry.is_first:
+            return entry.header
         while (before := await self._watch_request_for_predecessor(entry)) is not None:
             with closing(self._client.watch(self._caller, before)) as events:
                 await events.next_event()
@@ -130,19 +176,13 @@ class WaitQueue:
             filters=[pb.WatchCreateRequest.NOPUT],
         )
 
-    async def leave(self, *, key: bytes, revision: int) -> pb.ResponseHeader:
-        """
-        Leave the queue by deleting a key, if it still has the given create revision.
-        """
-        deletion = pb.DeleteRangeRequest(key=key)
-        response = await self._client.txn(
-            self._caller,
-            pb.TxnRequest(
-                compare=[compare_create_revision(key, revision)],
-                success=[pb.RequestOp(request_delete_range=deletion)],
-            ),
-        )
-        return response.header
+
+def leave_request(key: bytes, revision: int) -> pb.TxnRequest:
+    """Build the transaction that deletes a key if it has the given create revision."""
+    return pb.TxnRequest(
+        compare=[compare_create_revision(key, revision)],
+        success=[pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))],
+    )
 
 
 def compare_create_revision(key: bytes, revision: int) -> pb.Compare:

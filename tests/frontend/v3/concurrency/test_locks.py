@@ -176,6 +176,53 @@ def test_canceled_lock_request_leaves_the_queue(calls):
     assert not calls.store.watches
 
 
+@pytest.mark.parametrize("method", ["lock", "campaign"])
+@pytest.mark.parametrize("retry_state", ["joining", "waiting", "granted"])
+def test_late_cancellation_does_not_delete_the_key_of_a_retry(
+    calls, method, retry_state
+):
+    acquire = getattr(calls, method)
+    acquire(7)
+    attempt = acquire(8)
+    holder_key, key = calls.store.records
+    if retry_state != "waiting":
+        calls.store.delete(holder_key)
+    calls.store.slow = retry_state == "joining"
+    retry = acquire(8)
+    attempt.calling.cancel()
+    calls.store.slow = False
+    while calls.store.waiting:
+        calls.store.iterate()
+    if retry_state == "waiting":
+        calls.store.delete(holder_key)
+    calls.clock.advance(0)
+    assert retry.result
+    assert list(calls.store.records) == [key]
+
+
+@pytest.mark.parametrize("is_joining", [False, True])
+def test_key_is_deleted_once_the_retry_is_canceled_too(calls, is_joining):
+    calls.lock(7)
+    attempt = calls.lock(8)
+    calls.store.slow = is_joining
+    retry = calls.lock(8)
+    calls.store.slow = False
+    attempt.calling.cancel()
+    retry.calling.cancel()
+    assert list(calls.store.records) == [b"a/7"]
+
+
+def test_earlier_grant_does_not_protect_a_key_that_was_created_again(calls):
+    calls.lock(7)
+    attempt = calls.lock(8)
+    calls.lock(9)
+    calls.store.delete(b"a/7")
+    calls.store.delete(calls.lock(8).result.key)
+    calls.lock(8).calling.cancel()
+    attempt.calling.cancel()
+    assert list(calls.store.records) == [b"a/9"]
+
+
 def test_lock_waiter_still_gets_the_lock_if_its_watch_is_canceled_by_compaction(calls):
     calls.lock(7)
     second = calls.lock(8)
