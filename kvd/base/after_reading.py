@@ -28,7 +28,7 @@ class AfterReading:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._waiting: deque[Callable[[], None]] = deque()
-        self._is_reading = False
+        self.is_reading = False
         self._is_scheduled = False
         self.read_count = 0
 
@@ -39,7 +39,7 @@ class AfterReading:
         If no input is being read, run it in the next reactor iteration.
         """
         self._waiting.append(function)
-        if not (self._is_reading or self._is_scheduled):
+        if not (self.is_reading or self._is_scheduled):
             self._is_scheduled = True
             self._clock.callLater(0, self._on_next_iteration)
 
@@ -58,7 +58,7 @@ class AfterReading:
     def _run_queued_callbacks(self) -> None:
         # Callbacks queued by other callbacks run in this loop too, without waiting for
         # another reactor iteration.
-        self._is_reading = True
+        self.is_reading = True
         waiting = self._waiting
         try:
             while waiting:
@@ -71,4 +71,4 @@ class AfterReading:
                         "sockets"
                     )
         finally:
-            self._is_reading = False
+            self.is_reading = False

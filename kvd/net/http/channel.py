@@ -176,7 +176,9 @@ class Http1Connection:
         # The handler may still write until it is canceled.
         self._transport = NullTransport()
         self._buffer = WriteBuffer(self._transport)
-        if self._request is None or self._scheduler.has_time_left():
+        # Reading has its own time limit, and keeps disconnects in order with requests.
+        is_reading = self._port.admission.after_reading.is_reading
+        if self._request is None or is_reading or self._scheduler.has_time_left():
             self._clean_up()
         else:
             # Canceling a lock request can take a millisecond, and thousands of

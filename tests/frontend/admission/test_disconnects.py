@@ -61,6 +61,17 @@ def test_stream_that_sends_after_the_disconnect_still_ends(start_member, path, s
     assert_nothing_is_charged(member.admission)
 
 
+def test_disconnect_that_is_read_from_a_socket_cancels_its_call_at_once(start_member):
+    """Otherwise, a later unlock would pass the lock to the client that has left."""
+    member = start_member()
+    member.call("Lock", pb.LockRequest(name=b"a"))
+    client = member.post("client", "lock/lock", {"name": b"a"})
+    member.settle()
+    member.admission.scheduler.has_time_left = lambda _size=0: False
+    member.admission.after_reading.read(client.lose)
+    assert not member.site.connections
+
+
 def test_pipelined_request_does_not_start_after_the_disconnect(start_member):
     member = start_member()
     put = "PUT /v2/keys/{}?value=1 HTTP/1.1\r\nHost: k\r\n\r\n"
