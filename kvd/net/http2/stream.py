@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.memory_ledger import MemoryReservation
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http2 import frames
 from kvd.net.http2.header_decoder import Field
 
@@ -165,7 +166,8 @@ class Http2Stream:
 
         As a side effect, a blocked stream's receiver is scheduled to be resumed later.
         """
-        if self.unsent_bytes < BLOCKED_BYTES:
+        # A rendered chunk stays in memory until its last byte has been sent.
+        if self.unsent_bytes < BLOCKED_BYTES and self.buffered_bytes < STEP_BYTES:
             return False
         self.was_blocked = True
         return True

@@ -247,3 +247,17 @@ def test_busy_connection_waits_at_the_door_unless_it_renews_leases(
     member.settle()
     assert all(call.status == 0 for call in calls)
     held.close()
+
+
+def test_json_response_on_http2_keeps_one_rendered_chunk_at_a_time(start_member):
+    """The tuning guide promises at most 70 KiB, wherever the transfer pauses."""
+    member = start_member()
+    member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
+    client = member.connect("reader", window=0)
+    call = client.post("kv/range", {"key": b"a"})
+    call.is_reading = False
+    for _ in range(30):
+        client.grant(call, 10 * KIB)
+        member.settle()
+        assert member.ledger.used_bytes <= 70 * KIB
+    assert call.data.endswith(b'"count":"1"}')
