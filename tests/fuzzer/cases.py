@@ -25,6 +25,7 @@ from urllib.parse import quote
 from kvd.frontend.v3.gateway import handler as gateway
 from kvd.store.protobuf.messages import METHODS
 from kvd.store.protobuf.wire import varint
+from tests.fuzzer.member import BUDGET_BYTES
 
 MESSAGE_BYTES_MAX = 3 << 20  # a little more than the member accepts over gRPC
 STEPS_MAX = 8
@@ -362,8 +363,9 @@ def _interrupt(random: Random, steps: list[dict], at: int) -> None:
 CROWD_APIS = ("grpc", "gateway", "websocket", "v2")
 CROWD_ACTIONS = ("get", "put", "list", "watch")
 _CROWD_CHANCE = 0.1
-# As many as 3,000 with the default budget.
-_CROWD_CALLS_MAX = 192
+# The manual allows 70 KiB for each call. With more than half of the budget, a crowd at
+# one address could be the largest client, which is shed before the attacker.
+_CROWD_CALLS_MAX = BUDGET_BYTES // 2 // (70 << 10)
 # A client that may do these things can make the requests of others fail by design.
 _DESTRUCTIVE = ("Compact", "Alarm", "AuthEnable", "DELETE")
 
