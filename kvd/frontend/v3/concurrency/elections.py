@@ -17,7 +17,6 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.concurrency.service_client import ServiceClient
 from kvd.frontend.v3.concurrency.wait_queue import (
-    KeyClaim,
     WaitQueue,
     compare_create_revision,
     first_key_request,
@@ -41,7 +40,6 @@ class Elections:
     def __init__(self, client: ServiceClient, store: V3) -> None:
         self._store: Final = store
         self._client: Final = client
-        self._claims: Final[dict[bytes, KeyClaim]] = {}
 
     def observe(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
         return _ObserveStream(self._client, self._store, caller, outlet)
@@ -51,8 +49,7 @@ class Elections:
         return await self._client.run(request, self._campaign(caller, request))
 
     async def _campaign(self, caller: Caller, request: pb.CampaignRequest) -> Encoded:
-        queue = WaitQueue(self._client, self._claims, caller, request.name)
-        with closing(queue):
+        with closing(WaitQueue(self._client, caller, request.name)) as queue:
             entry = await queue.join(lease=request.lease, value=request.value)
             leader = pb.LeaderKey(
                 name=request.name, key=entry.key, rev=entry.revision, lease=entry.lease

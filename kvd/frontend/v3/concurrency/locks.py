@@ -7,7 +7,7 @@ from typing import Final
 
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.concurrency.service_client import ServiceClient
-from kvd.frontend.v3.concurrency.wait_queue import KeyClaim, WaitQueue
+from kvd.frontend.v3.concurrency.wait_queue import WaitQueue
 from kvd.store.protobuf import messages as pb
 
 
@@ -16,15 +16,13 @@ class Locks:
 
     def __init__(self, client: ServiceClient) -> None:
         self._client: Final = client
-        self._claims: Final[dict[bytes, KeyClaim]] = {}
 
     async def lock(self, caller: Caller, request: pb.LockRequest) -> Encoded:
         """Wait for a lock, and respond once the client holds it."""
         return await self._client.run(request, self._lock(caller, request))
 
     async def _lock(self, caller: Caller, request: pb.LockRequest) -> Encoded:
-        queue = WaitQueue(self._client, self._claims, caller, request.name)
-        with closing(queue):
+        with closing(WaitQueue(self._client, caller, request.name)) as queue:
             entry = await queue.join(lease=request.lease, value=b"")
             header = await queue.wait(entry)
         return pb.LockResponse(header=header, key=entry.key).SerializeToString()

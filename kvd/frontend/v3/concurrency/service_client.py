@@ -34,6 +34,25 @@ _REQUEST_COPIES: Final = 5
 _SHED: Final = Rejection(Status.UNKNOWN, SHED)
 
 
+class KeyClaim:
+    """
+    What this member's concurrent calls with the same name and lease know of their key.
+
+    A client's retry can overtake the cancellation of its first attempt. If that then
+    deleted the key, two clients could hold the lock.
+
+    :ivar granted_revision: the key's newest create revision for which a wait succeeded.
+    :ivar abandoned_revision: the same for a wait that failed.
+    :ivar caller: the credentials with which an abandoned key is deleted.
+    """
+
+    def __init__(self, caller: Caller) -> None:
+        self.caller = caller
+        self.calls = 0
+        self.granted_revision = 0
+        self.abandoned_revision = 0
+
+
 class ServiceClient:
     """
     Calls this member's services on behalf of the client whose call is being served.
@@ -43,6 +62,7 @@ class ServiceClient:
     :param rpcs: the RPC table, including KV, Lease and Watch. It may be filled in
         later.
     :param request_bytes_max: the ``max-request-bytes`` option.
+    :ivar claims: the queue keys of the Lock and Campaign calls in progress.
     """
 
     def __init__(
@@ -56,6 +76,7 @@ class ServiceClient:
         self._scheduler: Final = scheduler
         self._responses: Final = responses
         self._request_bytes_max: Final = request_bytes_max
+        self.claims: Final[dict[bytes, KeyClaim]] = {}
 
     def run(self, request: pb.Message, call: Coroutine[Any, Any, R]) -> Deferred[R]:
         """

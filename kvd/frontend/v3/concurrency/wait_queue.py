@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import Caller
-from kvd.frontend.v3.concurrency.service_client import ServiceClient
+from kvd.frontend.v3.concurrency.service_client import KeyClaim, ServiceClient
 from kvd.store.mvcc.rpc_errors import LOCK_SESSION_EXPIRED, RequestRejected
 from kvd.store.protobuf import messages as pb
 
@@ -45,39 +45,11 @@ class QueueEntry(NamedTuple):
     is_first: bool
 
 
-class KeyClaim:
-    """
-    What this member's concurrent calls with the same name and lease know of their key.
-
-    A client's retry can overtake the cancellation of its first attempt. If that then
-    deleted the key, two clients could hold the lock.
-
-    :ivar revision: the key's newest create revision for which a wait has ended.
-    :ivar abandoned_by: a caller whose wait for it failed, unless any has succeeded.
-    """
-
-    def __init__(self) -> None:
-        self.calls = 0
-        self.revision = 0
-        self.abandoned_by: Caller | None = None
-
-
 class WaitQueue:
-    """
-    One call's view of the queue for a named lock or election. It must be closed.
+    """One call's view of the queue for a named lock or election. It must be closed."""
 
-    :param claims: the keys of the service's calls in progress.
-    """
-
-    def __init__(
-        self,
-        client: ServiceClient,
-        claims: dict[bytes, KeyClaim],
-        caller: Caller,
-        name: bytes,
-    ) -> None:
+    def __init__(self, client: ServiceClient, caller: Caller, name: bytes) -> None:
         self._client: Final = client
-        self._claims: Final = claims
         self._key = b""
         self._caller: Final = caller
         self._name: Final = name
@@ -87,7 +59,7 @@ class WaitQueue:
         self._client.check_write_size(_NAMES_IN_JOIN * len(self._name) + len(value))
         lease = lease or await self._client.grant_lease(self._caller, LEASE_SECONDS)
         self._key = key = b"%b/%x" % (self._name, lease)
-        self._claims.setdefault(key, KeyClaim()).calls += 1
+        self._client.claims.setdefault(key, KeyClaim(self._caller)).calls += 1
         response = await self._client.txn(
             self._caller, self._join_request(key, lease, value)
         )
@@ -119,29 +91,28 @@ class WaitQueue:
 
         :raises RequestRejected: the entry's key was deleted because its lease ended.
         """
-        claim = self._claims[entry.key]
+        claim = self._client.claims[entry.key]
         try:
             header = await self._wait_until_first(entry)
         except Exception:
-            if entry.revision > claim.revision:
-                claim.revision, claim.abandoned_by = entry.revision, self._caller
+            if entry.revision >= claim.abandoned_revision:
+                claim.abandoned_revision, claim.caller = entry.revision, self._caller
             raise
-        if entry.revision >= claim.revision:
-            claim.revision, claim.abandoned_by = entry.revision, None
+        claim.granted_revision = max(claim.granted_revision, entry.revision)
         return header
 
     def close(self) -> None:
         """End the call. The last one that shares an abandoned key deletes it."""
-        claim = self._claims.get(self._key)
+        claim = self._client.claims.get(self._key)
         if claim is None:
             return
         claim.calls -= 1
         if claim.calls:
             return
-        del self._claims[self._key]
-        if claim.abandoned_by is not None:
-            request = leave_request(self._key, claim.revision)
-            self._client.txn(claim.abandoned_by, request).addErrback(_on_leave_failed)
+        del self._client.claims[self._key]
+        if claim.abandoned_revision > claim.granted_revision:
+            request = leave_request(self._key, claim.abandoned_revision)
+            self._client.txn(claim.caller, request).addErrback(_on_leave_failed)
 
     async def _wait_until_first(self, entry: QueueEntry) -> pb.ResponseHeader:
         if entry.is_first:

@@ -44,10 +44,10 @@ class LockHarness:
             **coroutine_rpcs("v3electionpb.Election", Elections(client, self.store)),
         }
 
-    def begin(self, path, request):
+    def begin(self, path, request, caller=CALLER):
         """Start a call, and return an object that will hold its response or error."""
         outcome = Outcome()
-        outcome.calling = self.rpcs[path].unary(CALLER, request)
+        outcome.calling = self.rpcs[path].unary(caller, request)
         kind = self.rpcs[path].method.response
         outcome.calling.addCallbacks(
             lambda data: outcome.ended(kind.FromString(data)), outcome.failed
@@ -210,6 +210,24 @@ def test_key_is_deleted_once_the_retry_is_canceled_too(calls, is_joining):
     attempt.calling.cancel()
     retry.calling.cancel()
     assert list(calls.store.records) == [b"a/7"]
+
+
+def test_key_is_deleted_with_the_credentials_of_the_call_that_ended_last(calls):
+    calls.lock(7)
+    attempt, caller = calls.lock(8), Caller(metadata={"token": b"renewed"})
+    request = pb.LockRequest(name=b"a", lease=8)
+    retry = calls.begin("/v3lockpb.Lock/Lock", request, caller)
+    attempt.calling.cancel()
+    calls.store.callers.clear()
+    retry.calling.cancel()
+    assert set(calls.store.callers) == {caller}
+
+
+def test_canceled_lock_keeps_a_key_that_it_shares_with_a_campaign(calls):
+    calls.campaign(7)
+    calls.campaign(8)
+    calls.lock(8, b"e").calling.cancel()
+    assert list(calls.store.records) == [b"e/7", b"e/8"]
 
 
 def test_earlier_grant_does_not_protect_a_key_that_was_created_again(calls):
