@@ -201,6 +201,7 @@ def test_disconnect_cancels_a_pending_health_check(port):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     client.lose()
     assert port.member.cancelled == 1
+    port.clock.advance(0)  # ends the scheduler's time slice
     assert not port.clock.getDelayedCalls()
 
 
