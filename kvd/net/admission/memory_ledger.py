@@ -707,23 +707,28 @@ class MemoryLedger:
             # A response's grant is freed by canceling the stream that is sending it.
             yield from [it for it in self._by_flow.get(flow, ()) if it in self._watched]
             yield from lapsed
-        usage = partial(self._memory_usage, self._exempt_bytes())
-        by_principal: dict[Principal, list[Flow]] = {}
-        for flow in sorted(self._by_flow, key=usage, reverse=True):
-            by_principal.setdefault(flow.principal, []).append(flow)
-        for flows in by_principal.values():
-            # Shared memory is freed only with its last holder, so all of a client's
-            # holders go before any of its other requests.
-            for flow in flows:
-                yield from [it for it in self._by_flow.get(flow, ()) if it.shares]
-            for flow in flows:
-                held = self._by_flow.get(flow, ())
-                yield from sorted(held, key=_cancellation_sort_key)
+        # Shared memory is freed only with its last holder, which may be another
+        # client's. It therefore ranks a client's holders, but not its other requests.
+        exempt = self._exempt_bytes()
+        ranks = {
+            (flow, True): self._memory_usage(exempt, flow)
+            for flow in self._shared_by_flow
+        }
+        exempt = self._exempt_bytes(all_shared=True)
+        for flow in self._by_flow:
+            ranks[flow, False] = self._memory_usage(exempt, flow)
+        for flow, is_shared in sorted(ranks, key=lambda it: ranks[it], reverse=True):
+            held = [
+                it for it in self._by_flow.get(flow, ()) if it.shares or not is_shared
+            ]
+            yield from sorted(held, key=_cancellation_sort_key)
 
-    def _exempt_bytes(self) -> dict[FairShareNode, int]:
+    def _exempt_bytes(self, *, all_shared: bool = False) -> dict[FairShareNode, int]:
         """
         Return the memory that is no reason to shed a client: its grants, and what it is
         charged beyond all the shared memory that exists.
+
+        :param all_shared: also exempt the rest of each principal's shared memory.
         """
         existing = sum(self._shared_by_flow.values()) - self._duplicate_bytes
         charged: dict[FairShareNode, int] = {}
@@ -731,6 +736,9 @@ class MemoryLedger:
             for owner in _owners(flow):
                 charged[owner] = charged.get(owner, 0) + size
         exempt = {owner: max(size - existing, 0) for owner, size in charged.items()}
+        if all_shared:
+            for flow in self._shared_by_flow:
+                exempt[flow.principal] = charged[flow.principal]
         for pool in self._pools:
             for grant in pool.held:
                 # Grants that are larger than their pool can exceed a small budget.
