@@ -203,7 +203,7 @@ def test_disaster_recovery_guide_works(newcomer, machines, root):
 def test_package_downgrade_restores_the_previous_version(newcomer, machines):
     """Also checks that an upgrade restarts a running member."""
     newer = (
-        "dpkg-deb -R dist/kvd_*.deb newer && sed -i 's/^Version: /&9./' "
+        "dpkg-deb -R dist/kvd_*.deb newer && sed -i 's/^Version: .*/&.1/' "
         "newer/DEBIAN/control"
         " && echo '# changed' >> "
         "newer/opt/kvd/lib/python3*/site-packages/attr/__init__.py"
