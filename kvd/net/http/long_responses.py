@@ -184,7 +184,8 @@ class BodyWriter:
 
     def stop(self) -> None:
         """Drop the remaining chunks, for example after a disconnect."""
-        self._chunks = None
+        # A queued task can keep this object alive after its memory is released.
+        self._chunks, self._first = None, b""
         self._cancel_stall_call()
         self._memory.close()
         if not self.stopped.called:
