@@ -23,6 +23,9 @@ from kvd.store.mvcc.rpc_errors import Rejection
 
 _log: Final = Logger(__name__)
 
+COROUTINE_BYTES: Final = 6 << 10
+"""The memory of a paused handler, and of the traceback that canceling it leaves."""
+
 
 class GrpcMethod(StreamReceiver):
     """

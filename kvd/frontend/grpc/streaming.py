@@ -11,7 +11,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.frontend.grpc.call import GrpcCall, GrpcMethod
+from kvd.frontend.grpc.call import COROUTINE_BYTES, GrpcCall, GrpcMethod
 from kvd.frontend.grpc.messages import (
     MISSING_REQUEST,
     MULTIPLE_REQUESTS,
@@ -39,6 +39,8 @@ class StreamingMethod(GrpcMethod):
         """Start a streaming call."""
         if self.served.rpc.method.path.endswith("/LeaseKeepAlive"):
             stream.layer.renews_leases = True
+        if not self.served.rpc.method.client_streams:
+            stream.layer.count_stream_memory(stream, COROUTINE_BYTES)
         self.served.counts.started += 1
         call = _StreamingCall(self, stream)
         stream.receiver = _RequestReader(self, stream, call)

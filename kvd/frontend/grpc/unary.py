@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvd.frontend.grpc.call import GrpcCall, GrpcMethod
+from kvd.frontend.grpc.call import COROUTINE_BYTES, GrpcCall, GrpcMethod
 from kvd.frontend.grpc.messages import (
     MISSING_REQUEST,
     PREFIX_BYTES,
@@ -28,8 +28,6 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 _CALL_BYTES: Final = 2 << 10
 # A coroutine that proposes its request also keeps its log entry, parsed and encoded.
 _EXTRA_COPIES: Final = 2
-# The memory of a paused coroutine, and of the traceback that canceling it leaves.
-_COROUTINE_BYTES: Final = 6 << 10
 
 
 class UnaryMethod(GrpcMethod):
@@ -85,7 +83,7 @@ class UnaryMethod(GrpcMethod):
         stream.receiver = _WaitingStream(call)
         if self._is_coroutine:
             layer.count_stream_memory(
-                stream, _COROUTINE_BYTES + _EXTRA_COPIES * len(body)
+                stream, COROUTINE_BYTES + _EXTRA_COPIES * len(body)
             )
         if stream.timeout:
             call.set_deadline(parse_grpc_timeout(stream.timeout))
