@@ -404,3 +404,22 @@ def test_other_clients_are_not_shed_while_a_shed_connection_is_still_closing(
     member.admission.scheduler.has_time_left = lambda _size=0: False
     member.settle()
     assert (greedy.client.end, modest.client.end) == ("aborted", "open")
+
+
+@pytest.mark.parametrize("is_write", [False, True])
+def test_small_transaction_that_waits_is_charged_for_its_operations(
+    start_member, is_write
+):
+    """A read waits for its read index, and a range comparison for the apply budget."""
+    member = start_member()
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"a"))
+    get = pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))
+    request = pb.TxnRequest(compare=[HOLDS] * 15, failure=[put if is_write else get])
+    client = member.connect("client")
+    calls = [client.start("Txn", request) for _ in range(100)]
+    client._send_data()
+    client.client.send(bytes(client._output))
+    client._output.clear()
+    assert member.ledger.used_bytes > 100 * 15 * KIB
+    member.settle()
+    assert {call.status for call in calls} == {0}

@@ -14,6 +14,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, cast
 
+from twisted.internet.defer import Deferred
+
 from kvd.frontend.v3.auth.authorization import Authorization
 from kvd.frontend.v3.calls import (
     Caller,
@@ -45,6 +47,7 @@ from kvd.store.mvcc.results import (
     DeleteResult,
     PutResult,
 )
+from kvd.store.mvcc.rpc_errors import Rejection
 from kvd.store.mvcc.txn_costs import txn_operations
 from kvd.store.protobuf import messages as pb
 
@@ -52,6 +55,8 @@ _PUT: Final = pb.field_tag(pb.Request, "put")
 _DELETE: Final = pb.field_tag(pb.Request, "delete_range")
 _TXN: Final = pb.field_tag(pb.Request, "txn")
 _COMPACTION: Final = pb.field_tag(pb.Request, "compaction")
+# A reservation would use about as much memory as a transaction of this size.
+_UNCHARGED_BYTES: Final = 2 * OPERATION_BYTES
 
 
 class Keys:
@@ -167,14 +172,17 @@ class Keys:
         :param size: the memory that the parsed request and its results take.
         """
         if size <= SMALL_BYTES:
-            return self._txn(size, caller, request)
-        is_read_only = _ranges_if_read_only(request) is not None
+            result = self._txn(size, caller, request)
+            # A write that was proposed at once no longer holds its parsed request.
+            if size <= _UNCHARGED_BYTES or not isinstance(result, Deferred):
+                return result
+            return self._responses.reserve_or_abort(size, result, _shed_error(request))
         return self._responses.execute_within_budget(
             size + len(encoded),
             lambda: as_value_or_deferred(
                 self._txn(size, caller, pb.TxnRequest.FromString(encoded))
             ),
-            SHED_ERROR if is_read_only else SHED_WRITE_ERROR,
+            _shed_error(request),
         )
 
     def _txn(self, size: int, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
@@ -226,6 +234,10 @@ class Keys:
         return self._collector.when_freed(request.revision).addCallback(
             lambda _: header
         )
+
+
+def _shed_error(txn: pb.TxnRequest) -> Rejection:
+    return SHED_WRITE_ERROR if _ranges_if_read_only(txn) is None else SHED_ERROR
 
 
 def _ranges_if_read_only(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
