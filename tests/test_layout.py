@@ -56,6 +56,19 @@ def test_importing_the_public_api_installs_no_reactor():
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
+def test_member_imports_klein_before_the_reactor_runs(tmp_path):
+    """The import would otherwise block the event loop for 100 ms."""
+    program = (
+        "import os, sys\n"
+        "from twisted.internet import reactor\n"
+        "from kvd.api import Config, KvdService\n"
+        "config = Config(listen_client_urls=(), listen_peer_urls=())\n"
+        "KvdService(reactor=reactor, config=config).startService()\n"
+        "os._exit('klein' not in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True, cwd=tmp_path)
+
+
 def imported_packages(path: Path) -> set[str]:
     """Return the top-level packages that a module imports at run time."""
     tree = ast.parse(path.read_text())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -171,6 +172,9 @@ class KvdService(PortService):
             raise ConfigError(problems)
         self._startup_probes.start_serving()
         self._metrics_ports.accept(self._startup_probes)
+        # Importing Klein takes 100 ms. Until the first await, twistd has not started
+        # the reactor, so that delays no peer and does not count as a stall.
+        import_module("kvd.server.http_api")
         try:
             components = await self._create_components(*await self._recover_or_join())
         finally:
