@@ -248,7 +248,7 @@ class Run:
             self._hang_up()
         sockets = self._member.epoll.sockets.values()
         allowed = sum([item.kernel_bytes for item in sockets])
-        allowed += _CONNECTION_BYTES * sum([not item.is_closed for item in sockets])
+        allowed += _CONNECTION_BYTES * len(self._member.parts.site.connections)
         self._samples.append(
             (self._member_heap_bytes() - allowed, self._ledger.used_bytes)
         )
@@ -277,6 +277,8 @@ class Run:
         floor = max(before, self._member_heap_bytes())
         retained = max([heap - floor for heap, _ in self._samples] + [0])
         sent_bytes = self.sent_bytes
+        sockets = self._member.epoll.sockets.values()
+        open_count = sum([item.protocol is not None for item in sockets])
         self._clients.clear()
         self._http2_clients.clear()
         self._requests.clear()
@@ -293,6 +295,8 @@ class Run:
             "ledger": max([used for _, used in self._samples]),
         }
         error = "the ledger is not empty" if self._ledger.used_bytes else ""
+        if len(self._member.parts.site.connections) > open_count:
+            error = "a closed connection still counts against connections-max"
         return Outcome(scores | crowd_scores, error, self._seconds)
 
     def _stored_bytes(self) -> int:

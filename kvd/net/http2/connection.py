@@ -19,6 +19,7 @@ from zope.interface import classImplements
 from kvd.net.admission.principals import Flow
 from kvd.net.http.exchange import ClientIdentity
 from kvd.net.http.write_buffer import (
+    NullTransport,
     PausableTransport,
     WriteBuffer,
     blocked_write_bytes,
@@ -120,6 +121,7 @@ class Http2Connection:
         self._keepalive_call: IDelayedCall | None = None
         self._door_call: IDelayedCall | None = None
         self._closing = False
+        self._is_lost = False
         self._draining = False
         self._written_bytes = 0  # bytes in the most recent write to the transport
 
@@ -191,7 +193,18 @@ class Http2Connection:
         self._drop_streams()
         self._unsent_memory.close()
         self._flow.close()
-        self._port.connection_closed(self)
+        self._transport = NullTransport()  # The port may still abort this connection.
+        self._is_lost = True
+        self._unregister_if_finished()
+
+    def _unregister_if_finished(self) -> None:
+        """
+        Stop counting against ``connections-max`` once the last stream is dropped.
+
+        Only that limit covers the streams' memory that is outside the budget.
+        """
+        if self._is_lost and not self._layer.streams:
+            self._port.connection_closed(self)
 
     def pauseProducing(self) -> None:
         self._layer.is_blocked = True
@@ -341,6 +354,7 @@ class Http2Connection:
                     self._scheduler.queue_task(rest, self._flow)
                 break
         self.flush()
+        self._unregister_if_finished()
 
     def _drop_streams(self) -> None:
         layer = self._layer

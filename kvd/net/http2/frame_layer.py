@@ -143,10 +143,7 @@ class FrameLayer(FrameSender):
         return len(self._unread)
 
     def close(self) -> None:
-        """
-        Also discard the unread input, which no limit covers once the connection is
-        lost. Dropping the streams can take many reactor iterations.
-        """
+        """Also discard the unread input, because dropping the streams can take long."""
         super().close()
         self._unread = b""
         self._open_block = None

@@ -1,4 +1,4 @@
-"""The requests of HTTP/1 connections that close together are canceled gradually."""
+"""The requests of connections that close together are canceled gradually."""
 
 import pytest
 
@@ -100,4 +100,23 @@ def test_port_can_act_on_a_connection_that_awaits_its_cleanup(
     getattr(client.protocol, action)()
     cleanup()
     member.settle()
+    assert_nothing_is_charged(member.admission)
+
+
+@pytest.mark.parametrize("action", ["drain", "abort", "time_out", "resume"])
+def test_http2_connection_counts_against_the_limit_until_its_streams_are_dropped(
+    start_member, action
+):
+    """Nothing else bounds the uploads and streams that are outside the budget."""
+    member = start_member()
+    connection = member.connect("client")
+    for _ in range(3):
+        connection.start("Put", pb.PutRequest(key=b"a", value=bytes(KIB)), withheld=1)
+    member.settle()
+    (accepted,) = member.site.connections
+    cleanup = lose_while_busy(member, connection.client)
+    assert accepted in member.site.connections
+    getattr(accepted, action)()
+    cleanup()
+    assert not (member.site.connections or member.site.deadlines)
     assert_nothing_is_charged(member.admission)

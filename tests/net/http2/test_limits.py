@@ -309,7 +309,7 @@ def test_messages_in_one_frame_yield_when_the_time_slice_is_used_up():
     ids=["partial frame", "partial header block"],
 )
 def test_lost_connection_frees_its_input_while_it_is_still_referenced(unread):
-    """Cleanup tasks refer to it, but ``connections-max`` no longer counts it."""
+    """Queued tasks can refer to it after ``connections-max`` has stopped counting."""
     client = RawClient(GrpcPort())
     tracemalloc.start()
     try:
