@@ -220,18 +220,26 @@ class Components:
             environment.reactor, environment.after_reading, self.config
         )
 
+    @cached_property
+    def memory_backstop(self) -> MemoryBackstop:
+        """Acts on the measured memory of the process, once it is started."""
+        return MemoryBackstop(
+            config=self.config,
+            clock=self.environment.reactor,
+            resident_bytes=resident_bytes,
+            store_bytes=lambda: self.v2.size + self.v3.size,
+            connections=lambda: len(self.site.connections),
+            disconnect=self.site.disconnect_largest_clients,
+            trim=self.process.on_memory_freed,
+        )
+
     def start_memory_backstop(self) -> None:
-        """Let the ledger measure the process, unless an application owns it."""
+        """Start measuring the process, unless an application owns it."""
         if self.config.memory_limit_bytes and isinstance(self.process, Standalone):
-            backstop = MemoryBackstop(
-                config=self.config,
-                resident_bytes=resident_bytes,
-                store_bytes=lambda: self.v2.size + self.v3.size,
-                connections=lambda: len(self.site.connections),
-                trim=self.process.on_memory_freed,
-            )
+            backstop = self.memory_backstop
             self.admission.ledger.idle_seconds_max = backstop.idle_seconds_max
             self.node.on_log_compacted(backstop.record_usage)
+            backstop.start()
 
     # -- State machines -------------------------------------------------------------
 

@@ -2,7 +2,8 @@
 Measures the member's memory, as a backstop for what the memory ledger cannot see.
 
 An unread response shares its values with the store, and is not charged for them. If
-writers replace those values, the response alone keeps them alive.
+writers replace those values, the response alone keeps them alive. The buffers of a
+connection are not charged either, and a hostile client can fill all of them at once.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from math import inf
 from typing import Final
 
 import attrs
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from kvd.config import Config
 from kvd.config.options import PROCESS_BYTES
@@ -24,6 +26,12 @@ _BUDGETS: Final = 2  # Requests can use more memory than they are charged.
 _CONNECTION_BYTES: Final = 64 << 10
 # The parts of the memory limit from which idle transfers, and all, are canceled.
 _HIGH, _CRITICAL = 0.85, 0.95
+# One connection stays open for each this much of the limit. So few cannot be the cause.
+_LIMIT_BYTES_PER_CONNECTION: Final = 4 << 20
+_DISCONNECTS_PER_CHECK: Final = 128
+# An upper bound for the rate at which clients can fill the memory.
+_GROWTH_BYTES_PER_SECOND: Final = 1 << 30
+_CHECK_SECONDS_MIN: Final = 0.005
 
 
 @attrs.define(kw_only=True)
@@ -33,16 +41,41 @@ class MemoryBackstop:
 
     :param store_bytes: returns the size of the stores of both APIs.
     :param connections: returns the number of client connections.
+    :param disconnect: closes the given number of client connections.
     :param trim: returns freed memory to the system.
     """
 
     _config: Config
+    _clock: IReactorTime
     _resident_bytes: Callable[[], int]
     _store_bytes: Callable[[], int]
     _connections: Callable[[], int]
+    _disconnect: Callable[[int], None]
     _trim: Callable[[], None]
     # The heap rarely shrinks as far as the data does, so the peak is what counts.
     _peak_bytes: int = attrs.field(default=0, init=False)
+    _check_call: IDelayedCall | None = attrs.field(default=None, init=False)
+
+    def start(self) -> None:
+        """Close connections whenever the process is about to reach its memory limit."""
+        self._check_headroom()
+
+    def stop(self) -> None:
+        """Stop closing connections."""
+        if self._check_call is not None:
+            self._check_call.cancel()
+            self._check_call = None
+
+    def _check_headroom(self) -> None:
+        limit = self._config.memory_limit_bytes
+        headroom = _CRITICAL * limit - self._resident_bytes()
+        seconds = max(headroom / _GROWTH_BYTES_PER_SECOND, _CHECK_SECONDS_MIN)
+        self._check_call = self._clock.callLater(seconds, self._check_headroom)
+        excess = self._connections() - limit // _LIMIT_BYTES_PER_CONNECTION
+        if headroom < 0 and excess > 0:
+            self._trim()
+            if self._resident_bytes() > _CRITICAL * limit:
+                self._disconnect(min(excess, _DISCONNECTS_PER_CHECK))
 
     def record_usage(self) -> None:
         """Note the current size of the stores and the number of connections."""

@@ -487,6 +487,7 @@ class KvdService(PortService):
                 # requests fail immediately.
                 node_stopped = components.node.stop()
             await components.site.drain(_DRAIN_SECONDS)
+            components.memory_backstop.stop()
             # A member that is still the leader needs its leases for the last requests.
             components.v3_api.stop()
         await self._metrics_ports.close()

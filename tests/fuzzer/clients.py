@@ -222,7 +222,7 @@ class Http2Client(_Client):
             stream.window = self.initial_window
             self.streams[stream.id] = stream
             self._next_id += 2
-            yield _headers(stream.id, fields)
+            yield header_frames(stream.id, fields)
             yield from self._send(stream)
 
     def _send(self, stream: _Stream) -> Iterator[bytes | None]:
@@ -279,7 +279,7 @@ class Http2Client(_Client):
             yield frames.frame(step["type"], step["flags"], stream_id, content)
 
 
-def _headers(stream_id: int, fields: dict[str, str]) -> bytes:
+def header_frames(stream_id: int, fields: dict[str, str]) -> bytes:
     """Encode HEADERS and CONTINUATION frames, with literal fields (RFC 7541 6.2.2)."""
     block = b"".join(
         [b"\0" + _string(name) + _string(value) for name, value in fields.items()]

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import json
 import os
+import resource
+import socket
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from itertools import count
 from pathlib import Path
 from threading import Event
@@ -20,7 +23,9 @@ from urllib.request import Request, urlopen
 import grpc
 import pytest
 
+from kvd.net.http2 import frames
 from kvd.store.protobuf import messages as pb
+from tests.fuzzer.clients import header_frames
 from tests.polling import until
 from tests.servers import Implementation, call_v3, cluster, kill_all, start_all, try_v3
 
@@ -188,3 +193,37 @@ def test_store_full_of_live_data_resumes_after_a_deletion(members, api):
         call_v2(members[2], "DELETE", "big?recursive=true")
     call_v3(members[2], "kv/deleterange", key="YmlnLw==", range_end="YmlnMA==")
     until(lambda: not put_v2(b"other") and not put_v3(b"other"))
+
+
+def unfinished_upload(filler_bytes):
+    """Return the start of an upload. With a filler, further large headers follow."""
+    fields = {":method": "POST", ":scheme": "http", ":path": "/etcdserverpb.KV/Put"}
+    fields |= {"content-type": "application/grpc", "x-filler": "x" * filler_bytes}
+    part = b"\0" + (700_000).to_bytes(4) + bytes(16_000)
+    data = frames.PREFACE + frames.settings({}) + header_frames(1, fields)
+    data += 4 * frames.frame(frames.DATA, 0, 1, part)
+    if filler_bytes:
+        data += header_frames(3, fields) + header_frames(5, fields)[:-1]
+    return data
+
+
+@pytest.mark.parametrize("filler_bytes", [0, 28_000], ids=["ordinary", "hostile"])
+def test_connections_are_closed_only_if_their_buffers_do_not_fit(members, filler_bytes):
+    member, upload = members[0], unfinished_upload(filler_bytes)
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    write_v3(member, 450)
+    address = "127.0.0.1", member.port
+    with ExitStack() as stack:
+        neighbor = HTTPConnection(*address, TIMEOUT_SECONDS, ("127.0.0.2", 0))
+        stack.enter_context(closing(neighbor))
+        for _ in range(2400):
+            client = stack.enter_context(socket.create_connection(address))
+            with suppress(ConnectionError):
+                client.sendall(upload)
+            neighbor.request("PUT", "/v2/keys/a?value=1")
+            assert json.load(neighbor.getresponse())["action"] == "set"
+        neighbor.request("GET", "/metrics")
+        metrics = neighbor.getresponse().read()
+    disconnected = float(metrics.partition(b'{event="disconnected"}')[2].split()[0])
+    assert bool(disconnected) == bool(filler_bytes)

@@ -1,8 +1,9 @@
-"""The measured memory decides how long transfers may be idle."""
+"""The measured memory decides which transfers and connections are ended."""
 
 from math import inf
 
 import pytest
+from twisted.internet.task import Clock
 
 from kvd.config import Config
 from kvd.server.memory_backstop import IDLE_SECONDS, MemoryBackstop
@@ -10,17 +11,25 @@ from kvd.server.memory_backstop import IDLE_SECONDS, MemoryBackstop
 MIB = 1 << 20
 
 
-def make_backstop(mib, *, limit_mib=512):
-    """:param mib: the ``resident``, ``store`` and ``trimmable`` sizes."""
+def make_backstop(mib, *, limit_mib=512, clock=None, connections=(0,)):
+    """
+    :param mib: the ``resident``, ``store`` and ``trimmable`` sizes.
+    :param connections: the further MiB that each connection uses.
+    """
+
+    def disconnect(count):
+        del connections[:count]
 
     def trim():
         mib["resident"] -= mib.pop("trimmable", 0)
 
     return MemoryBackstop(
         config=Config(memory_limit_bytes=limit_mib * MIB, client_memory_bytes=48 * MIB),
-        resident_bytes=lambda: mib["resident"] * MIB,
+        clock=clock,
+        resident_bytes=lambda: (mib["resident"] + sum(connections)) * MIB,
         store_bytes=lambda: mib["store"] * MIB,
-        connections=lambda: 1,
+        connections=lambda: len(connections),
+        disconnect=disconnect,
         trim=trim,
     )
 
@@ -46,3 +55,31 @@ def test_memory_that_a_larger_store_has_left_behind_is_not_blamed_on_clients():
     backstop.record_usage()
     mib["store"] = 0
     assert backstop.idle_seconds_max() == inf
+
+
+def test_connections_that_fill_the_memory_quickly_are_closed_before_the_limit():
+    clock, connections = Clock(), []
+    make_backstop({"resident": 100}, clock=clock, connections=connections).start()
+    for _ in range(2000):
+        connections += [0.25] * 4
+        assert 100 + sum(connections) < 512
+        clock.advance(0.001)
+    assert 100 + sum(connections) > 440
+
+
+@pytest.mark.parametrize(
+    ("mib", "left"),
+    [
+        ({"resident": 480}, 2000),
+        ({"resident": 500, "trimmable": 100}, 2000),
+        ({"resident": 900}, 128),
+    ],
+)
+def test_connections_stay_if_they_fit_or_are_too_few_to_be_the_cause(mib, left):
+    clock, connections = Clock(), [0] * 2000
+    backstop = make_backstop(dict(mib), clock=clock, connections=connections)
+    backstop.start()
+    clock.pump([0.01] * 100)
+    assert len(connections) == left
+    backstop.stop()
+    assert not clock.getDelayedCalls()

@@ -41,6 +41,10 @@ _MESSAGES: Final = {
     ),
     "stalled": "canceling requests of {principal} that make no progress",
     "shed": "shedding requests of {principal} to stay within client-memory-bytes",
+    "disconnected": (
+        "closing connections of {principal}, because this member has almost reached "
+        "its memory limit; raise the limit, or lower connections-max"
+    ),
 }
 EVENTS: Final = tuple(_MESSAGES)
 """
@@ -55,8 +59,7 @@ class AdmissionControl:
     CPU time and memory use are counted against that identity (a *principal*).
 
     :param cost_seconds: the clock that measures work; by default that of ``clock``.
-    :ivar events: how often requests were ``throttled``, ``stream-limited``, ``stalled``
-        and ``shed``.
+    :ivar events: how often each of ``EVENTS`` has occurred.
     :ivar user_of_token: returns the user of a valid v3 token, or else "".
     """
 
@@ -177,7 +180,7 @@ class AdmissionControl:
         Count a throttling or cancellation event, and log it once per client and kind.
         """
         self.events[event] += 1
-        if event in {"stalled", "shed"}:
+        if event in {"stalled", "shed", "disconnected"}:
             principal.shed += 1
         else:
             principal.throttled += 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from heapq import nlargest
 from typing import TYPE_CHECKING, cast
 
 from twisted.internet.interfaces import IDelayedCall, IProtocol, IReactorTime
@@ -106,6 +107,21 @@ class BasePort(Factory):
         """Lower the connection limit, because file descriptors are scarce."""
         self.connections_max = min(self.connections_max, connections)
         self._rejections_max = min(self._rejections_max, max(connections // 4, 1))
+
+    def disconnect_largest_clients(self, count: int) -> None:
+        """
+        Abort ``count`` connections, because the process is running out of memory.
+
+        Unauthenticated clients go first, and then those with the most connections.
+        """
+
+        def rank(connection: PortConnection) -> tuple[bool, int]:
+            principal = connection.flow.principal
+            return principal.is_anonymous, len(principal.flows)
+
+        for connection in nlargest(count, self.connections, key=rank):
+            self.admission.record_event(connection.flow.principal, "disconnected")
+            connection.abort()
 
     def add_certificate_names(
         self,

@@ -194,3 +194,16 @@ def test_header_timeouts_that_coincide_expire_over_several_iterations(make_port)
     clients[-1].send(GET[20:])  # completes while its timeout is queued
     port.settle()
     assert [client.output[9:12] for client in clients] == [b"408"] * 9 + [b"200"]
+
+
+def test_memory_shortage_disconnects_strangers_and_then_the_largest_client(make_port):
+    port = make_port()
+    small = [port.connect("a") for _ in range(2)]
+    large = [port.connect("b").send(WATCH) for _ in range(5)]
+    enable_auth(port)
+    stranger = port.connect("c")
+    port.site.disconnect_largest_clients(3)
+    assert stranger.end == "aborted"
+    assert ends(large).count("aborted") == 2
+    assert ends(small) == ["open", "open"]
+    assert port.site.admission.events["disconnected"] == 3
