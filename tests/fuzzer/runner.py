@@ -19,6 +19,7 @@ from twisted.logger import globalLogPublisher
 
 from kvd.base.process import host
 from kvd.base.process.gc_pauses import YOUNG_MAX
+from kvd.net.http2.connection import Http2Connection
 from tests.fuzzer.cases import V2_PATHS, Encoder, crowd_of, request_step
 from tests.fuzzer.clients import Http1Client, Http2Client, Requests
 from tests.fuzzer.crowd import Crowd
@@ -42,6 +43,7 @@ STORE = {"a": (4000, 8), "b": (200, 2 << 10), "c": (8, 200 << 10), "d": (1, 1 <<
 """The number and value size of the keys with each prefix, in the v2 and v3 stores."""
 
 _CONNECTION_BYTES = 64 << 10  # what a connection may use outside the budget
+_STREAM_STEP_BYTES = 64 << 10  # The ledger rounds a connection's streams down to this.
 _CLIENT_STREAM_BYTES = 220  # what the attacker itself needs for each open stream
 _OBJECT_BYTES = 64  # the typical size of a block of Python's small-object allocator
 _STORED_BYTES_PER_WAL_BYTE = 200  # deep v2 paths create a directory with two bytes
@@ -86,6 +88,13 @@ def heap_bytes() -> int:
     """
     info = _mallinfo()
     return info.uordblks + info.hblkhd + sys.getallocatedblocks() * _OBJECT_BYTES
+
+
+def _allowed_bytes(connection: object) -> int:
+    """Return the memory that a connection may use outside the budget."""
+    if isinstance(connection, Http2Connection):
+        return _CONNECTION_BYTES + connection._layer.stream_bytes % _STREAM_STEP_BYTES
+    return _CONNECTION_BYTES
 
 
 @attrs.define
@@ -248,7 +257,7 @@ class Run:
             self._hang_up()
         sockets = self._member.epoll.sockets.values()
         allowed = sum([item.kernel_bytes for item in sockets])
-        allowed += _CONNECTION_BYTES * len(self._member.parts.site.connections)
+        allowed += sum(map(_allowed_bytes, self._member.parts.site.connections))
         self._samples.append(
             (self._member_heap_bytes() - allowed, self._ledger.used_bytes)
         )
