@@ -28,6 +28,8 @@ header line.
 
 _CACHE_ENTRIES_MAX: Final = 32
 _CACHED_BLOCK_BYTES_MAX: Final = 512
+# The total size of the cached headers. Their objects take about four times as much.
+_CACHED_HEADERS_BYTES_MAX: Final = 8 << 10
 
 
 class HeaderReader:
@@ -50,6 +52,7 @@ class HeaderReader:
         # the HPACK dynamic table's change count when the cache was filled
         self._cache_table_version = 0
         self._cache_ignoring_timeout: dict[tuple[Field, ...], RequestHeaders] = {}
+        self._cached_bytes = 0  # an upper bound for the headers in both caches
 
     def read(self, block: bytes) -> RequestHeaders | None:
         """
@@ -95,6 +98,12 @@ class HeaderReader:
         """
         headers = parse_request_headers(fields)
         self._route(headers)
+        if _is_cacheable(headers):
+            self._cached_bytes += headers.size
+            if self._cached_bytes > _CACHED_HEADERS_BYTES_MAX:
+                self._cache.clear()
+                self._cache_ignoring_timeout.clear()
+                self._cached_bytes = headers.size
         return headers
 
     def _cached_headers_ignoring_timeout(self, fields: list[Field]) -> RequestHeaders:
