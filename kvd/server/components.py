@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from kvd.base.after_reading import AfterReading
-from kvd.base.process.allocator import resident_bytes
+from kvd.base.process.allocator import malloc_trim, resident_bytes
 from kvd.base.process.host import Process, StallWatchdog, Standalone
 from kvd.base.reactor import Reactor
 from kvd.config import Config
@@ -102,6 +102,7 @@ class Environment:
     :ivar certificates: returns each TLS certificate in use, and its days until expiry.
     :ivar handshakes: returns the number of TLS handshakes in progress on the busiest
         port, and the limit.
+    :ivar shed_handshakes: aborts up to that many client handshakes; returns how many.
     :ivar threads: creates the thread pool for password checks.
     :ivar client_port: creates the HTTP server for clients.
     """
@@ -112,6 +113,7 @@ class Environment:
     certificate_names_of: Callable[[object], tuple[str, ...]]
     certificates: Callable[[], Sequence[tuple[str, float]]] = tuple
     handshakes: Callable[[], tuple[int, int]] = lambda: (0, 0)
+    shed_handshakes: Callable[[int], int] = lambda _count: 0
     wall_time_ns: Callable[[], int]
     randbelow: Callable[[int], int]
     random: Callable[[], float]
@@ -230,7 +232,9 @@ class Components:
             store_bytes=lambda: self.v2.size + self.v3.size,
             connections=lambda: len(self.site.connections),
             disconnect=self.site.disconnect_largest_clients,
+            shed_handshakes=self.environment.shed_handshakes,
             trim=self.process.on_memory_freed,
+            force_trim=malloc_trim,
         )
 
     def start_memory_backstop(self) -> None:

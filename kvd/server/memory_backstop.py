@@ -42,7 +42,9 @@ class MemoryBackstop:
     :param store_bytes: returns the size of the stores of both APIs.
     :param connections: returns the number of client connections.
     :param disconnect: closes the given number of client connections.
-    :param trim: returns freed memory to the system.
+    :param shed_handshakes: aborts up to that many TLS handshakes; returns how many.
+    :param trim: returns freed memory to the system, unless that has been slow.
+    :param force_trim: does so even then.
     """
 
     _config: Config
@@ -51,7 +53,9 @@ class MemoryBackstop:
     _store_bytes: Callable[[], int]
     _connections: Callable[[], int]
     _disconnect: Callable[[int], None]
+    _shed_handshakes: Callable[[int], int]
     _trim: Callable[[], None]
+    _force_trim: Callable[[], None]
     # The heap rarely shrinks as far as the data does, so the peak is what counts.
     _peak_bytes: int = attrs.field(default=0, init=False)
     _check_call: IDelayedCall | None = attrs.field(default=None, init=False)
@@ -71,11 +75,14 @@ class MemoryBackstop:
         headroom = _CRITICAL * limit - self._resident_bytes()
         seconds = max(headroom / _GROWTH_BYTES_PER_SECOND, _CHECK_SECONDS_MIN)
         self._check_call = self._clock.callLater(seconds, self._check_headroom)
+        if headroom >= 0:
+            return
+        handshakes = self._shed_handshakes(_DISCONNECTS_PER_CHECK)
         excess = self._connections() - limit // _LIMIT_BYTES_PER_CONNECTION
-        if headroom < 0 and excess > 0:
-            self._trim()
-            if self._resident_bytes() > _CRITICAL * limit:
-                self._disconnect(min(excess, _DISCONNECTS_PER_CHECK))
+        if handshakes or excess > 0:
+            self._force_trim()
+        if excess > 0 and self._resident_bytes() > _CRITICAL * limit:
+            self._disconnect(min(excess, _DISCONNECTS_PER_CHECK - handshakes))
 
     def record_usage(self) -> None:
         """Note the current size of the stores and the number of connections."""

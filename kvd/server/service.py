@@ -318,6 +318,7 @@ class KvdService(PortService):
             certificate_names_of=self._tls.client.certificate_names_of,
             certificates=self._tls.certificate_days_left,
             handshakes=self._tls.handshake_usage,
+            shed_handshakes=self._tls.client.shed_handshakes,
             wall_time_ns=time.time_ns,
             randbelow=secrets.randbelow,
             random=secrets.SystemRandom().random,

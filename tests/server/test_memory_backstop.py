@@ -11,11 +11,15 @@ from kvd.server.memory_backstop import IDLE_SECONDS, MemoryBackstop
 MIB = 1 << 20
 
 
-def make_backstop(mib, *, limit_mib=512, clock=None, connections=(0,)):
+def make_backstop(mib, *, limit_mib=512, clock=None, connections=(0,), pending=()):
     """
     :param mib: the ``resident``, ``store`` and ``trimmable`` sizes.
     :param connections: the further MiB that each connection uses.
+    :param pending: the same for each TLS handshake.
     """
+
+    def shed_handshakes(count):
+        return len([pending.pop() for _ in pending[:count]])
 
     def disconnect(count):
         del connections[:count]
@@ -26,11 +30,13 @@ def make_backstop(mib, *, limit_mib=512, clock=None, connections=(0,)):
     return MemoryBackstop(
         config=Config(memory_limit_bytes=limit_mib * MIB, client_memory_bytes=48 * MIB),
         clock=clock,
-        resident_bytes=lambda: (mib["resident"] + sum(connections)) * MIB,
+        resident_bytes=lambda: (mib["resident"] + sum([*connections, *pending])) * MIB,
         store_bytes=lambda: mib["store"] * MIB,
         connections=lambda: len(connections),
         disconnect=disconnect,
+        shed_handshakes=shed_handshakes,
         trim=trim,
+        force_trim=trim,
     )
 
 
@@ -83,3 +89,14 @@ def test_connections_stay_if_they_fit_or_are_too_few_to_be_the_cause(mib, left):
     assert len(connections) == left
     backstop.stop()
     assert not clock.getDelayedCalls()
+
+
+@pytest.mark.parametrize("count", [1, 2000])
+def test_tls_handshakes_are_aborted_before_connections(count):
+    clock, connections, pending = Clock(), [0] * count, [0.06] * 2000
+    make_backstop(
+        {"resident": 390}, clock=clock, connections=connections, pending=pending
+    ).start()
+    clock.pump([0.01] * 100)
+    assert 1400 < len(pending) < 1610
+    assert len(connections) == count

@@ -78,16 +78,20 @@ class HeapTrimmer:
         """
         Call ``malloc_trim``, unless the process is large and a recent call was slow.
         """
-        trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-        if trim is None:
-            return
         if self._skips and resident_bytes() > self._small_bytes:
             self._skips -= 1
             return
         started = self._seconds()
-        trim(ctypes.c_size_t(0))
+        malloc_trim()
         is_slow = self._seconds() - started > TRIM_SECONDS_MAX
         self._skips = SKIPPED_TRIMS if is_slow else 0
+
+
+def malloc_trim() -> None:
+    """Return the heap's free pages to the system, if the C library can."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(ctypes.c_size_t(0))
 
 
 def resident_bytes() -> int:

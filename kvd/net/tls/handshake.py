@@ -154,14 +154,16 @@ class PendingConnectionFactory(Factory):
 
     def buildProtocol(self, addr: IAddress | None) -> PendingConnection:
         if len(self.pending) >= self.rules.pending_max:
-            oldest = next(iter(self.pending))
-            del self.pending[oldest]
-            oldest.abort_handshake(
-                "too many concurrent handshakes (tls-handshakes-max)"
-            )
+            self.abort_oldest("too many concurrent handshakes (tls-handshakes-max)")
         pending_connection = self.connection(self, addr)
         self.pending[pending_connection] = None
         return pending_connection
+
+    def abort_oldest(self, why: str) -> None:
+        """Abort the connection that has been pending for longest. There must be one."""
+        oldest = next(iter(self.pending))
+        del self.pending[oldest]
+        oldest.abort_handshake(why)
 
     def logPrefix(self) -> str:
         return self.inner.logPrefix()

@@ -58,6 +58,9 @@ from kvd.net.tls.trust import usage_problem
 REJECTION_LOG_SECONDS: Final = 60.0
 """Minimum interval between log messages for handshakes failing for the same reason."""
 
+SPARED_HANDSHAKES: Final = 32
+"""The newest handshakes of a listener are never shed, so that clients can connect."""
+
 REJECTIONS_LOGGED_MAX: Final = 256
 """
 Maximum number of distinct handshake failures to log per interval.
@@ -247,6 +250,15 @@ class TlsPort:
         factory = TLSMemoryBIOFactory(creator, False, handshakes, self._clock)
         factory.protocol = RecordTransport
         return factory
+
+    def shed_handshakes(self, count: int) -> int:
+        """Abort up to ``count`` handshakes to free memory, and return how many."""
+        left = count
+        for factory in self._factories:
+            while left and len(factory.pending) > SPARED_HANDSHAKES:
+                factory.abort_oldest("this member has almost reached its memory limit")
+                left -= 1
+        return count - left
 
     @property
     def pending_handshake_count(self) -> int:

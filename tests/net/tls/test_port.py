@@ -21,7 +21,11 @@ from kvd.net.tls.certificates import CLIENT, revoke
 from kvd.net.tls.contexts import outbound_context
 from kvd.net.tls.handshake import HANDSHAKES_PER_TIMEOUT
 from kvd.net.tls.material import read_material
-from kvd.net.tls.port import REJECTION_LOG_SECONDS, REJECTIONS_LOGGED_MAX
+from kvd.net.tls.port import (
+    REJECTION_LOG_SECONDS,
+    REJECTIONS_LOGGED_MAX,
+    SPARED_HANDSHAKES,
+)
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.helpers import (
     ADDRESS,
@@ -265,6 +269,22 @@ def test_oldest_handshake_is_aborted_at_the_concurrent_handshake_limit(certifica
     ]
     ended = [wire.ends[0][1].disconnecting for wire in wires]
     assert ended == [True, False, False]
+    for wire in wires:
+        wire.end()
+    assert not clock.getDelayedCalls()
+
+
+def test_memory_shortage_aborts_the_oldest_handshakes_but_not_the_newest(certificates):
+    clock = Clock()
+    port = server(certificates, clock, pending_max=1000)
+    factory = port.accept(Factory.forProtocol(lambda: Echo([])))
+    wires = [
+        Wire(factory.buildProtocol(ADDRESS), SilentProtocol(), clock)
+        for _ in range(SPARED_HANDSHAKES + 3)
+    ]
+    assert [port.shed_handshakes(2) for _ in range(3)] == [2, 1, 0]
+    ended = [wire.ends[0][1].disconnecting for wire in wires]
+    assert ended == [True] * 3 + [False] * SPARED_HANDSHAKES
     for wire in wires:
         wire.end()
     assert not clock.getDelayedCalls()
