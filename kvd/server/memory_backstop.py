@@ -80,7 +80,10 @@ class MemoryBackstop:
         handshakes = self._shed_handshakes(_DISCONNECTS_PER_CHECK)
         excess = self._connections() - limit // _LIMIT_BYTES_PER_CONNECTION
         if handshakes or excess > 0:
+            started = self._clock.seconds()
             self._force_trim()
+            # Trimming a fragmented heap can take 100 ms. Leave as long for other work.
+            self._check_call.delay(2 * (self._clock.seconds() - started))
         if excess > 0 and self._resident_bytes() > _CRITICAL * limit:
             self._disconnect(min(excess, _DISCONNECTS_PER_CHECK - handshakes))
 

@@ -2,6 +2,7 @@
 
 from math import inf
 
+import attrs
 import pytest
 from twisted.internet.task import Clock
 
@@ -100,3 +101,14 @@ def test_tls_handshakes_are_aborted_before_connections(count):
     clock.pump([0.01] * 100)
     assert 1400 < len(pending) < 1610
     assert len(connections) == count
+
+
+def test_slow_trim_leaves_half_of_the_time_for_other_work():
+    def trim_slowly():
+        clock.rightNow += 0.1
+
+    clock = Clock()
+    backstop = make_backstop({"resident": 900}, clock=clock, connections=[0] * 2000)
+    attrs.evolve(backstop, force_trim=trim_slowly).start()
+    (next_check,) = clock.getDelayedCalls()
+    assert 0.1 <= next_check.getTime() - clock.seconds() < 0.11
