@@ -1236,6 +1236,7 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
     service._components.v3_api = Recorder("v3 api", calls)
     service._components.web_ui = Recorder("page", calls)
     service._components.site = Recorder("site", calls, is_open=True)
+    service._components.memory_backstop = Recorder("backstop", calls)
     service._components.uploader = Recorder("backup", calls)
     service._components.metrics_port = Recorder("metrics", calls)
     service._components.transport = Recorder("transport", calls)
@@ -1252,6 +1253,7 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
         ("page.stop",),
         ("clients.close", ("accept_backlog", True)),
         ("site.drain", 5.0),
+        ("backstop.stop",),
         ("v3 api.stop",),
         ("metrics ports.close",),
         ("metrics.drain", 5.0),
