@@ -200,7 +200,8 @@ class CheckedRun(Run):
         self.number = machine.runs
         self.invariants = owner.invariants
         self.invariants.started(self.member_id)
-        self.restored_index = 0
+        self.opened_index = 0  # of the last snapshot that it began to read
+        self.restored_index = 0  # of the last snapshot that replaced its state
         self.has_joined = False  # whether an earlier process had already joined
         self.known_at_join: set[int] = (
             set()

@@ -74,7 +74,7 @@ class ObservedApplier:
 
         def replaced() -> None:
             replace()
-            self.index = self._run.restored_index
+            self.index = self._run.restored_index = self._run.opened_index
             self._run.owner.count_event("snapshot_restored")
 
         return replaced
@@ -134,5 +134,5 @@ class ObservedPersistence:
         return self._inner.open_snapshot().addCallback(self._opened)
 
     def _opened(self, reader: SnapshotReader) -> SnapshotReader:
-        self._run.restored_index = reader.meta.index
+        self._run.opened_index = reader.meta.index
         return reader

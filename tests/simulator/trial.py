@@ -215,8 +215,8 @@ class Trial:
         self._wait("operators", lambda: bool(self.nemesis.operator.unfinished))
         self._wait("members to catch up", self._members_lag)
         if self._plan.has_quota:
-            if any(cluster.counts[name] for name in DELAYING):
-                cluster.run(DELAY_SECONDS_MAX)  # An alarm may still be in flight.
+            # Alarms may still be in flight, and writes may still be waiting for space.
+            cluster.run(DELAY_SECONDS_MAX)
             self._space.check()
             self._wait("members to catch up", self._members_lag)
         if self._plan.lasting:
@@ -289,6 +289,12 @@ class Trial:
         members = self._configured_members()
         # A write from before the faults were reverted may still be in flight.
         if any(run.node.is_stalled or run.core.is_persist_slow for run in members):
+            return True
+        # A member rejects requests for a moment after a long pause.
+        if any(
+            run.node.timeout_reasons.was_process_just_paused(now=run.process.seconds())
+            for run in members
+        ):
             return True
         return not members or len({run.node.applied_index for run in members}) > 1
 

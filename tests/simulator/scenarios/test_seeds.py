@@ -31,6 +31,19 @@ def test_all_seeds_pass_and_every_fault_kind_occurs():
         assert tally.reached["judged_delays"]
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(2602798, id="watch starts while a snapshot is being read"),
+        pytest.param(2603275, id="member has just resumed from a long pause"),
+        pytest.param(2604219, id="writes still wait for space after the faults"),
+    ],
+)
+def test_correct_behavior_is_not_reported(seed):
+    report = simulator.simulate(seed)
+    assert not report.problem, describe(report)
+
+
 @pytest.mark.parametrize("seed", [3, 16, 1005])
 def test_the_same_seed_gives_the_same_trace(seed):
     traces = [[], []]
