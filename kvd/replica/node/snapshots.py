@@ -22,7 +22,8 @@ from kvd.replica.node.interfaces import SnapshotWriter
 _log: Final = Logger(__name__)
 # Histogram buckets for the duration of a snapshot, the same as etcd's.
 SAVE_SECONDS = exponential_bounds(0.001, 14)
-NO_SPACE_RETRY_SECONDS = 60.0
+NO_SPACE_RETRY_SECONDS_MIN: Final = 1.0
+NO_SPACE_RETRY_SECONDS_MAX: Final = 60.0
 WAL_POLL_SECONDS: Final = 0.01
 BATCH_SECONDS_MAX = 0.01
 SHORT_BATCH_SECONDS: Final = 0.001
@@ -72,7 +73,7 @@ class Snapshotter:
 
     :param has_space: returns whether the given number of bytes may be written. If not,
         the snapshot is postponed. If the disk fills up during a snapshot, it is retried
-        a minute later.
+        with exponential backoff.
     :param on_saved: called with each durable snapshot and its predecessor.
     :ivar save_seconds: the durations of snapshots, from capture until durable.
     :ivar is_out_of_space: whether a due snapshot is waiting for disk space.
@@ -109,6 +110,7 @@ class Snapshotter:
         self._deadline: IDelayedCall | None = None
         self.is_out_of_space = False
         self._not_before = 0.0
+        self._retry_seconds = NO_SPACE_RETRY_SECONDS_MIN
         # The start of the period over which the Raft log's growth is measured to detect
         # an idle member: (newest snapshot index, bytes applied since then, time).
         self._idle_since = 0, 0, 0.0
@@ -330,7 +332,9 @@ class Snapshotter:
             await writer.commit()
         except InsufficientDiskSpace:
             self.newest_bytes = max(self.newest_bytes, size)
-            self._not_before = self._clock.seconds() + NO_SPACE_RETRY_SECONDS
+            delay = self._retry_seconds
+            self._not_before = self._clock.seconds() + delay
+            self._retry_seconds = min(2 * delay, NO_SPACE_RETRY_SECONDS_MAX)
             self._postpone_for_disk_space()
             return
         finally:
@@ -340,6 +344,7 @@ class Snapshotter:
         if self.is_aborted():
             return
         self.is_out_of_space = False
+        self._retry_seconds = NO_SPACE_RETRY_SECONDS_MIN
         before, self.newest = self.newest, meta
         self.newest_bytes, self._newest_end = size, end
         self.newest_since = now = self._clock.seconds()

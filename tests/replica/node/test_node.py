@@ -632,24 +632,29 @@ def test_snapshot_is_abandoned_when_the_disk_fills_up():
     assert one.fatal == []
 
 
-def test_snapshot_that_ran_out_of_space_is_retried_after_a_minute(
-    log_lines,
-):
+def test_snapshot_that_ran_out_of_space_is_retried_with_backoff(log_lines):
     """The free space does not reflect a quota, so only a write can detect one."""
     world = World(1, snapshot_count=50).start()
     one = world[1]
     one.disk.quota = True
     for n in range(60):
         world.result(put(one, f"/k{n}", str(n)))
-    world.run(59.0)
-    assert one.disk.writers == 1
-    world.run(2.0)
-    assert one.disk.writers == 2
+    world.run(70.0)
+    assert one.disk.writers == 7, "after 0, 1, 3, 7, 15, 31 and 63 seconds"
+    world.run(180.0)
+    assert one.disk.writers == 10, "and then once a minute"
     assert len([line for line in log_lines if "postponing a snapshot" in line]) == 1
     one.disk.quota = False
     world.run(61.0)
     assert one.disk.snapshot is not None
     assert not one.node.snapshots.is_out_of_space
+    one.disk.quota = True
+    for n in range(60):
+        world.result(put(one, f"/k{n}", str(n)))
+    world.run_until(lambda: one.node.snapshots.is_out_of_space)
+    one.disk.quota = False
+    world.run(2.0)
+    assert not one.node.snapshots.is_out_of_space, "a success resets the delay"
 
 
 def test_restarted_member_knows_the_size_of_its_newest_snapshot():

@@ -44,6 +44,12 @@ def test_correct_behavior_is_not_reported(seed):
     assert not report.problem, describe(report)
 
 
+@pytest.mark.parametrize("seed", [2604402, 2606082, 2606334])
+def test_follower_catches_up_soon_after_the_leaders_disk_was_full(seed):
+    report = simulator.simulate(seed)
+    assert not report.problem, describe(report)
+
+
 @pytest.mark.parametrize("seed", [3, 16, 1005])
 def test_the_same_seed_gives_the_same_trace(seed):
     traces = [[], []]
