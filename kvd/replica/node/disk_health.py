@@ -12,6 +12,7 @@ from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.driver import Driver
 from kvd.replica.node.leadership_transfer import choose_writable_successor
+from kvd.replica.node.snapshots import Snapshotter
 
 _log: Final = Logger(__name__)
 
@@ -19,6 +20,12 @@ TRANSFER_PAUSE_ELECTIONS: Final = 10
 """
 How many election timeouts a leader with a full or stuck disk waits between attempts to
 transfer leadership, in case the successor cannot lead for another reason.
+"""
+
+SNAPSHOT_TRANSFER_PAUSE_SECONDS: Final = 600.0
+"""
+How long a leader without space for a follower's snapshot waits between transfers. It
+cannot tell whether the successor has more space, so leadership may come straight back.
 """
 
 
@@ -37,6 +44,7 @@ class DiskHealth:
         *,
         driver: Driver,
         disk_space: DiskSpaceGuard,
+        snapshots: Snapshotter,
         transfer: Callable[[int], object],
         on_stall_changed: Callable[[], None],
     ) -> None:
@@ -45,12 +53,14 @@ class DiskHealth:
         self._settings = context.settings
         self._driver = driver
         self._disk_space = disk_space
+        self._snapshots = snapshots
         self._transfer = transfer
         self._on_stall_changed = on_stall_changed
         self._was_overdue = False
         self._is_stuck = False
         self._logged_no_successor = False
         self._next_transfer = 0.0
+        self._next_snapshot_transfer = 0.0
         self._fit_to_lead_at = 0.0
         self.is_stalled = False
 
@@ -81,7 +91,11 @@ class DiskHealth:
                 _log.error("rejecting requests until the write to the WAL completes")
             self._on_stall_changed()
         now = self._clock.seconds()
-        if self._raft.role is not RaftRole.LEADER or not (is_low or is_stuck):
+        is_blocking = (
+            now >= self._next_snapshot_transfer and self._snapshots.is_blocking_follower
+        )
+        is_unfit = is_low or is_stuck or is_blocking
+        if self._raft.role is not RaftRole.LEADER or not is_unfit:
             self._logged_no_successor = False
             self._fit_to_lead_at = now
         # Disks often fail together, so give the followers time to report theirs.
@@ -99,6 +113,12 @@ class DiskHealth:
         if target := choose_writable_successor(raft.status(), can_save=can_save):
             pause = TRANSFER_PAUSE_ELECTIONS * self._settings.election_timeout_seconds
             self._next_transfer = now + pause
+            if self._snapshots.is_blocking_follower:
+                self._next_snapshot_transfer = now + SNAPSHOT_TRANSFER_PAUSE_SECONDS
+                _log.warn(
+                    "transferring leadership, because a follower needs a snapshot "
+                    "that does not fit on this member's disk; free disk space"
+                )
             self._transfer(target)
         elif not self._logged_no_successor:
             self._logged_no_successor = True

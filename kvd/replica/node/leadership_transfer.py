@@ -23,7 +23,7 @@ def choose_successor(status: RaftStatus) -> int:
     """
     best = max(
         _responsive_voters(status),
-        key=lambda voter: (_can_lead(voter), voter.match, voter.member_id),
+        key=lambda voter: (_can_lead(voter, status), voter.match, voter.member_id),
         default=None,
     )
     return NOBODY if best is None else best.member_id
@@ -42,7 +42,7 @@ def choose_writable_successor(status: RaftStatus, *, can_save: bool) -> int:
     # A voter that is low on disk space is not writable, but still saves.
     saving = [v for v in voters if v.writable or v.match == status.last_index]
     has_quorum = len(saving) + can_save >= majority(len(status.configuration.voters))
-    if has_quorum and any(_can_lead(voter) for voter in voters):
+    if has_quorum and any(_can_lead(voter, status) for voter in voters):
         return choose_successor(status)
     return NOBODY
 
@@ -57,8 +57,11 @@ def _responsive_voters(status: RaftStatus) -> list[ProgressStatus]:
     ]
 
 
-def _can_lead(voter: ProgressStatus) -> bool:
-    return voter.writable and voter.state != ProgressState.SNAPSHOT.value
+def _can_lead(voter: ProgressStatus, leader: RaftStatus) -> bool:
+    needs_snapshot = (
+        voter.state == ProgressState.SNAPSHOT.value or voter.next < leader.first_index
+    )
+    return voter.writable and not needs_snapshot
 
 
 def run_leadership_transfer(

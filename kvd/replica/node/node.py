@@ -216,6 +216,7 @@ class Node:
             context,
             driver=self.driver,
             disk_space=self.disk_space,
+            snapshots=self.snapshots,
             transfer=self.transfer_leadership,
             on_stall_changed=self._stall_changed,
         )

@@ -141,6 +141,12 @@ class Snapshotter:
                 return self.newest.index if self.newest is not None else 0
         return None
 
+    @property
+    def is_blocking_follower(self) -> bool:
+        """Whether a follower waits for a snapshot that does not fit on this disk."""
+        awaited = self.awaited_index if self.is_out_of_space else None
+        return awaited is not None and awaited < self._raft.log.offset
+
     def is_needed_for_catchup(self, index: int) -> bool:
         """
         Return whether a responsive follower still needs an entry up to ``index``.

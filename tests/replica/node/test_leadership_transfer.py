@@ -190,3 +190,59 @@ def test_reelected_leader_with_a_full_disk_transfers_leadership_again_after_a_de
     assert world.leader is not leader
     world.run(60.0)
     assert len([one for one in changes if one]) == 3
+
+
+def strand_follower(world, *, without_space):
+    """Restart a follower that needs a snapshot, which some members cannot save."""
+    late = world.followers[0]
+    late.stop()
+    world.run(3.0)
+    for one in without_space:
+        one.disk.quota = True
+    for n in range(200):
+        world.result(put(world.leader, f"/k{n}"))
+    late.start()
+    return late
+
+
+@pytest.mark.parametrize("has_space", [False, True])
+def test_leader_resigns_only_if_it_cannot_save_the_snapshot_for_a_follower(has_space):
+    world = World(3, memory_log_bytes=2000).start()
+    leader = world.leader
+    late = strand_follower(world, without_space=[] if has_space else [leader])
+    world.run(10.0)
+    assert late.v2.index == leader.v2.index
+    assert (world.leader is leader) is has_space
+
+
+def test_leader_without_space_for_a_snapshot_stays_if_no_follower_needs_one():
+    world = World(3, snapshot_count=20, memory_log_bytes=2000).start()
+    leader = world.leader
+    leader.disk.quota = True
+    for n in range(200):
+        world.result(put(leader, f"/k{n}"))
+    world.run(30.0)
+    assert leader.node.snapshots.is_out_of_space
+    assert world.leader is leader
+
+
+def test_leadership_rarely_moves_if_no_member_can_save_the_snapshot_for_a_follower():
+    world = World(3, memory_log_bytes=2000).start()
+    leader, peer = world.leader, world.followers[1]
+    term = leader.node.status().raft.term
+    late = strand_follower(world, without_space=[leader, peer])
+    world.run(120.0)
+    assert leader.node.status().raft.term == term + 2, "there and back"
+    peer.disk.quota = False
+    world.run(600.0)
+    assert late.v2.index == leader.v2.index
+
+
+def test_leader_does_not_resign_in_favor_of_the_follower_that_needs_the_snapshot():
+    world = World(3, memory_log_bytes=2000).start()
+    leader, peer = world.leader, world.followers[1]
+    peer.disk.free = FULL
+    strand_follower(world, without_space=[leader])
+    for _ in range(100):
+        world.run(0.1)
+        assert not leader.node.status().raft.transferring_to
