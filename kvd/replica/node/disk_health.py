@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvd.raft.messages import RaftRole
@@ -28,6 +29,8 @@ How long a leader without space for a follower's snapshot waits between transfer
 cannot tell whether the successor has more space, so leadership may come straight back.
 """
 
+_WARNING_SECONDS: Final = 60.0
+
 
 class DiskHealth:
     """
@@ -45,7 +48,7 @@ class DiskHealth:
         driver: Driver,
         disk_space: DiskSpaceGuard,
         snapshots: Snapshotter,
-        transfer: Callable[[int], object],
+        transfer: Callable[[int], Deferred[bool]],
         on_stall_changed: Callable[[], None],
     ) -> None:
         self._raft = context.raft
@@ -61,6 +64,7 @@ class DiskHealth:
         self._logged_no_successor = False
         self._next_transfer = 0.0
         self._next_snapshot_transfer = 0.0
+        self._next_snapshot_warning = 0.0
         self._fit_to_lead_at = 0.0
         self.is_stalled = False
 
@@ -91,16 +95,32 @@ class DiskHealth:
                 _log.error("rejecting requests until the write to the WAL completes")
             self._on_stall_changed()
         now = self._clock.seconds()
-        is_blocking = (
-            now >= self._next_snapshot_transfer and self._snapshots.is_blocking_follower
-        )
-        is_unfit = is_low or is_stuck or is_blocking
+        is_unfit = self._check_snapshot_space(now) or is_low or is_stuck
         if self._raft.role is not RaftRole.LEADER or not is_unfit:
             self._logged_no_successor = False
             self._fit_to_lead_at = now
         # Disks often fail together, so give the followers time to report theirs.
         elif now - self._fit_to_lead_at > self._settings.election_timeout_seconds:
             self._resign(now, can_save=not is_overdue)
+
+    def _check_snapshot_space(self, now: float) -> bool:
+        """Warn if a follower's snapshot does not fit, and return whether to resign."""
+        if not self._snapshots.is_blocking_follower:
+            return False
+        if now >= self._next_snapshot_warning:
+            self._next_snapshot_warning = now + _WARNING_SECONDS
+            _log.warn(
+                "a follower cannot catch up until the leader saves a snapshot; free "
+                "disk space on this member, which needs at least {size} bytes more "
+                "than disk-reserve-bytes",
+                size=self._snapshots.newest_bytes,
+            )
+        return now >= self._next_snapshot_transfer
+
+    def _pause_snapshot_transfers(self, is_transferred: bool) -> None:
+        if is_transferred:
+            now = self._clock.seconds()
+            self._next_snapshot_transfer = now + SNAPSHOT_TRANSFER_PAUSE_SECONDS
 
     def _resign(self, now: float, *, can_save: bool) -> None:
         raft = self._raft
@@ -113,13 +133,9 @@ class DiskHealth:
         if target := choose_writable_successor(raft.status(), can_save=can_save):
             pause = TRANSFER_PAUSE_ELECTIONS * self._settings.election_timeout_seconds
             self._next_transfer = now + pause
+            transferred = self._transfer(target)
             if self._snapshots.is_blocking_follower:
-                self._next_snapshot_transfer = now + SNAPSHOT_TRANSFER_PAUSE_SECONDS
-                _log.warn(
-                    "transferring leadership, because a follower needs a snapshot "
-                    "that does not fit on this member's disk; free disk space"
-                )
-            self._transfer(target)
+                transferred.addCallback(self._pause_snapshot_transfers)
         elif not self._logged_no_successor:
             self._logged_no_successor = True
             _log.warn(

@@ -181,16 +181,19 @@ class DiskSpaceGuard:
         self.free_bytes = self._remaining_bytes = free_bytes
         self.is_low = is_low
 
-    def has_space_for_snapshot(self, size: int) -> bool:
+    def has_space_for_snapshot(self, size: int, is_urgent: bool = False) -> bool:
         """
         Return whether the disk has space for a snapshot of ``size`` bytes.
 
         A snapshot must normally leave ``disk-reserve-bytes`` free. If less than that is
         free already, the snapshot may use most of the rest. Without a snapshot the WAL
         could not be compacted, and would fill the disk anyway.
+
+        :param is_urgent: whether no write can commit until the snapshot is saved. It
+            may then use most of the reserve too.
         """
         required = self._reserve_bytes
-        if self.is_low:
+        if self.is_low or is_urgent:
             required = required_free_bytes(required, RequiredSpace.QUARTER.value)
         return self._remaining_bytes - size >= required
 

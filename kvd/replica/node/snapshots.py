@@ -16,6 +16,7 @@ from kvd.base.histogram import Histogram, exponential_bounds
 from kvd.errors import InsufficientDiskSpace
 from kvd.raft.messages import SnapshotMeta
 from kvd.raft.progress import ProgressState
+from kvd.raft.quorum import majority
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import SnapshotWriter
 
@@ -71,8 +72,8 @@ class Snapshotter:
       a snapshot is several times faster than replaying entries.
     * A follower needs some of them, and they are no longer in memory.
 
-    :param has_space: returns whether the given number of bytes may be written. If not,
-        the snapshot is postponed. If the disk fills up during a snapshot, it is retried
+    :param has_space: see ``DiskSpaceGuard.has_space_for_snapshot``. Without space, the
+        snapshot is postponed. If the disk fills up during a snapshot, it is retried
         with exponential backoff.
     :param on_saved: called with each durable snapshot and its predecessor.
     :ivar save_seconds: the durations of snapshots, from capture until durable.
@@ -86,7 +87,7 @@ class Snapshotter:
         context: NodeContext,
         *,
         newest: SnapshotMeta | None,
-        has_space: Callable[[int], bool],
+        has_space: Callable[[int, bool], bool],
         on_saved: Callable[[SnapshotMeta, SnapshotMeta | None], None],
         failed: Callable[[Failure], None],
     ) -> None:
@@ -196,10 +197,21 @@ class Snapshotter:
             return False
         if self._clock.seconds() < self._not_before:
             return False
-        if self._has_space(self.newest_bytes):
+        if self._has_space(self.newest_bytes, is_awaited and not self._can_commit()):
             return True
         self._postpone_for_disk_space()
         return False
+
+    def _can_commit(self) -> bool:
+        """Return whether this leader has a quorum of voters that need no snapshot."""
+        raft = self._raft
+        voters = raft.configuration.voters
+        current = {
+            member_id
+            for member_id, progress in raft.progress.items()
+            if progress.recently_active and progress.next > raft.log.offset
+        }
+        return len(voters & (current | {raft.member_id})) >= majority(len(voters))
 
     def _is_log_idle(self, since: int, size: int) -> bool:
         """

@@ -2,6 +2,7 @@
 
 import attrs
 import pytest
+from twisted.internet.defer import succeed
 
 from kvd.raft.messages import Configuration, RaftRole
 from kvd.raft.status import ProgressStatus, RaftStatus
@@ -246,3 +247,32 @@ def test_leader_does_not_resign_in_favor_of_the_follower_that_needs_the_snapshot
     for _ in range(100):
         world.run(0.1)
         assert not leader.node.status().raft.transferring_to
+
+
+def test_failed_transfer_for_a_followers_snapshot_is_retried_soon(log_lines):
+    world = World(3, memory_log_bytes=2000).start()
+    leader = world.leader
+    health = leader.node._disk_health
+    transfer, health._transfer = health._transfer, lambda _: succeed(False)
+    late = strand_follower(world, without_space=[leader])
+    world.run(5.0)
+    assert world.leader is leader
+    health._transfer = transfer
+    world.run(20.0)
+    assert late.v2.index == leader.v2.index
+    assert sum("a follower cannot catch up" in line for line in log_lines) == 1
+
+
+def test_snapshot_may_use_the_disk_reserve_only_if_the_quorum_depends_on_it():
+    world = World(3, memory_log_bytes=2000, disk_reserve_bytes=1_000_000).start()
+    leader, peer = world.leader, world.followers[1]
+    peer.disk.free = FULL
+    leader.disk.free = 1_100_000
+    leader.node.snapshots.newest_bytes = 200_000
+    late = strand_follower(world, without_space=[])
+    world.run(10.0)
+    assert leader.disk.snapshot is None
+    peer.stop()
+    world.run(5.0)
+    assert late.v2.index == leader.v2.index
+    assert isinstance(world.result(put(leader)), AppliedResult)
