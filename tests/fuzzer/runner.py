@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import gc
+import operator
 import os
 import pickle
 import resource
@@ -97,6 +98,20 @@ def _allowed_bytes(connection: object) -> int:
     return _CONNECTION_BYTES
 
 
+@attrs.frozen
+class _Sample:
+    """The sizes of the member's heap, its ledger and its v3 store at one moment."""
+
+    heap_bytes: int
+    ledger_bytes: int
+    store_bytes: int
+
+    def bytes_above(self, floor_bytes: int, final_store_bytes: int) -> int:
+        """Return the heap above a floor, less the history that was compacted later."""
+        compacted = max(0, self.store_bytes - final_store_bytes)
+        return self.heap_bytes - floor_bytes - compacted
+
+
 @attrs.define
 class Outcome:
     """
@@ -134,7 +149,7 @@ class Run:
         self._probe = Socket(member, "10.9.9.9")
         self._probed_at: float | None = None
         self._seconds = self._sampled_at = self._busy_at = 0.0
-        self._samples: list[tuple[int, int]] = []  # of the heap and the ledger
+        self._samples: list[_Sample] = []
         self.longest = self.latency = 0.0
         self.step_seconds = _STEP_SECONDS * case.get("patience", 1)
 
@@ -258,9 +273,8 @@ class Run:
         sockets = self._member.epoll.sockets.values()
         allowed = sum([item.kernel_bytes for item in sockets])
         allowed += sum(map(_allowed_bytes, self._member.parts.site.connections))
-        self._samples.append(
-            (self._member_heap_bytes() - allowed, self._ledger.used_bytes)
-        )
+        heap, store = self._member_heap_bytes() - allowed, self._member.parts.v3
+        self._samples.append(_Sample(heap, self._ledger.used_bytes, store.size))
 
     def _member_heap_bytes(self) -> int:
         """Return the memory in use, less that of the attacker's own open streams."""
@@ -284,7 +298,10 @@ class Run:
             self._run(400.0)
         gc.collect()
         floor = max(before, self._member_heap_bytes())
-        retained = max([heap - floor for heap, _ in self._samples] + [0])
+        final_size = self._member.parts.v3.size
+        held = [sample.bytes_above(floor, final_size) for sample in self._samples]
+        charged = [sample.ledger_bytes for sample in self._samples]
+        retained = max([*held, 0])
         sent_bytes = self.sent_bytes
         sockets = self._member.epoll.sockets.values()
         open_count = sum([item.protocol is not None for item in sockets])
@@ -298,10 +315,10 @@ class Run:
             "iteration": self.longest,
             "latency": self.latency,
             "retained": retained,
-            "unaccounted": max([heap - floor - used for heap, used in self._samples]),
+            "unaccounted": max(map(operator.sub, held, charged)),
             "leaked": heap_bytes() - before - abs(stored),
             "amplification": retained / (sent_bytes + _CONNECTION_BYTES),
-            "ledger": max([used for _, used in self._samples]),
+            "ledger": max(charged),
         }
         error = "the ledger is not empty" if self._ledger.used_bytes else ""
         if len(self._member.parts.site.connections) > open_count:

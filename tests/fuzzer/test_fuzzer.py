@@ -44,16 +44,23 @@ def test_attacks_that_the_fuzzer_found_earlier_no_longer_harm_the_server():
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+def text(prefix, size=0):
+    return {"prefix": prefix, "size": size, "unique": False}
+
+
+def calls(method, message, count, **genes):
+    genes |= {"api": "grpc", "method": f"/etcdserverpb.{method}", "count": count}
+    return request_step("v3", message=message, **genes)
+
+
+def save_steps(path: Path, steps: list[dict]) -> Path:
+    case = {"connections": 1, "addresses": 1, "patience": 4, "steps": steps}
+    path.write_text(json.dumps(case))
+    return path
+
+
 def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
     """``make fuzz-planted`` checks that the search finds such cases by itself."""
-
-    def text(prefix, size=0):
-        return {"prefix": prefix, "size": size, "unique": False}
-
-    def calls(method, message, count, **genes):
-        genes |= {"api": "grpc", "method": f"/etcdserverpb.{method}", "count": count}
-        return request_step("v3", message=message, **genes)
-
     ranges = [["failure", 100, [["request_range", 1, [["key", 1, text("a")]]]]]]
     prepared = calls("KV/Txn", ranges, 1400, until="body")
     complete = {"do": "continue", "every": 1, "reverse": False, "until": "end"}
@@ -65,13 +72,19 @@ def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
         "unaccounted": [calls("Watch/Watch", padded, 45)],
         "retained": [opened, opened | complete],
     }
-    for limit, steps in cases.items():
-        case = {"connections": 1, "addresses": 1, "patience": 4, "steps": steps}
-        (tmp_path / limit).write_text(json.dumps(case))
+    paths = [save_steps(tmp_path / limit, steps) for limit, steps in cases.items()]
     planted = [f"--plant={bug}" for bug in BUGS if BUGS[bug][1] in cases]
-    result = fuzz(*planted, "--replay", *[tmp_path / limit for limit in cases])
+    result = fuzz(*planted, "--replay", *paths)
     for limit in cases:
         assert re.search(f"(?m)^{limit}: .*{limit}", result.stdout), result.stdout
+
+
+def test_history_that_is_compacted_during_a_case_does_not_count_as_retained(tmp_path):
+    """Each put stores a copy of a 1 MiB value, which counts against the quota."""
+    copies = calls("KV/Put", [["key", 1, text("d")], ["ignore_value", 1, 1]], 80)
+    compact = calls("KV/Compact", [["revision", 1, 130]], 1)
+    result = fuzz("--replay", save_steps(tmp_path / "history", [copies, compact]))
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def save_crowd(path: Path, **genes) -> Path:
