@@ -96,7 +96,7 @@ class V3History:
             skipped_to = max(applied, store.log.first - 1)
             if skipped_to < store.revision and not store.log.at(skipped_to + 1):
                 skipped_to += 1  # a revision bump
-            if skipped_to > applied and self.last < BUMPED_MIN <= skipped_to:
+            if skipped_to > applied and self._may_bump_to(skipped_to):
                 self.changes[skipped_to] = []  # the bump leaves every key as it is
             elif skipped_to > applied:
                 self._start_at_compaction(v3)
@@ -125,6 +125,15 @@ class V3History:
 
         v3.observe_changes(noted)
         v3.watchers.watch(EVERYTHING, position=2, callback=delivered)
+
+    def _may_bump_to(self, revision: int) -> bool:
+        """
+        Return whether a recovery may jump to a revision that is not in the history yet.
+
+        A forced start that fails after saving its bump is repeated, and bumps again.
+        """
+        is_recovering = self.last < BUMPED_MIN or self.changes.get(self.last) == []
+        return is_recovering and revision >= max(BUMPED_MIN, self.last + 1)
 
     def _start_at_compaction(self, v3: V3) -> None:
         """Start the history at the compacted revision of a restored cluster."""

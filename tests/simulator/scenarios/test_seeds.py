@@ -37,6 +37,7 @@ def test_all_seeds_pass_and_every_fault_kind_occurs():
         pytest.param(2602798, id="watch starts while a snapshot is being read"),
         pytest.param(2603275, id="member has just resumed from a long pause"),
         pytest.param(2604219, id="writes still wait for space after the faults"),
+        pytest.param(2701252, id="failed forced start is repeated and bumps again"),
     ],
 )
 def test_correct_behavior_is_not_reported(seed):
