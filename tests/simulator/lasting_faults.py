@@ -206,6 +206,7 @@ class AvailabilityChecker:
                     | {run.node.last_index for run in runs}
                 )
                 == 1
+                and not any(run.is_rejecting for run in runs)
             ),
         )
 
@@ -260,6 +261,7 @@ class AvailabilityChecker:
             self._expect_success("a write", run, _PUT)
             self._expect_success("a read", run, lambda run: run.node.read_index())
         absent.process.resume()
+        self._wait("the member to accept requests", lambda: not absent.is_rejecting)
 
     def _check_full_disks(self) -> None:
         """Check restarts, requests and a new member while all disks are nearly full."""

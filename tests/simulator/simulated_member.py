@@ -359,6 +359,12 @@ class Run:
             return "the member has been permanently removed from the cluster"
         return ""
 
+    @property
+    def is_rejecting(self) -> bool:
+        """Whether it rejects requests, as for a moment after a stall or long pause."""
+        node, now = self.node, self.process.seconds()
+        return node.is_stalled or node.timeout_reasons.was_process_just_paused(now=now)
+
     def pause(self) -> Callable[[], None]:
         """Pause the process, as SIGSTOP does; returns the function that resumes it."""
         timeline = self.owner.timeline

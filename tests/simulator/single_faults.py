@@ -85,7 +85,7 @@ class SingleFaultChecker(FailoverChecker):
             try:
                 self._expect_all(requests, FROZEN_REQUEST_SECONDS_MAX)
             except Violated:
-                if leader.raft.has_unapplied_config_change:
+                if any(run.raft.has_unapplied_config_change for run in runs):
                     return  # A late membership change waits for the frozen disk.
                 raise
             cluster.run(tuning.tick_seconds)

@@ -288,13 +288,7 @@ class Trial:
     def _members_lag(self) -> bool:
         members = self._configured_members()
         # A write from before the faults were reverted may still be in flight.
-        if any(run.node.is_stalled or run.core.is_persist_slow for run in members):
-            return True
-        # A member rejects requests for a moment after a long pause.
-        if any(
-            run.node.timeout_reasons.was_process_just_paused(now=run.process.seconds())
-            for run in members
-        ):
+        if any(run.is_rejecting or run.core.is_persist_slow for run in members):
             return True
         return not members or len({run.node.applied_index for run in members}) > 1
 

@@ -38,6 +38,9 @@ def test_all_seeds_pass_and_every_fault_kind_occurs():
         pytest.param(2603275, id="member has just resumed from a long pause"),
         pytest.param(2604219, id="writes still wait for space after the faults"),
         pytest.param(2701252, id="failed forced start is repeated and bumps again"),
+        pytest.param(2702238, id="stalled disk has recovered since the last tick"),
+        pytest.param(2702566, id="hung member has resumed just before the next check"),
+        pytest.param(2702983, id="late membership change waits for a follower's disk"),
     ],
 )
 def test_correct_behavior_is_not_reported(seed):
