@@ -267,6 +267,10 @@ class StateMachineWithRevisions(Protocol):
     def revision(self) -> int:
         """The number of the latest change: the v3 revision or the v2 index."""
 
+    @property
+    def size(self) -> int:
+        """The approximate size in bytes of the stored data, as the quota counts it."""
+
     def bump_revision(self, revision: int) -> Generator[None, None, None]:
         """
         Jump to a higher revision, keeping the current keys and discarding all history.

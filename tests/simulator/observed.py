@@ -28,6 +28,7 @@ class ObservedApplier:
         self.index = start
         self.due_requests = inner.due_requests
         self.is_request_supported = inner.is_request_supported
+        self.store_bytes = inner.store_bytes
         self.checksums = inner.checksums
 
     def apply(self, entry: Entry) -> EntryResult:

@@ -19,6 +19,7 @@ from kvd.store.state_machine import (
     RestoreSteps,
     StateMachine,
     V2WriteSource,
+    has_revisions,
     is_feature_level_aware,
     is_v2_write_source,
 )
@@ -223,6 +224,10 @@ class Applier:
             for name, machine in self._machines.items()
             for body in machine.due_requests(time_ns=time_ns)
         ]
+
+    def store_bytes(self) -> int:
+        """Return the approximate size of the stores of both APIs."""
+        return sum([it.size for it in self._machines.values() if has_revisions(it)])
 
     def snapshot(self) -> Iterator[bytes]:
         """Capture the current state, and encode it lazily in chunks of up to 64 KiB."""

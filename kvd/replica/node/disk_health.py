@@ -113,7 +113,7 @@ class DiskHealth:
                 "a follower cannot catch up until the leader saves a snapshot; free "
                 "disk space on this member, which needs at least {size} bytes more "
                 "than disk-reserve-bytes",
-                size=self._snapshots.newest_bytes,
+                size=self._snapshots.next_bytes,
             )
         return now >= self._next_snapshot_transfer
 

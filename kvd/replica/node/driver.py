@@ -412,7 +412,7 @@ class Driver:
         ):
             return
         self.apply_loop.applied_term = meta.term
-        self._snapshots.newest_bytes = reader.size
+        self._snapshots.on_snapshot_loaded(reader.size)
 
     async def _restore_incrementally(self, restoring: RestoreSteps) -> bool:
         """

@@ -164,7 +164,7 @@ class Node:
         self.snapshots = Snapshotter(
             context,
             newest=snapshot,
-            has_space=self.disk_space.has_space_for_snapshot,
+            disk_space=self.disk_space,
             on_saved=self._on_snapshot_saved,
             failed=self._on_failure,
         )

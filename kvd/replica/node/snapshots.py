@@ -18,6 +18,7 @@ from kvd.raft.messages import SnapshotMeta
 from kvd.raft.progress import ProgressState
 from kvd.raft.quorum import majority
 from kvd.replica.node.context import NodeContext
+from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import SnapshotWriter
 
 _log: Final = Logger(__name__)
@@ -53,6 +54,8 @@ IDLE_BYTES: Final = 1 << 20
 # abandoned, the next start must replay the same entries and take it again. Process
 # supervisors usually wait at least ten seconds before they kill.
 FINISH_SECONDS = 5.0
+# On a low disk, a snapshot is worth taking if it frees 1/16 of disk-reserve-bytes.
+_RESERVE_PARTS: Final = 16
 
 
 class Snapshotter:
@@ -71,10 +74,11 @@ class Snapshotter:
     * Their size exceeds a quarter of that limit, and the member is nearly idle. Loading
       a snapshot is several times faster than replaying entries.
     * A follower needs some of them, and they are no longer in memory.
+    * The disk is low, and they have deleted or overwritten enough data. The member
+      rejects writes then, so the other conditions might never be met.
 
-    :param has_space: see ``DiskSpaceGuard.has_space_for_snapshot``. Without space, the
-        snapshot is postponed. If the disk fills up during a snapshot, it is retried
-        with exponential backoff.
+    :param disk_space: postpones a snapshot until it fits. If the disk fills up during a
+        snapshot, it is retried with exponential backoff.
     :param on_saved: called with each durable snapshot and its predecessor.
     :ivar save_seconds: the durations of snapshots, from capture until durable.
     :ivar is_out_of_space: whether a due snapshot is waiting for disk space.
@@ -87,7 +91,7 @@ class Snapshotter:
         context: NodeContext,
         *,
         newest: SnapshotMeta | None,
-        has_space: Callable[[int, bool], bool],
+        disk_space: DiskSpaceGuard,
         on_saved: Callable[[SnapshotMeta, SnapshotMeta | None], None],
         failed: Callable[[Failure], None],
     ) -> None:
@@ -100,7 +104,8 @@ class Snapshotter:
         self._recovered_commit: Final = context.raft.commit
         self._persistence = context.persistence
         self._clock = context.clock
-        self._has_space = has_space
+        self._applier = context.applier
+        self._disk_space: Final = disk_space
         self._on_saved = on_saved
         self._failed = failed
         self._running: Deferred[None] | None = None
@@ -119,8 +124,20 @@ class Snapshotter:
         # The size of the Raft log up to the newest snapshot's index.
         self._newest_end = self._raft.log.bytes_up_to(newest.index if newest else 0)
         self.newest_bytes = 0
+        # The size of the stores that took newest_bytes to encode.
+        self._newest_store_bytes = 0
         self.newest_since: float | None = None
         self.save_seconds = Histogram(SAVE_SECONDS)
+
+    @property
+    def next_bytes(self) -> int:
+        """
+        The least size that a new snapshot is expected to have.
+
+        It must not be too high, or a snapshot that fits would be postponed forever.
+        """
+        deleted = max(0, self._newest_store_bytes - self._applier.store_bytes())
+        return max(0, self.newest_bytes - deleted)
 
     @property
     def awaited_index(self) -> int | None:
@@ -180,7 +197,11 @@ class Snapshotter:
         log = self._raft.log
         size = log.bytes_up_to(self._raft.applied_index) - self._newest_end
         is_awaited = since < log.offset and self.awaited_index is not None
-        if not is_awaited and (
+        is_needed = is_awaited or (
+            (self.is_out_of_space or self._would_free_low_disk(size))
+            and self._raft.applied_index > since
+        )
+        if not is_needed and (
             self._raft.applied_index - since <= self._entries_max
             or self.newest_bytes > SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
         ):
@@ -197,10 +218,18 @@ class Snapshotter:
             return False
         if self._clock.seconds() < self._not_before:
             return False
-        if self._has_space(self.newest_bytes, is_awaited and not self._can_commit()):
+        is_urgent = is_awaited and not self._can_commit()
+        if self._disk_space.has_space_for_snapshot(self.next_bytes, is_urgent):
             return True
         self._postpone_for_disk_space()
         return False
+
+    def _would_free_low_disk(self, log_bytes: int) -> bool:
+        """Return whether the newest snapshot and the log since hold much dead data."""
+        if not self._disk_space.is_low:
+            return False
+        dead_bytes = self._newest_store_bytes + log_bytes - self._applier.store_bytes()
+        return dead_bytes > self._settings.disk_reserve_bytes // _RESERVE_PARTS
 
     def _can_commit(self) -> bool:
         """Return whether this leader has a quorum of voters that need no snapshot."""
@@ -231,9 +260,9 @@ class Snapshotter:
         if not self.is_out_of_space:
             self.is_out_of_space = True
             _log.warn(
-                "postponing a snapshot until there is enough disk space; the previous "
-                "one was {size} bytes",
-                size=self.newest_bytes,
+                "postponing a snapshot until there is enough disk space; it needs at "
+                "least {size} bytes",
+                size=self.next_bytes,
             )
 
     def start_snapshot(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
@@ -250,6 +279,10 @@ class Snapshotter:
         self._aborted = True
         self.newest, self._newest_end = meta, 0
         self.newest_since = self._clock.seconds()
+
+    def on_snapshot_loaded(self, size: int) -> None:
+        """Record that the stores now hold the newest snapshot, of ``size`` bytes."""
+        self.newest_bytes, self._newest_store_bytes = size, self._applier.store_bytes()
 
     def is_aborted(self) -> bool:
         """Return whether the snapshot that is being written should be discarded."""
@@ -330,6 +363,7 @@ class Snapshotter:
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
         raft, size = self._raft, 0
         end = raft.log.bytes_up_to(meta.index)
+        store_bytes = self._applier.store_bytes()
         try:
             # A snapshot keeps the history and values that later writes replace, so it
             # must be written at least as fast as the Raft log grows. Each batch is
@@ -349,7 +383,8 @@ class Snapshotter:
                 return
             await writer.commit()
         except InsufficientDiskSpace:
-            self.newest_bytes = max(self.newest_bytes, size)
+            if size > self.newest_bytes:
+                self.newest_bytes, self._newest_store_bytes = size, store_bytes
             delay = self._retry_seconds
             self._not_before = self._clock.seconds() + delay
             self._retry_seconds = min(2 * delay, NO_SPACE_RETRY_SECONDS_MAX)
@@ -365,6 +400,7 @@ class Snapshotter:
         self._retry_seconds = NO_SPACE_RETRY_SECONDS_MIN
         before, self.newest = self.newest, meta
         self.newest_bytes, self._newest_end = size, end
+        self._newest_store_bytes = store_bytes
         self.newest_since = now = self._clock.seconds()
         self.save_seconds.observe(now - started_at)
         _log.info(

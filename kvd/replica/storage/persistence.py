@@ -356,11 +356,19 @@ class Storage:
         """
         free = self._measure_free_space()
         if free < self._settings.reserve_bytes and (
-            self._snapshots.purge(is_low=True)
-            or (self._wal is not None and self._wal.purge(is_low=True))
+            self._snapshots.purge(is_low=True) or self._purge_wal_on_low_disk()
         ):
             free = self._measure_free_space()
         return free
+
+    def _purge_wal_on_low_disk(self) -> bool:
+        """Delete a WAL segment that all remaining snapshots cover, if there is one."""
+        wal, files = self._wal, self._snapshots.files
+        if wal is None or not files:
+            return False
+        # A snapshot that is still being committed is not recorded in the WAL yet.
+        wal.allow_purge_through(min(files[0].meta.index, wal.state.mark_index))
+        return wal.purge(is_low=True)
 
     def _measure_free_space(self) -> int:
         directories = self._data.data_dir, self._data.wal_dir

@@ -327,6 +327,22 @@ def test_snapshot_being_received_is_discarded_if_free_disk_space_runs_low():
         machine.do(writer.write(b"z"))
 
 
+def test_low_disk_space_frees_the_wal_that_only_a_deleted_snapshot_needed():
+    machine = started(reserve_bytes=1000, segment_bytes=1)
+    for index in range(4, 10):
+        machine.save(None, entries(index, index))
+    machine.write_snapshot(meta_at(5))
+    machine.write_snapshot(meta_at(8))
+    for _ in range(20):
+        machine.disk.capacity = machine.disk.used + 999
+        machine.do(machine.persistence.free_bytes())
+    assert len(machine.segments()) == 3, "entry 9 and two snapshot references"
+    machine.disk.capacity = 1 << 40
+    recovered = machine.reopen().recovered
+    assert recovered.snapshot == meta_at(8)
+    assert [entry.index for entry in recovered.entries] == [9]
+
+
 @pytest.mark.parametrize("keep", [0, 4])
 def test_low_disk_space_triggers_deletion_of_unneeded_snapshots_and_wal_segments(keep):
     machine = started(

@@ -101,6 +101,91 @@ def test_deletes_and_ttl_refreshes_allowed_on_a_low_disk_do_not_fill_it_up():
     assert world.value(leader, "/lock") == "me"
 
 
+RESERVE_BYTES = 64 << 10
+LARGE_KEYS = {"key": b"large/", "range_end": b"large0"}
+
+
+def store_large_keys(world, run):
+    """Store about five times the reserve in the v3 store."""
+    world.level()
+    for number in range(40):
+        world.result(run, "Put", key=b"large/%d" % number, value=bytes(8 << 10))
+
+
+def delete_large_keys(world, run):
+    revision = world.result(run, "DeleteRange", **LARGE_KEYS).header.revision
+    world.result(run, "Compact", revision=revision)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize(
+    "snapshot_count", [30, 10_000], ids=["in a snapshot", "only in the WAL"]
+)
+def test_deleting_keys_frees_a_low_disk(snapshot_count, is_restarted):
+    """No other rule makes a snapshot due, and the previous one would not fit again."""
+    world = World(1, snapshot_count=snapshot_count, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    store_large_keys(world, run)
+    for _ in range(60):  # Use up the old files that a low disk deletes anyway.
+        reduce_free_space(world, run.machine)
+        world.run(1.5)
+    assert run.node.disk_space.is_low
+    if is_restarted:
+        world.cluster.kill(run.machine)
+        world.run(10.0)
+        run = world.lead()
+    delete_large_keys(world, run)
+    world.until(lambda: not run.node.disk_space.is_low, 70.0)
+    world.result(run, "Put", key=b"small", value=b"1")
+
+
+def test_low_disk_causes_no_snapshots_that_would_free_nothing():
+    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    world.level()
+    world.result(run, "Put", key=b"large/", value=bytes(16 << 10))
+    reduce_free_space(world, run.machine)
+    world.run(5.0)
+    assert run.node.disk_space.is_low
+    assert not world.cluster.counts["snapshot_made"]
+
+
+def test_snapshot_that_a_low_disk_postponed_is_saved_once_space_is_added():
+    """Otherwise ``kvd_snapshot_out_of_space`` would stay 1 on a healthy member."""
+    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    store_large_keys(world, run)
+    store_large_keys(world, run)
+    world.result(run, "Compact", revision=run.v3.revision)
+    reduce_free_space(world, run.machine)
+    world.until(lambda: run.node.snapshots.is_out_of_space)
+    run.machine.disk.capacity = 1 << 40
+    world.until(lambda: not run.node.snapshots.is_out_of_space)
+
+
+def test_follower_gets_a_snapshot_that_fits_only_since_keys_were_deleted():
+    """The quorum depends on that follower, so no write can commit without it."""
+    world = World(
+        3, snapshot_count=30, memory_log_bytes=20_000, disk_reserve_bytes=RESERVE_BYTES
+    )
+    leader = world.lead()
+    store_large_keys(world, leader)
+    late, other = world.others(leader)
+    world.isolate(late.member_id)
+    world.run(3.0)
+    disk = leader.machine.disk
+    for _ in range(3):
+        world.result(leader, "Put", key=b"large/0", value=bytes(8 << 10))
+    delete_large_keys(world, leader)
+    assert leader.node.snapshots.newest_bytes > 2 * RESERVE_BYTES
+    disk.capacity = disk.used + 2 * RESERVE_BYTES
+    world.run(1.5)
+    world.heal()
+    world.isolate(other.member_id)
+    world.until(lambda: late.v3.revision == leader.v3.revision)
+    world.result(world.lead(), "Put", key=b"small", value=b"1")
+
+
 def test_restarting_all_members_reproduces_the_same_keys_and_events():
     """Restarting all members reproduces exactly the same state."""
     world = World(3, snapshot_count=30, catchup_entries=3)
