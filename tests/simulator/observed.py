@@ -29,6 +29,7 @@ class ObservedApplier:
         self.due_requests = inner.due_requests
         self.is_request_supported = inner.is_request_supported
         self.store_bytes = inner.store_bytes
+        self.has_compacted_history = inner.has_compacted_history
         self.checksums = inner.checksums
 
     def apply(self, entry: Entry) -> EntryResult:

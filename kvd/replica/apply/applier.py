@@ -13,6 +13,7 @@ from kvd.replica.apply.request import RequestId, decode_request
 from kvd.replica.apply.sections import SectionReader, encode_sections
 from kvd.store.membership.feature_level import IMPORTS, REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import (
     ChecksumSteps,
     IncrementalApply,
@@ -228,6 +229,11 @@ class Applier:
     def store_bytes(self) -> int:
         """Return the approximate size of the stores of both APIs."""
         return sum([it.size for it in self._machines.values() if has_revisions(it)])
+
+    def has_compacted_history(self) -> bool:
+        """Return whether a snapshot would include history that is about to be freed."""
+        stores = [it for it in self._machines.values() if isinstance(it, V3)]
+        return any(not v3.is_freed_up_to(v3.compacted_revision) for v3 in stores)
 
     def snapshot(self) -> Iterator[bytes]:
         """Capture the current state, and encode it lazily in chunks of up to 64 KiB."""

@@ -181,6 +181,12 @@ class DiskSpaceGuard:
         self.free_bytes = self._remaining_bytes = free_bytes
         self.is_low = is_low
 
+    @property
+    def accepts_only_deletions(self) -> bool:
+        """Whether the disk is low, but still has space for requests that free some."""
+        required = required_free_bytes(self._reserve_bytes, RequiredSpace.HALF.value)
+        return self.is_low and self._remaining_bytes >= required
+
     def has_space_for_snapshot(self, size: int, is_urgent: bool = False) -> bool:
         """
         Return whether the disk has space for a snapshot of ``size`` bytes.

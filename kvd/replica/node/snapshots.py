@@ -218,6 +218,13 @@ class Snapshotter:
             return False
         if self._clock.seconds() < self._not_before:
             return False
+        if (
+            self._disk_space.accepts_only_deletions
+            and not is_awaited
+            and self._applier.has_compacted_history()
+        ):
+            # No further entry may come, and hence no smaller snapshot to replace this.
+            return False
         is_urgent = is_awaited and not self._can_commit()
         if self._disk_space.has_space_for_snapshot(self.next_bytes, is_urgent):
             return True
@@ -391,6 +398,8 @@ class Snapshotter:
             self._postpone_for_disk_space()
             return
         finally:
+            # The chunks pin history, and a traceback may keep this frame alive.
+            chunks = iter(())
             self._running = None
             if self._deadline is not None and self._deadline.active():
                 self._deadline.cancel()

@@ -11,8 +11,15 @@ from kvd.errors import InvariantViolated, RequestError, StorageError
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, Entry, EntryKind
 from kvd.replica.apply.applier import Applier, EntryResult
 from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
+from kvd.store.membership.codec import (
+    encode_feature_level_request,
+    encode_publish_request,
+)
+from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import RejectedChange
+from kvd.store.mvcc.machine import V3
+from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.accounts import AuthRejection, PutRole, PutUser
 from kvd.store.v2.auth import AuthResult
@@ -32,6 +39,26 @@ def test_applying_an_entry_returns_the_state_machines_result_with_the_request_id
     assert outcome.request == RequestId(1, 1)
     assert isinstance(outcome.value, Event)
     assert machines.applier.applied_index == 1
+
+
+def test_applier_reports_the_size_of_the_stores_and_their_compacted_history():
+    v3 = V3()
+    machines = Machines(lambda others, cluster: Applier([*others, v3], cluster))
+    machines.bootstrap()
+    member_id, applier = machines.record(0).member_id, machines.applier
+    publish = encode_publish_request(member_id, "m", (), feature_level=NEWEST)
+    machines.request("cluster", publish)
+    machines.request("cluster", encode_feature_level_request(NEWEST))
+    machines.set("/a", "x" * 10_000)
+    put = pb.Request(put=pb.PutRequest(key=b"a", value=bytes(10_000)))
+    compact = pb.Request(compaction=pb.CompactionRequest(revision=3))
+    for request in (put, put, compact):
+        machines.request("v3", request.SerializeToString())
+    assert applier.has_compacted_history()
+    assert applier.store_bytes() // 10_000 == 3
+    v3.collect_garbage(10)
+    assert not applier.has_compacted_history()
+    assert applier.store_bytes() // 10_000 == 2
 
 
 def test_noop_entry_only_advances_the_applied_index(machines):

@@ -327,6 +327,15 @@ def test_snapshot_being_received_is_discarded_if_free_disk_space_runs_low():
         machine.do(writer.write(b"z"))
 
 
+def test_low_disk_space_keeps_the_whole_wal_without_a_snapshot():
+    machine = started(reserve_bytes=1000, segment_bytes=1)
+    machine.save(None, entries(4, 4))
+    before = machine.segments()
+    machine.disk.capacity = machine.disk.used + 999
+    assert machine.do(machine.persistence.free_bytes()) == 999
+    assert machine.segments() == before
+
+
 def test_low_disk_space_frees_the_wal_that_only_a_deleted_snapshot_needed():
     machine = started(reserve_bytes=1000, segment_bytes=1)
     for index in range(4, 10):

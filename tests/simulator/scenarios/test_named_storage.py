@@ -1,5 +1,6 @@
 """Scripted scenarios for durability and disk faults on complete members."""
 
+import gc
 import os
 import subprocess
 import sys
@@ -148,6 +149,54 @@ def test_low_disk_causes_no_snapshots_that_would_free_nothing():
     world.run(5.0)
     assert run.node.disk_space.is_low
     assert not world.cluster.counts["snapshot_made"]
+
+
+def compact_during_a_read(world, run):
+    """Return a pin that keeps some compacted history until it is dropped."""
+    world.level()
+    for _ in range(4):
+        world.result(run, "Put", key=b"large/", value=bytes(8 << 10))
+    world.result(run, "Compact", revision=run.v3.revision)
+    world.until(lambda: run.v3.size < 16 << 10)
+    read = run.v3._store.pin_history()
+    delete_large_keys(world, run)
+    return read
+
+
+def test_slow_read_does_not_postpone_the_snapshot_of_a_nearly_full_disk():
+    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    _read = compact_during_a_read(world, run)
+    run.machine.disk.capacity = run.machine.disk.used + RESERVE_BYTES // 2 - 1
+    world.until(lambda: run.node.snapshots.newest)
+
+
+def test_low_disk_is_freed_of_history_that_was_in_use_during_the_compaction():
+    """No entry follows the compaction, so the next snapshot is the last one."""
+    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    read = compact_during_a_read(world, run)
+    for second in range(10):
+        read = read if second < 5 else None
+        reduce_free_space(world, run.machine)
+        world.run(1.0)
+    assert 0 < run.node.snapshots.newest_bytes < 8 << 10
+
+
+def test_snapshot_that_ran_out_of_space_does_not_keep_compacted_history():
+    world = World(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    store_large_keys(world, run)
+    disk = run.machine.disk
+    disk.capacity = disk.used + 2 * RESERVE_BYTES
+    gc.disable()  # Full garbage collections are rare in a real member.
+    try:
+        while not run.node.snapshots.is_out_of_space:
+            world.result(run, "Put", key=b"small", value=b"1")
+        delete_large_keys(world, run)
+        world.until(lambda: run.v3.size < 8 << 10)
+    finally:
+        gc.enable()
 
 
 def test_snapshot_that_a_low_disk_postponed_is_saved_once_space_is_added():
