@@ -134,7 +134,35 @@ class SpaceClient(RandomClient):
         if leader.v2.index == v2_index and not all(run.v3.alarms for run in runs):
             raise Violated("quota: a full store has no alarm")
         check_recovery()
+        self._check_low_disks(runs)
         self._cluster.counts["quota_checked"] += 1
+
+    def _check_low_disks(self, runs: list[CheckedRun]) -> None:
+        """Check that members with low disks replace a snapshot of compacted data."""
+        reserve = self._cluster.tuning.disk_reserve_bytes
+        if sum(map(len, runs[0].v2.snapshot().chunks)) > reserve // 4:
+            return  # The v2 keys and their history leave no space for a snapshot.
+        before = max(run.node.applied_index for run in runs)
+        revision = max(run.v3.revision for run in runs)
+        self._call(runs[0], "Compact", pb.CompactionRequest(revision=revision))
+        self._wait(
+            "the compaction",
+            lambda: all(run.v3.compacted_revision == revision for run in runs),
+        )
+        # A snapshot of the store before the compaction would not fit.
+        free_bytes = reserve * 5 // 8
+
+        def have_new_snapshots() -> bool:
+            for disk in [run.machine.disk for run in runs]:
+                disk.capacity = disk.used + free_bytes
+            newest = [run.node.snapshots.newest for run in runs]
+            return all(meta is not None and meta.index > before for meta in newest)
+
+        self._wait("a snapshot that frees a low disk", have_new_snapshots)
+        self._cluster.heal()
+        self._wait(
+            "free disks", lambda: not any(r.node.disk_space.is_low for r in runs)
+        )
 
     def _wait(self, what: str, is_done: Callable[[], bool]) -> None:
         self._cluster.run_while(lambda: not is_done(), WAIT_SECONDS)
