@@ -89,7 +89,12 @@ class Persistence(Protocol):
     Deferreds fire in call order, and always in a later reactor iteration. After a
     :class:`kvd.errors.StorageError`, all later calls fail too. The only recoverable
     error is a lack of disk space for a snapshot.
+
+    :ivar replaceable_bytes: the size of the files that a low disk could delete after a
+        new snapshot. It is 0 unless ``free_bytes`` found nothing else to delete.
     """
+
+    replaceable_bytes: int
 
     def save_with_callback(
         self,

@@ -20,6 +20,7 @@ from kvd.raft.quorum import majority
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import SnapshotWriter
+from kvd.replica.node.settings import NEGLIGIBLE_RESERVE_DIVISOR
 
 _log: Final = Logger(__name__)
 # Histogram buckets for the duration of a snapshot, the same as etcd's.
@@ -54,8 +55,6 @@ IDLE_BYTES: Final = 1 << 20
 # abandoned, the next start must replay the same entries and take it again. Process
 # supervisors usually wait at least ten seconds before they kill.
 FINISH_SECONDS = 5.0
-# On a low disk, a snapshot is worth taking if it frees 1/16 of disk-reserve-bytes.
-_RESERVE_PARTS: Final = 16
 
 
 class Snapshotter:
@@ -74,8 +73,8 @@ class Snapshotter:
     * Their size exceeds a quarter of that limit, and the member is nearly idle. Loading
       a snapshot is several times faster than replaying entries.
     * A follower needs some of them, and they are no longer in memory.
-    * The disk is low, and they have deleted or overwritten enough data. The member
-      rejects writes then, so the other conditions might never be met.
+    * The disk is low, and replacing them would free space. The member rejects writes
+      then, so the other conditions might never be met.
 
     :param disk_space: postpones a snapshot until it fits. If the disk fills up during a
         snapshot, it is retried with exponential backoff.
@@ -198,7 +197,7 @@ class Snapshotter:
         size = log.bytes_up_to(self._raft.applied_index) - self._newest_end
         is_awaited = since < log.offset and self.awaited_index is not None
         is_needed = is_awaited or (
-            (self.is_out_of_space or self._would_free_low_disk(size))
+            (self.is_out_of_space or self._would_free_low_disk())
             and self._raft.applied_index > since
         )
         if not is_needed and (
@@ -231,12 +230,13 @@ class Snapshotter:
         self._postpone_for_disk_space()
         return False
 
-    def _would_free_low_disk(self, log_bytes: int) -> bool:
-        """Return whether the newest snapshot and the log since hold much dead data."""
+    def _would_free_low_disk(self) -> bool:
+        """Return whether a snapshot would be clearly smaller than what it replaces."""
         if not self._disk_space.is_low:
             return False
-        dead_bytes = self._newest_store_bytes + log_bytes - self._applier.store_bytes()
-        return dead_bytes > self._settings.disk_reserve_bytes // _RESERVE_PARTS
+        growth = self._applier.store_bytes() - self._newest_store_bytes
+        freed = self._persistence.replaceable_bytes - max(0, self.newest_bytes + growth)
+        return freed > self._settings.disk_reserve_bytes // NEGLIGIBLE_RESERVE_DIVISOR
 
     def _can_commit(self) -> bool:
         """Return whether this leader has a quorum of voters that need no snapshot."""

@@ -21,7 +21,7 @@ from kvd.errors import (
 )
 from kvd.raft.messages import Entry, HardState, SnapshotMeta
 from kvd.replica.node.interfaces import SnapshotReader
-from kvd.replica.node.settings import required_free_bytes
+from kvd.replica.node.settings import NEGLIGIBLE_RESERVE_DIVISOR, required_free_bytes
 from kvd.replica.storage.data_dir import (
     DataDir,
     Identity,
@@ -79,6 +79,7 @@ class Storage:
         self._failure = ""
         self._closed = False
         self.is_out_of_space = False
+        self.replaceable_bytes = 0
 
     # -- Persistence ------------------------------------------------------------
 
@@ -233,6 +234,7 @@ class Storage:
                 "the snapshot's index is beyond the end of the WAL",
             )
         self._snapshots.rename_to_final_name(draft)
+        self.replaceable_bytes = 0
         self.is_out_of_space = False
 
     def record_snapshot_in_wal(self, meta: SnapshotMeta) -> None:
@@ -355,20 +357,35 @@ class Storage:
         file.
         """
         free = self._measure_free_space()
-        if free < self._settings.reserve_bytes and (
-            self._snapshots.purge(is_low=True) or self._purge_wal_on_low_disk()
-        ):
+        if free >= self._settings.reserve_bytes or self._wal is None:
+            self.replaceable_bytes = 0
+        elif self._snapshots.purge(is_low=True) or self._purge_wal_on_low_disk(free):
+            self.replaceable_bytes = 0
             free = self._measure_free_space()
+        else:
+            self.replaceable_bytes = self._measure_replaceable_files()
         return free
 
-    def _purge_wal_on_low_disk(self) -> bool:
-        """Delete a WAL segment that all remaining snapshots cover, if there is one."""
-        wal, files = self._wal, self._snapshots.files
-        if wal is None or not files:
-            return False
-        # A snapshot that is still being committed is not recorded in the WAL yet.
-        wal.allow_purge_through(min(files[0].meta.index, wal.state.mark_index))
-        return wal.purge(is_low=True)
+    def _purge_wal_on_low_disk(self, free_bytes: int) -> bool:
+        """Delete a WAL segment that the newest snapshot covers, if there is one."""
+        wal, newest, settings = (
+            self._require_wal(),
+            self._snapshots.newest,
+            self._settings,
+        )
+        wal.allow_purge_through(0 if newest is None else newest.meta.index)
+        if wal.purge(is_low=True):
+            return True
+        # The current segment cannot be deleted, so keep it small.
+        small = settings.reserve_bytes // NEGLIGIBLE_RESERVE_DIVISOR
+        if settings.wals_keep and small < min(wal.current_record_bytes, free_bytes):
+            wal.cut()
+        return False
+
+    def _measure_replaceable_files(self) -> int:
+        newest, settings = self._snapshots.newest, self._settings
+        size = newest.size if newest is not None and settings.snapshots_keep else 0
+        return size + (self._require_wal().sealed_bytes() if settings.wals_keep else 0)
 
     def _measure_free_space(self) -> int:
         directories = self._data.data_dir, self._data.wal_dir

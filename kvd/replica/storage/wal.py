@@ -189,6 +189,15 @@ class Wal:
         file.close()
         self._activate_segment(segment, salt)
 
+    @property
+    def current_record_bytes(self) -> int:
+        """The size of the records in the current segment."""
+        return self._size - SEGMENT_HEADER_BYTES
+
+    def sealed_bytes(self) -> int:
+        """Return the size of all segments but the current one."""
+        return sum([self._disk.size(segment.path) for segment in self._segments[:-1]])
+
     def allow_purge_through(self, index: int) -> None:
         """
         Allow :meth:`purge` to delete WAL segments that have no entries after ``index``.

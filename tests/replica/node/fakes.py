@@ -75,6 +75,7 @@ class MemoryDisk:
         self.snapshot: tuple[SnapshotMeta, bytes] | None = None
         self.received: dict[int, tuple[SnapshotMeta, bytes]] = {}
         self.free = 1 << 40
+        self.replaceable_bytes = 0
         self.quota = False
         self.writers = 0
         self.sync_seconds = SYNC_SECONDS

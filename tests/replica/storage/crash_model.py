@@ -67,10 +67,22 @@ class RandomWorkload:
             self.machine.close()
             self.machine.open()
             self.check()
+        elif self.random.randrange(2):
+            self.purge_low_disk()
         else:
             newest = max(self.snapshots)
             index = self.random.randint(0, newest)
             self.machine.do(self.machine.persistence.compact(index))
+
+    def purge_low_disk(self):
+        disk, storage = self.machine.disk, self.machine.persistence
+        capacity, reserve = disk.capacity, storage._settings.reserve_bytes
+        try:
+            for _ in range(self.random.randrange(5)):
+                disk.capacity = min(capacity, disk.used + reserve - 1)
+                self.machine.do(storage.free_bytes())
+        finally:
+            disk.capacity = capacity
 
     def save(self):
         random, model = self.random, self.model

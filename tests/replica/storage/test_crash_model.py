@@ -28,6 +28,7 @@ def run_with_power_failures(seed, steps, cut_at):
         ahead_bytes=random.choice([0, 100, 1000]),
         snapshots_keep=random.choice([0, 1, 2]),
         wals_keep=random.choice([0, 1, 2]),
+        reserve_bytes=1000,
     ).open()
     workload = RandomWorkload(random, machine)
     machine.disk.cut_at = cut_at

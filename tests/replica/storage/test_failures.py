@@ -333,7 +333,20 @@ def test_low_disk_space_keeps_the_whole_wal_without_a_snapshot():
     before = machine.segments()
     machine.disk.capacity = machine.disk.used + 999
     assert machine.do(machine.persistence.free_bytes()) == 999
-    assert machine.segments() == before
+    assert set(machine.segments()) >= set(before)
+
+
+def test_low_disk_space_frees_the_wal_of_a_snapshot_that_a_crash_left_unrecorded():
+    machine = started(reserve_bytes=1000, segment_bytes=1)
+    machine.save(None, entries(4, 4))
+    machine.persistence.record_snapshot_in_wal = lambda _: None
+    machine.write_snapshot(meta_at(4))
+    machine.reopen()
+    for _ in range(20):
+        machine.disk.capacity = machine.disk.used + 999
+        machine.do(machine.persistence.free_bytes())
+    assert len(machine.segments()) == 1
+    assert machine.reopen().recovered.snapshot == meta_at(4)
 
 
 def test_low_disk_space_frees_the_wal_that_only_a_deleted_snapshot_needed():
@@ -345,7 +358,7 @@ def test_low_disk_space_frees_the_wal_that_only_a_deleted_snapshot_needed():
     for _ in range(20):
         machine.disk.capacity = machine.disk.used + 999
         machine.do(machine.persistence.free_bytes())
-    assert len(machine.segments()) == 3, "entry 9 and two snapshot references"
+    assert machine.segments()[0].endswith("9.wal"), "it starts at entry 9"
     machine.disk.capacity = 1 << 40
     recovered = machine.reopen().recovered
     assert recovered.snapshot == meta_at(8)

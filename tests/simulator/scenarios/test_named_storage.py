@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 
+import attrs
 import pytest
 
 from kvd.replica.node.interfaces import AppliedResult
@@ -140,12 +141,41 @@ def test_deleting_keys_frees_a_low_disk(snapshot_count, is_restarted):
     world.result(run, "Put", key=b"small", value=b"1")
 
 
+@pytest.mark.parametrize("deleted_keys", [2, 6])
+def test_low_disk_frees_deleted_keys_from_the_current_wal_segment(deleted_keys):
+    """Otherwise a snapshot would only take the space that further deletions need."""
+    world = World(1, segment_bytes=1 << 20, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    world.level()
+    for number in range(6):
+        name = b"large" if number < deleted_keys else b"kept"
+        world.result(run, "Put", key=name + b"/%d" % number, value=bytes(7 << 10))
+    disk = run.machine.disk
+    disk.capacity = disk.used + RESERVE_BYTES * 7 // 8
+    delete_large_keys(world, run)
+    world.run(10.0)
+    assert not run.node.disk_space.is_low
+
+
+def test_low_disk_causes_no_snapshot_if_all_old_files_must_be_kept():
+    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    storage = run.persistence
+    storage._settings = attrs.evolve(storage._settings, snapshots_keep=0, wals_keep=0)
+    storage.wal._keep = storage._snapshots._keep = 0
+    store_large_keys(world, run)
+    reduce_free_space(world, run.machine)
+    delete_large_keys(world, run)
+    world.run(10.0)
+    assert not world.cluster.counts["snapshot_made"]
+
+
 def test_low_disk_causes_no_snapshots_that_would_free_nothing():
     world = World(1, disk_reserve_bytes=RESERVE_BYTES)
     run = world.lead()
     world.level()
     world.result(run, "Put", key=b"large/", value=bytes(16 << 10))
-    reduce_free_space(world, run.machine)
+    run.machine.disk.capacity = run.machine.disk.used + RESERVE_BYTES * 7 // 8
     world.run(5.0)
     assert run.node.disk_space.is_low
     assert not world.cluster.counts["snapshot_made"]
