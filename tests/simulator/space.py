@@ -158,17 +158,13 @@ class SpaceClient(RandomClient):
             newest = [run.node.snapshots.newest for run in runs]
             return all(meta is not None and meta.index > before for meta in newest)
 
-        # A member first deletes its old files, of at least 1 KiB, one per second.
-        seconds = WAIT_SECONDS + max(run.machine.disk.used for run in runs) // 1024
-        self._wait("a snapshot that frees a low disk", have_new_snapshots, seconds)
+        self._wait("a snapshot that frees a low disk", have_new_snapshots)
         self._cluster.heal()
         self._wait(
             "free disks", lambda: not any(r.node.disk_space.is_low for r in runs)
         )
 
-    def _wait(
-        self, what: str, is_done: Callable[[], bool], seconds: float = WAIT_SECONDS
-    ) -> None:
-        self._cluster.run_while(lambda: not is_done(), seconds)
+    def _wait(self, what: str, is_done: Callable[[], bool]) -> None:
+        self._cluster.run_while(lambda: not is_done(), WAIT_SECONDS)
         if not is_done():
-            raise Violated(f"quota: waited {seconds} s for {what}")
+            raise Violated(f"quota: waited {WAIT_SECONDS} s for {what}")

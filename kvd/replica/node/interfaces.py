@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -82,6 +82,21 @@ class SnapshotReader(Protocol):
     def close(self) -> None: ...
 
 
+class ReplaceableFiles(NamedTuple):
+    """
+    The files that a low disk could delete only after a new snapshot.
+
+    :ivar size: their total size in bytes.
+    :ivar last_index: the Raft index that the snapshot must include for that.
+    """
+
+    size: int
+    last_index: int
+
+
+NO_FILES: Final = ReplaceableFiles(0, 0)
+
+
 class Persistence(Protocol):
     """
     A member's durable storage for Raft entries, hard state and snapshots.
@@ -90,11 +105,10 @@ class Persistence(Protocol):
     :class:`kvd.errors.StorageError`, all later calls fail too. The only recoverable
     error is a lack of disk space for a snapshot.
 
-    :ivar replaceable_bytes: the size of the files that a low disk could delete after a
-        new snapshot. It is 0 unless ``free_bytes`` found nothing else to delete.
+    :ivar replaceable: updated by ``free_bytes``, and empty unless the disk is low.
     """
 
-    replaceable_bytes: int
+    replaceable: ReplaceableFiles
 
     def save_with_callback(
         self,

@@ -73,8 +73,9 @@ class Snapshotter:
     * Their size exceeds a quarter of that limit, and the member is nearly idle. Loading
       a snapshot is several times faster than replaying entries.
     * A follower needs some of them, and they are no longer in memory.
-    * The disk is low, and replacing them would free space. The member rejects writes
-      then, so the other conditions might never be met.
+
+    On a low disk, the first three conditions do not apply. A snapshot is due if it
+    frees space, since it would otherwise take the space that deletions need.
 
     :param disk_space: postpones a snapshot until it fits. If the disk fills up during a
         snapshot, it is retried with exponential backoff.
@@ -191,24 +192,15 @@ class Snapshotter:
     def is_due(self) -> bool:
         """Return whether a new snapshot should be started now."""
         since = self.newest.index if self.newest is not None else 0
-        if self._running is not None:
+        if self._running is not None or self._raft.applied_index <= since:
             return False
-        log = self._raft.log
-        size = log.bytes_up_to(self._raft.applied_index) - self._newest_end
-        is_awaited = since < log.offset and self.awaited_index is not None
-        is_needed = is_awaited or (
-            (self.is_out_of_space or self._would_free_low_disk())
-            and self._raft.applied_index > since
-        )
-        if not is_needed and (
-            self._raft.applied_index - since <= self._entries_max
-            or self.newest_bytes > SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
+        is_awaited = since < self._raft.log.offset and self.awaited_index is not None
+        if not is_awaited and not (
+            self._would_free_low_disk()
+            if self._disk_space.is_low
+            else self.is_out_of_space or self._is_log_long(since)
         ):
-            limit = max(self._log_bytes_max, self.newest_bytes // 2)
-            if size <= limit // 4 or (
-                size <= limit and not self._is_log_idle(since, size)
-            ):
-                return False
+            return False
         if (
             self._raft.applied_index < self._recovered_commit
             and self.newest_bytes > SMALL_SNAPSHOT_BYTES
@@ -217,25 +209,33 @@ class Snapshotter:
             return False
         if self._clock.seconds() < self._not_before:
             return False
-        if (
-            self._disk_space.accepts_only_deletions
-            and not is_awaited
-            and self._applier.has_compacted_history()
-        ):
-            # No further entry may come, and hence no smaller snapshot to replace this.
-            return False
         is_urgent = is_awaited and not self._can_commit()
         if self._disk_space.has_space_for_snapshot(self.next_bytes, is_urgent):
             return True
         self._postpone_for_disk_space()
         return False
 
+    def _is_log_long(self, since: int) -> bool:
+        """Return whether the entries after index ``since`` are worth a snapshot."""
+        size = self._raft.log.bytes_up_to(self._raft.applied_index) - self._newest_end
+        if (
+            self._raft.applied_index - since > self._entries_max
+            and self.newest_bytes <= SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
+        ):
+            return True
+        limit = max(self._log_bytes_max, self.newest_bytes // 2)
+        return size > limit or (size > limit // 4 and self._is_log_idle(since, size))
+
     def _would_free_low_disk(self) -> bool:
         """Return whether a snapshot would be clearly smaller than what it replaces."""
-        if not self._disk_space.is_low:
+        files, applier = self._persistence.replaceable, self._applier
+        if self._raft.applied_index < files.last_index:
             return False
-        growth = self._applier.store_bytes() - self._newest_store_bytes
-        freed = self._persistence.replaceable_bytes - max(0, self.newest_bytes + growth)
+        if self._disk_space.accepts_only_deletions and applier.has_compacted_history():
+            # No further entry may come, and hence no smaller snapshot to replace this.
+            return False
+        growth = applier.store_bytes() - self._newest_store_bytes
+        freed = files.size - max(0, self.newest_bytes + growth)
         return freed > self._settings.disk_reserve_bytes // NEGLIGIBLE_RESERVE_DIVISOR
 
     def _can_commit(self) -> bool:

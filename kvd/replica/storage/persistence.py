@@ -20,7 +20,7 @@ from kvd.errors import (
     invariant,
 )
 from kvd.raft.messages import Entry, HardState, SnapshotMeta
-from kvd.replica.node.interfaces import SnapshotReader
+from kvd.replica.node.interfaces import NO_FILES, ReplaceableFiles, SnapshotReader
 from kvd.replica.node.settings import NEGLIGIBLE_RESERVE_DIVISOR, required_free_bytes
 from kvd.replica.storage.data_dir import (
     DataDir,
@@ -79,7 +79,7 @@ class Storage:
         self._failure = ""
         self._closed = False
         self.is_out_of_space = False
-        self.replaceable_bytes = 0
+        self.replaceable = NO_FILES
 
     # -- Persistence ------------------------------------------------------------
 
@@ -234,7 +234,7 @@ class Storage:
                 "the snapshot's index is beyond the end of the WAL",
             )
         self._snapshots.rename_to_final_name(draft)
-        self.replaceable_bytes = 0
+        self.replaceable = NO_FILES
         self.is_out_of_space = False
 
     def record_snapshot_in_wal(self, meta: SnapshotMeta) -> None:
@@ -358,12 +358,11 @@ class Storage:
         """
         free = self._measure_free_space()
         if free >= self._settings.reserve_bytes or self._wal is None:
-            self.replaceable_bytes = 0
-        elif self._snapshots.purge(is_low=True) or self._purge_wal_on_low_disk(free):
-            self.replaceable_bytes = 0
+            self.replaceable = NO_FILES
+            return free
+        if self._snapshots.purge(is_low=True) or self._purge_wal_on_low_disk(free):
             free = self._measure_free_space()
-        else:
-            self.replaceable_bytes = self._measure_replaceable_files()
+        self.replaceable = self._measure_replaceable_files()
         return free
 
     def _purge_wal_on_low_disk(self, free_bytes: int) -> bool:
@@ -382,10 +381,18 @@ class Storage:
             wal.cut()
         return False
 
-    def _measure_replaceable_files(self) -> int:
+    def _measure_replaceable_files(self) -> ReplaceableFiles:
         newest, settings = self._snapshots.newest, self._settings
         size = newest.size if newest is not None and settings.snapshots_keep else 0
-        return size + (self._require_wal().sealed_bytes() if settings.wals_keep else 0)
+        # The WAL may be on another file system, which has enough space.
+        is_wal_low = self._disk.free_bytes(self._data.wal_dir) < settings.reserve_bytes
+        if not (settings.wals_keep and is_wal_low):
+            return ReplaceableFiles(size, 0)
+        segments = self._require_wal().sealed_after(newest.meta.index if newest else 0)
+        return ReplaceableFiles(
+            size + sum([self._disk.size(segment.path) for segment in segments]),
+            max([segment.max_index for segment in segments], default=0),
+        )
 
     def _measure_free_space(self) -> int:
         directories = self._data.data_dir, self._data.wal_dir

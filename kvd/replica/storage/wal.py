@@ -194,9 +194,9 @@ class Wal:
         """The size of the records in the current segment."""
         return self._size - SEGMENT_HEADER_BYTES
 
-    def sealed_bytes(self) -> int:
-        """Return the size of all segments but the current one."""
-        return sum([self._disk.size(segment.path) for segment in self._segments[:-1]])
+    def sealed_after(self, index: int) -> list[Segment]:
+        """Return the sealed segments that have entries after ``index``."""
+        return [segment for segment in self._segments[:-1] if segment.max_index > index]
 
     def allow_purge_through(self, index: int) -> None:
         """

@@ -17,6 +17,7 @@ from kvd.raft.core import Raft
 from kvd.raft.messages import HardState, InstallSnapshot, RaftConfig, SnapshotMeta
 from kvd.replica.apply.applier import Applier
 from kvd.replica.node.context import NodeContext
+from kvd.replica.node.interfaces import NO_FILES
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
 from kvd.server.bootstrap.identity import bootstrap_log
@@ -75,7 +76,7 @@ class MemoryDisk:
         self.snapshot: tuple[SnapshotMeta, bytes] | None = None
         self.received: dict[int, tuple[SnapshotMeta, bytes]] = {}
         self.free = 1 << 40
-        self.replaceable_bytes = 0
+        self.replaceable = NO_FILES
         self.quota = False
         self.writers = 0
         self.sync_seconds = SYNC_SECONDS

@@ -327,6 +327,17 @@ def test_snapshot_being_received_is_discarded_if_free_disk_space_runs_low():
         machine.do(writer.write(b"z"))
 
 
+@pytest.mark.parametrize("is_wal_low", [False, True])
+def test_wal_is_replaceable_only_if_its_own_file_system_is_low(is_wal_low):
+    machine = started(reserve_bytes=1000, segment_bytes=1)
+    machine.save(None, entries(4, 4))
+    wal_free_bytes = 999 if is_wal_low else 1000
+    machine.disk.free_bytes = lambda path: wal_free_bytes if "wal" in path else 999
+    machine.do(machine.persistence.free_bytes())
+    files = machine.persistence.replaceable
+    assert (files.size > 0, files.last_index) == (is_wal_low, 4 * is_wal_low)
+
+
 def test_low_disk_space_keeps_the_whole_wal_without_a_snapshot():
     machine = started(reserve_bytes=1000, segment_bytes=1)
     machine.save(None, entries(4, 4))

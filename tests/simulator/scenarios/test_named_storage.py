@@ -157,6 +157,25 @@ def test_low_disk_frees_deleted_keys_from_the_current_wal_segment(deleted_keys):
     assert not run.node.disk_space.is_low
 
 
+def test_low_disk_saves_no_snapshot_before_it_has_applied_the_wal_that_it_replaces():
+    world = World(3, segment_bytes=1 << 20, disk_reserve_bytes=RESERVE_BYTES)
+    leader = world.lead()
+    world.level()
+    for key in (b"kept", b"large/"):
+        world.result(leader, "Put", key=key, value=bytes(20 << 10))
+    delete_large_keys(world, leader)
+    world.run(2.0)
+    for follower in world.others(leader):
+        follower.machine.disk.freeze()
+    world.begin(leader, Op.DELETE, "/uncommitted")
+    disk = leader.machine.disk
+    disk.capacity = disk.used + RESERVE_BYTES * 3 // 4
+    world.run(5.0)
+    for follower in world.others(leader):
+        follower.machine.disk.heal()
+    world.until(lambda: not leader.node.disk_space.is_low)
+
+
 def test_low_disk_causes_no_snapshot_if_all_old_files_must_be_kept():
     world = World(1, disk_reserve_bytes=RESERVE_BYTES)
     run = world.lead()
@@ -171,11 +190,15 @@ def test_low_disk_causes_no_snapshot_if_all_old_files_must_be_kept():
 
 
 def test_low_disk_causes_no_snapshots_that_would_free_nothing():
-    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
+    """Such a snapshot would take the space that deletions need."""
+    world = World(1, snapshot_count=20, disk_reserve_bytes=RESERVE_BYTES)
     run = world.lead()
     world.level()
     world.result(run, "Put", key=b"large/", value=bytes(16 << 10))
     run.machine.disk.capacity = run.machine.disk.used + RESERVE_BYTES * 7 // 8
+    world.run(2.0)
+    for _ in range(20):
+        world.begin(run, Op.DELETE, "/nothing")
     world.run(5.0)
     assert run.node.disk_space.is_low
     assert not world.cluster.counts["snapshot_made"]
