@@ -384,4 +384,5 @@ class AvailabilityChecker:
         floor = self._cluster.tuning.disk_reserve_bytes
         for disk in self._full:
             if disk.capacity - disk.used >= floor:
-                disk.capacity = disk.used + floor - 1
+                # Deleting one small file must not be enough to get above the floor.
+                disk.capacity = disk.used + floor - floor // 8

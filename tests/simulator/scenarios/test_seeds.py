@@ -41,6 +41,7 @@ def test_all_seeds_pass_and_every_fault_kind_occurs():
         pytest.param(2702238, id="stalled disk has recovered since the last tick"),
         pytest.param(2702566, id="hung member has resumed just before the next check"),
         pytest.param(2702983, id="late membership change waits for a follower's disk"),
+        pytest.param(2801718, id="full disks have many small files to delete"),
     ],
 )
 def test_correct_behavior_is_not_reported(seed):
