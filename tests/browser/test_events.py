@@ -26,6 +26,17 @@ def rows(page: Page):
     return page.locator("#events [role=rowgroup] [role=row][aria-expanded]")
 
 
+def expect_events(page: Page, *events: str) -> None:
+    """
+    Wait until the list holds exactly these events, given as ``"action key"``.
+
+    The list is refilled one event at a time whenever a filter changes. A check of its
+    length alone can therefore pass on the old list or on a partial one.
+    """
+    cells = rows(page).locator(".act, .act + *")
+    expect(cells).to_have_text([word for event in events for word in event.split()])
+
+
 def test_event_shows_old_and_new_values_and_expands_to_a_diff(visit, member):
     put(member, "/shop/config", '{"workers": 4, "log": "info"}')
     opened = visit(member.url, "#/events?below=/shop")
@@ -55,19 +66,18 @@ def test_event_permalink_reopens_the_event(visit, member):
 
 
 def test_events_are_filtered_by_path_and_kind(visit, member):
+    put(member, "/wide", "0")
     put(member, "/narrow/a", "1")
     put(member, "/narrow/b/c", "2")
     delete(member, "/narrow/a")
     page = visit(member.url, "#/events?root=v2").page
     page.get_by_label("Key or prefix").fill("/narrow")
-    expect(rows(page)).to_have_count(3)
+    expect_events(page, "delete /narrow/a", "set /narrow/b/c", "set /narrow/a")
     page.get_by_label("Created").uncheck()
-    expect(rows(page)).to_have_count(1)
-    expect(rows(page)).to_contain_text("delete")
+    expect_events(page, "delete /narrow/a")
     page.get_by_label("Created").check()
     page.get_by_label("Key or prefix").fill("/narrow/b")
-    expect(rows(page)).to_have_count(1)
-    expect(rows(page)).to_contain_text("/narrow/b/c")
+    expect_events(page, "set /narrow/b/c")
 
 
 def test_pause_freezes_the_event_log_without_losing_events(visit, member):
