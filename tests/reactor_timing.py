@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import signal
 import sys
 import time
@@ -41,7 +42,8 @@ def count_executed_lines(iteration: Callable[[], object]) -> int:
     """
     Count the lines of Python that a function executes, including repetitions.
 
-    C code and compiled modules are not counted.
+    C code and compiled modules are not counted. The garbage collector is paused,
+    because its callbacks and the finalizers of earlier tests' objects would be.
     """
     count = 0
 
@@ -50,12 +52,15 @@ def count_executed_lines(iteration: Callable[[], object]) -> int:
         count += event == "line"
         return trace
 
-    before = sys.gettrace()
+    before, was_collecting = sys.gettrace(), gc.isenabled()
+    gc.disable()
     sys.settrace(trace)
     try:
         iteration()
     finally:
         sys.settrace(before)
+        if was_collecting:
+            gc.enable()
     return count
 
 
