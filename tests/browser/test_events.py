@@ -80,6 +80,37 @@ def test_events_are_filtered_by_path_and_kind(visit, member):
     expect_events(page, "set /narrow/b/c")
 
 
+@pytest.fixture
+def typing(visit, member) -> Page:
+    """A page whose clock has stopped before a typed filter could take effect."""
+    put(member, "/typing", "1")
+    put_v3(member, {"typing": "1"})
+    opened = visit(member.url)
+    opened.page.clock.install(time=0)
+    page = opened.go("#/events?root=v2")
+    expect(rows(page).first).to_be_visible()
+    page.clock.pause_at(3600)
+    page.get_by_label("Key or prefix").fill("/typing")
+    return page
+
+
+def test_typed_filter_keeps_an_event_type_that_was_cleared_meanwhile(typing):
+    typing.get_by_label("Created").uncheck()
+    expect(typing).to_have_url(re.compile("kinds="))
+    typing.clock.run_for(1000)
+    expect(typing).to_have_url(re.compile("below=%2Ftyping&kinds="))
+
+
+@pytest.mark.parametrize("name", ["Cluster", "v3"])
+def test_typed_filter_does_not_undo_a_link_that_was_followed_meanwhile(typing, name):
+    link = typing.get_by_role("link", name=name, exact=True)
+    link.click()
+    expect(link).to_have_attribute("aria-current", re.compile("true|page"))
+    followed = typing.evaluate("location.hash")
+    typing.clock.run_for(1000)
+    assert typing.evaluate("location.hash") == followed
+
+
 def test_pause_freezes_the_event_log_without_losing_events(visit, member):
     put(member, "/paused", "before")
     page = visit(member.url, "#/events?below=/paused").page

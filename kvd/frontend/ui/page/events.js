@@ -225,7 +225,11 @@ function EventFilters({ params, roots, held, waiting, turn, earlier }) {
   const [text, setText] = useState(params.below);
   const timer = useRef(null);
   useEffect(() => setText(params.below), [params.below]);
-  const show = (more) => go(address({ ...params, at: null, ...more }), { replace: true });
+  // The timer outlives a render, so it needs the latest filters, and must not outlive the view.
+  const latest = useRef(null);
+  latest.current = params;
+  useLayoutEffect(() => () => clearTimeout(timer.current), [params.root]);
+  const show = (more) => go(address({ ...latest.current, at: null, ...more }), { replace: true });
   const type = ({ target: { value } }) => {
     setText(value);
     clearTimeout(timer.current);
