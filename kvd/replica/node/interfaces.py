@@ -86,15 +86,17 @@ class ReplaceableFiles(NamedTuple):
     """
     The files that a low disk could delete only after a new snapshot.
 
-    :ivar size: their total size in bytes.
-    :ivar last_index: the Raft index that the snapshot must include for that.
+    :ivar snapshot_bytes: the size of the newest snapshot.
+    :ivar wal_bytes: the total size of the WAL segments.
+    :ivar last_index: the Raft index that the new snapshot must include for that.
     """
 
-    size: int
+    snapshot_bytes: int
+    wal_bytes: int
     last_index: int
 
 
-NO_FILES: Final = ReplaceableFiles(0, 0)
+NO_FILES: Final = ReplaceableFiles(0, 0, 0)
 
 
 class Persistence(Protocol):
@@ -106,9 +108,12 @@ class Persistence(Protocol):
     error is a lack of disk space for a snapshot.
 
     :ivar replaceable: updated by ``free_bytes``, and empty unless the disk is low.
+    :ivar surplus_bytes: how much more space is free for snapshots than ``free_bytes``
+        last returned. It is 0 unless the WAL is on another, fuller file system.
     """
 
     replaceable: ReplaceableFiles
+    surplus_bytes: int
 
     def save_with_callback(
         self,

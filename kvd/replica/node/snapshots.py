@@ -210,7 +210,8 @@ class Snapshotter:
         if self._clock.seconds() < self._not_before:
             return False
         is_urgent = is_awaited and not self._can_commit()
-        if self._disk_space.has_space_for_snapshot(self.next_bytes, is_urgent):
+        size = max(0, self.next_bytes - self._persistence.surplus_bytes)
+        if self._disk_space.has_space_for_snapshot(size, is_urgent):
             return True
         self._postpone_for_disk_space()
         return False
@@ -227,7 +228,7 @@ class Snapshotter:
         return size > limit or (size > limit // 4 and self._is_log_idle(since, size))
 
     def _would_free_low_disk(self) -> bool:
-        """Return whether a snapshot would be clearly smaller than what it replaces."""
+        """Return whether a snapshot would clearly increase the free disk space."""
         files, applier = self._persistence.replaceable, self._applier
         if self._raft.applied_index < files.last_index:
             return False
@@ -235,7 +236,12 @@ class Snapshotter:
             # No further entry may come, and hence no smaller snapshot to replace this.
             return False
         growth = applier.store_bytes() - self._newest_store_bytes
-        freed = files.size - max(0, self.newest_bytes + growth)
+        shrinkage = files.snapshot_bytes - max(0, self.newest_bytes + growth)
+        if surplus := self._persistence.surplus_bytes:
+            # There are two file systems, and the one that ends up fuller counts.
+            freed = min(files.wal_bytes, surplus + shrinkage)
+        else:
+            freed = files.wal_bytes + shrinkage
         return freed > self._settings.disk_reserve_bytes // NEGLIGIBLE_RESERVE_DIVISOR
 
     def _can_commit(self) -> bool:

@@ -80,6 +80,7 @@ class Storage:
         self._closed = False
         self.is_out_of_space = False
         self.replaceable = NO_FILES
+        self.surplus_bytes = 0
 
     # -- Persistence ------------------------------------------------------------
 
@@ -387,16 +388,19 @@ class Storage:
         # The WAL may be on another file system, which has enough space.
         is_wal_low = self._disk.free_bytes(self._data.wal_dir) < settings.reserve_bytes
         if not (settings.wals_keep and is_wal_low):
-            return ReplaceableFiles(size, 0)
+            return ReplaceableFiles(size, 0, 0)
         segments = self._require_wal().sealed_after(newest.meta.index if newest else 0)
         return ReplaceableFiles(
-            size + sum([self._disk.size(segment.path) for segment in segments]),
+            size,
+            sum([self._disk.size(segment.path) for segment in segments]),
             max([segment.max_index for segment in segments], default=0),
         )
 
     def _measure_free_space(self) -> int:
-        directories = self._data.data_dir, self._data.wal_dir
-        return min([self._disk.free_bytes(directory) for directory in directories])
+        data_bytes = self._disk.free_bytes(self._data.data_dir)
+        free = min(data_bytes, self._disk.free_bytes(self._data.wal_dir))
+        self.surplus_bytes = data_bytes - free
+        return free
 
     def _pin_newest_snapshot(self) -> SnapshotFile | None:
         newest = self._snapshots.newest

@@ -77,6 +77,7 @@ class MemoryDisk:
         self.received: dict[int, tuple[SnapshotMeta, bytes]] = {}
         self.free = 1 << 40
         self.replaceable = NO_FILES
+        self.surplus_bytes = 0
         self.quota = False
         self.writers = 0
         self.sync_seconds = SYNC_SECONDS

@@ -609,7 +609,7 @@ def test_snapshots_are_still_taken_when_free_disk_space_is_below_the_reserve():
     """Otherwise, the WAL of the requests that are still allowed would fill the disk."""
     world = World(1, snapshot_count=20, disk_reserve_bytes=100_000).start()
     one = world[1]
-    one.disk.free, one.disk.replaceable = 99_999, ReplaceableFiles(10_000, 25)
+    one.disk.free, one.disk.replaceable = 99_999, ReplaceableFiles(0, 10_000, 25)
     world.run(1.5)
     for _ in range(25):
         deletion = encode_command(Command(Op.DELETE, "/a"))

@@ -335,7 +335,7 @@ def test_wal_is_replaceable_only_if_its_own_file_system_is_low(is_wal_low):
     machine.disk.free_bytes = lambda path: wal_free_bytes if "wal" in path else 999
     machine.do(machine.persistence.free_bytes())
     files = machine.persistence.replaceable
-    assert (files.size > 0, files.last_index) == (is_wal_low, 4 * is_wal_low)
+    assert (files.wal_bytes > 0, files.last_index) == (is_wal_low, 4 * is_wal_low)
 
 
 def test_low_disk_space_keeps_the_whole_wal_without_a_snapshot():
@@ -561,6 +561,8 @@ def test_reported_free_space_is_the_minimum_of_the_data_and_wal_file_systems(
     free = {"/data": 10, "/log": 20}
     monkeypatch.setattr(machine.disk, "free_bytes", free.__getitem__)
     assert machine.do(machine.persistence.free_bytes()) == 10
+    assert machine.persistence.surplus_bytes == 0
     free["/log"] = 3
     assert machine.do(machine.persistence.free_bytes()) == 3
+    assert machine.persistence.surplus_bytes == 7
     assert not any(call[1].startswith(WAL) for call in machine.disk.calls)

@@ -204,6 +204,48 @@ def test_low_disk_causes_no_snapshots_that_would_free_nothing():
     assert not world.cluster.counts["snapshot_made"]
 
 
+def separate_wal_disk(run, *, wal_bytes, data_bytes):
+    """Report free space as if the WAL had its own file system."""
+    disk, wal_dir = run.machine.disk, f"{run.machine.data_dir}/member/wal"
+
+    def free_bytes(directory):
+        used = sum(disk.size(f"{wal_dir}/{name}") for name in disk.list(wal_dir))
+        if directory == wal_dir:
+            return wal_bytes - used
+        return data_bytes - (disk.used - used)
+
+    disk.free_bytes = free_bytes
+
+
+@pytest.mark.parametrize("snapshot_count", [30, 10_000])
+def test_small_wal_disk_holds_no_writes_back_while_snapshots_fit(snapshot_count):
+    """The store outgrows the WAL's disk, although no key is deleted."""
+    world = World(1, snapshot_count=snapshot_count, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    world.level()
+    separate_wal_disk(run, wal_bytes=2 * RESERVE_BYTES, data_bytes=1 << 30)
+    for number in range(40):
+        world.result(run, "Put", key=b"%d" % number, value=bytes(RESERVE_BYTES // 8))
+        world.run(1.5)
+        world.until(lambda: not run.node.disk_space.is_low, 70.0)
+    assert world.cluster.counts["snapshot_made"] < 20
+
+
+def test_low_wal_disk_causes_no_snapshot_that_would_make_the_data_disk_lower():
+    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    world.level()
+    world.result(run, "Put", key=b"large/", value=bytes(RESERVE_BYTES * 3 // 4))
+    separate_wal_disk(
+        run, wal_bytes=RESERVE_BYTES * 7 // 4, data_bytes=RESERVE_BYTES * 9 // 8
+    )
+    world.run(10.0)
+    assert run.node.disk_space.is_low
+    assert not world.cluster.counts["snapshot_made"]
+    delete_large_keys(world, run)
+    world.until(lambda: not run.node.disk_space.is_low, 70.0)
+
+
 def compact_during_a_read(world, run):
     """Return a pin that keeps some compacted history until it is dropped."""
     world.level()
