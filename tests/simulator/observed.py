@@ -92,7 +92,7 @@ class ObservedPersistence:
     def __init__(self, inner: Persistence, run: CheckedRun) -> None:
         self._inner = inner
         self._run = run
-        self.create_snapshot: Callable[[SnapshotMeta], SnapshotWriter] = (
+        self.create_snapshot: Callable[[SnapshotMeta, int], SnapshotWriter] = (
             inner.create_snapshot
         )
         self.receive_snapshot: Callable[[SnapshotMeta, int], SnapshotWriter] = (

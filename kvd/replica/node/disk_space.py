@@ -188,8 +188,12 @@ class DiskSpaceGuard:
         return self.is_low and self._remaining_bytes >= required
 
     def has_space_for_snapshot(self, size: int, is_urgent: bool = False) -> bool:
+        """Return whether a snapshot of ``size`` bytes leaves ``spare_bytes`` free."""
+        return self._remaining_bytes - size >= self.spare_bytes(is_urgent)
+
+    def spare_bytes(self, is_urgent: bool) -> int:
         """
-        Return whether the disk has space for a snapshot of ``size`` bytes.
+        Return the disk space that a snapshot must leave free.
 
         A snapshot must normally leave ``disk-reserve-bytes`` free. If less than that is
         free already, the snapshot may use most of the rest. Without a snapshot the WAL
@@ -198,10 +202,9 @@ class DiskSpaceGuard:
         :param is_urgent: whether no write can commit until the snapshot is saved. It
             may then use most of the reserve too.
         """
-        required = self._reserve_bytes
         if self.is_low or is_urgent:
-            required = required_free_bytes(required, RequiredSpace.QUARTER.value)
-        return self._remaining_bytes - size >= required
+            return required_free_bytes(self._reserve_bytes, RequiredSpace.QUARTER.value)
+        return self._reserve_bytes
 
     def reserve_for_proposal(self, machine: str, body: bytes) -> None:
         """

@@ -141,11 +141,13 @@ class Persistence(Protocol):
         Does nothing while the disk is busy.
         """
 
-    def create_snapshot(self, meta: SnapshotMeta) -> SnapshotWriter:
+    def create_snapshot(self, meta: SnapshotMeta, spare_bytes: int) -> SnapshotWriter:
         """
         Start writing a snapshot of this member's own state.
 
         It becomes the member's current snapshot once the writer's ``commit`` succeeds.
+
+        :param spare_bytes: the disk space that must stay free, or the writer fails.
         """
 
     def receive_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotWriter:

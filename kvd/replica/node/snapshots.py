@@ -194,8 +194,7 @@ class Snapshotter:
         since = self.newest.index if self.newest is not None else 0
         if self._running is not None or self._raft.applied_index <= since:
             return False
-        is_awaited = since < self._raft.log.offset and self.awaited_index is not None
-        if not is_awaited and not (
+        if not self._is_awaited() and not (
             self._would_free_low_disk()
             if self._disk_space.is_low
             else self.is_out_of_space or self._is_log_long(since)
@@ -209,12 +208,19 @@ class Snapshotter:
             return False
         if self._clock.seconds() < self._not_before:
             return False
-        is_urgent = is_awaited and not self._can_commit()
         size = max(0, self.next_bytes - self._persistence.surplus_bytes)
-        if self._disk_space.has_space_for_snapshot(size, is_urgent):
+        if self._disk_space.has_space_for_snapshot(size, self._is_urgent()):
             return True
         self._postpone_for_disk_space()
         return False
+
+    def _is_awaited(self) -> bool:
+        """Return whether a follower needs a newer snapshot than the newest."""
+        since = self.newest.index if self.newest is not None else 0
+        return since < self._raft.log.offset and self.awaited_index is not None
+
+    def _is_urgent(self) -> bool:
+        return self._is_awaited() and not self._can_commit()
 
     def _is_log_long(self, since: int) -> bool:
         """Return whether the entries after index ``since`` are worth a snapshot."""
@@ -373,7 +379,9 @@ class Snapshotter:
     ) -> None:
         _log.info("saving a snapshot at index {index}", index=meta.index)
         started_at = self._clock.seconds()
-        writer: SnapshotWriter = self._persistence.create_snapshot(meta)
+        # The size was only an estimate, so the writer must enforce the same limit.
+        spare_bytes = self._disk_space.spare_bytes(self._is_urgent())
+        writer: SnapshotWriter = self._persistence.create_snapshot(meta, spare_bytes)
         raft, size = self._raft, 0
         end = raft.log.bytes_up_to(meta.index)
         store_bytes = self._applier.store_bytes()

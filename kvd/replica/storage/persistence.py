@@ -112,11 +112,14 @@ class Storage:
             return succeed(None)
         return self.run(wal.write_sync_marker)
 
-    def create_snapshot(self, meta: SnapshotMeta) -> SnapshotFileWriter:
-        return SnapshotFileWriter(self, meta, own=True)
+    def create_snapshot(
+        self, meta: SnapshotMeta, spare_bytes: int = 0
+    ) -> SnapshotFileWriter:
+        return SnapshotFileWriter(self, meta, spare_bytes, own=True)
 
     def receive_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotFileWriter:
-        return SnapshotFileWriter(self, meta, own=False, size=size)
+        spare_bytes = required_free_bytes(self._settings.reserve_bytes, 4)
+        return SnapshotFileWriter(self, meta, spare_bytes, own=False, size=size)
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
         return self.run_cleanup_job(
@@ -248,18 +251,17 @@ class Storage:
             RaftStateRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1)
         )
 
-    def check_free_space(self, size: int) -> None:
+    def check_free_space(self, size: int, spare_bytes: int) -> None:
         """
-        Raise if writing ``size`` more snapshot bytes would leave too little space.
+        Raise unless ``size`` more snapshot bytes would leave ``spare_bytes`` free.
 
         Runs on the disk thread.
         """
         free = self._disk.free_bytes(self._data.snap_dir)
-        needed = required_free_bytes(self._settings.reserve_bytes, 4)
-        if free - size < needed:
+        if free - size < spare_bytes:
             raise InsufficientDiskSpace(
-                f"cannot write {size} bytes: only {free} bytes are free, and {needed} "
-                "must stay free"
+                f"cannot write {size} bytes: only {free} bytes are free, and "
+                f"{spare_bytes} must stay free"
             )
 
     async def purge_old_snapshots(self) -> None:
@@ -450,14 +452,22 @@ class SnapshotFileWriter:
     A snapshot that runs out of disk space is deleted before any other job runs, because
     a WAL write on a full disk would stop the member.
 
+    :param spare_bytes: the disk space that must stay free.
     :param size: the size of the content, or 0 if it is unknown.
     """
 
     def __init__(
-        self, storage: Storage, meta: SnapshotMeta, *, own: bool, size: int = 0
+        self,
+        storage: Storage,
+        meta: SnapshotMeta,
+        spare_bytes: int,
+        *,
+        own: bool,
+        size: int = 0,
     ) -> None:
         self._storage = storage
         self._meta = meta
+        self._spare_bytes = spare_bytes
         self._own = own
         self._missing = size
         self._draft: TemporarySnapshotFile | None = None
@@ -492,7 +502,7 @@ class SnapshotFileWriter:
         The lack of space is then raised as a recoverable storage error.
         """
         try:
-            self._storage.check_free_space(size)
+            self._storage.check_free_space(size, self._spare_bytes)
             yield
         except InsufficientDiskSpace:
             self._discard_snapshot_file()

@@ -125,7 +125,7 @@ class MemoryDisk:
         self.sealed_saves = self.saves
         return succeed(None)
 
-    def create_snapshot(self, meta):
+    def create_snapshot(self, meta, spare_bytes):
         self.writers += 1
         return MemoryWriter(self, meta, self._made)
 

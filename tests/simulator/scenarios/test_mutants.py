@@ -256,8 +256,8 @@ def test_simulator_finds_torn_wal_tail_accepted_as_valid(monkeypatch):  # S01
 
 def test_simulator_finds_log_trimmed_before_snapshot_is_durable():  # S11
     class Lazy(PersistenceWrapper):
-        def create_snapshot(self, meta):
-            writer = self._real.create_snapshot(meta)
+        def create_snapshot(self, meta, spare_bytes):
+            writer = self._real.create_snapshot(meta, spare_bytes)
 
             class NotYet:
                 write, abort = writer.write, writer.abort
@@ -628,8 +628,9 @@ def test_simulator_finds_snapshot_with_outdated_configuration():  # M10
     first = Configuration(frozenset((1, 2, 3)))
 
     class Forgetful(PersistenceWrapper):
-        def create_snapshot(self, meta):
-            return self._real.create_snapshot(attrs.evolve(meta, configuration=first))
+        def create_snapshot(self, meta, spare_bytes):
+            outdated = attrs.evolve(meta, configuration=first)
+            return self._real.create_snapshot(outdated, spare_bytes)
 
     expect(
         "core and cluster machine|election safety|InvariantViolated|liveness",

@@ -294,6 +294,25 @@ def test_snapshot_that_ran_out_of_space_does_not_keep_compacted_history():
         gc.enable()
 
 
+@pytest.mark.parametrize("spare_eighths", [3, 5, 7])
+def test_snapshot_that_is_larger_than_expected_leaves_the_reserve_free(spare_eighths):
+    """The size of the first one is unknown. Deletions need half of the reserve."""
+    world = World(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    store_large_keys(world, run)
+    disk = run.machine.disk
+    snapshot_bytes = sum(map(len, run.v3.snapshot().chunks))
+    disk.capacity = disk.used + snapshot_bytes + RESERVE_BYTES * spare_eighths // 8
+    for _ in range(10):
+        world.result(run, "Put", key=b"small", value=b"1")
+    world.run(10.0)
+    assert run.node.snapshots.is_out_of_space
+    assert run.node.snapshots.newest is None
+    delete_large_keys(world, run)
+    world.until(lambda: run.node.snapshots.newest, 70.0)
+    world.result(run, "Put", key=b"small", value=b"2")
+
+
 def test_snapshot_that_a_low_disk_postponed_is_saved_once_space_is_added():
     """Otherwise ``kvd_snapshot_out_of_space`` would stay 1 on a healthy member."""
     world = World(1, disk_reserve_bytes=RESERVE_BYTES)
