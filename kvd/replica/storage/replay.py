@@ -110,7 +110,8 @@ class WalReplay:
         oldest = self.segments[0]
         raise CorruptionError(
             f"entries are missing: the WAL starts at index {oldest.first_index}, but "
-            f"the newest readable snapshot ends at index {self._snapshot_index}",
+            f"the newest readable snapshot ends at index {self._snapshot_index}; a "
+            "newer snapshot or an older WAL segment is corrupt or missing",
             path=oldest.path,
         )
 

@@ -77,7 +77,8 @@ def _read_intact_data(
     if snapshot is NO_SNAPSHOT and not entries:
         problem = "there is no intact snapshot, and the first log entry is lost"
         problem += "" if skip_lost else "; try --skip-lost-entries"
-        raise StorageError(problem, path=data.member_dir)
+        details = dict.fromkeys(notes)
+        raise StorageError("\n".join([problem, *details]), path=data.member_dir)
     if snapshot is NO_SNAPSHOT and entries[0].kind is EntryKind.NOOP:
         notes.append(
             "the entries that bootstrapped the cluster are lost, so v3 writes that"

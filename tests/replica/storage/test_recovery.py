@@ -481,7 +481,7 @@ def test_startup_fails_if_the_snapshot_that_the_wal_depends_on_is_corrupt():
     corrupt_file(machine, snap(5))
     error = startup_error(machine)
     assert "the WAL starts at index" in str(error)
-    assert "ends at index 0" in str(error)
+    assert "ends at index 0; a newer snapshot or" in str(error)
     # The corruption may have been a transient read error, so the next start can
     # succeed.
     corrupt_file(machine, snap(5))

@@ -186,6 +186,19 @@ def test_salvage_loses_only_the_records_inside_an_unreadable_disk_block(monkeypa
         salvage(machine)
 
 
+def test_failed_salvage_names_the_corrupt_snapshot():
+    machine = StorageFixture(segment_bytes=1).open()
+    for index in (1, 2, 3):
+        machine.save(state(), entries(index, index))
+    machine.write_snapshot(meta_at(2))
+    machine.disk.remove(machine.segments()[0])
+    machine.disk.remove(machine.segments()[0])
+    (name,) = machine.disk.list(SNAP)
+    machine.set_bytes(f"{SNAP}/{name}", b"corrupt")
+    with pytest.raises(StorageError, match=f"skip-lost-entries\n{SNAP}/{name}: "):
+        salvage(machine)
+
+
 def test_failed_salvage_reports_why_no_data_could_be_recovered():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
