@@ -18,9 +18,9 @@ from kvd.raft.messages import SnapshotMeta
 from kvd.raft.progress import ProgressState
 from kvd.raft.quorum import majority
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.disk_space import DiskSpaceGuard
+from kvd.replica.node.disk_space import DiskSpaceGuard, RequiredSpace
 from kvd.replica.node.interfaces import SnapshotWriter
-from kvd.replica.node.settings import NEGLIGIBLE_RESERVE_DIVISOR
+from kvd.replica.node.settings import NEGLIGIBLE_RESERVE_DIVISOR, required_free_bytes
 
 _log: Final = Logger(__name__)
 # Histogram buckets for the duration of a snapshot, the same as etcd's.
@@ -250,6 +250,18 @@ class Snapshotter:
             freed = files.wal_bytes + shrinkage
         return freed > self._settings.disk_reserve_bytes // NEGLIGIBLE_RESERVE_DIVISOR
 
+    def _spare_bytes(self) -> int:
+        """Return the space that the writer must leave, as sizes are only estimates."""
+        spare_bytes = self._disk_space.spare_bytes(self._is_urgent())
+        if self._is_awaited() or not self._disk_space.accepts_only_deletions:
+            return spare_bytes
+        # Deletions must be accepted again once the replaced files are gone.
+        files = self._persistence.replaceable
+        wal_bytes = 0 if self._persistence.surplus_bytes else files.wal_bytes
+        reserve_bytes = self._settings.disk_reserve_bytes
+        required = required_free_bytes(reserve_bytes, RequiredSpace.HALF.value)
+        return max(spare_bytes, required - files.snapshot_bytes - wal_bytes)
+
     def _can_commit(self) -> bool:
         """Return whether this leader has a quorum of voters that need no snapshot."""
         raft = self._raft
@@ -379,8 +391,7 @@ class Snapshotter:
     ) -> None:
         _log.info("saving a snapshot at index {index}", index=meta.index)
         started_at = self._clock.seconds()
-        # The size was only an estimate, so the writer must enforce the same limit.
-        spare_bytes = self._disk_space.spare_bytes(self._is_urgent())
+        spare_bytes = self._spare_bytes()
         writer: SnapshotWriter = self._persistence.create_snapshot(meta, spare_bytes)
         raft, size = self._raft, 0
         end = raft.log.bytes_up_to(meta.index)

@@ -246,6 +246,28 @@ def test_low_wal_disk_causes_no_snapshot_that_would_make_the_data_disk_lower():
     world.until(lambda: not run.node.disk_space.is_low, 70.0)
 
 
+def test_underestimated_snapshot_for_a_low_wal_disk_leaves_space_for_deletions():
+    """A snapshot that ran out of space has shown only a part of the store's size."""
+    world = World(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
+    run = world.lead()
+    store_large_keys(world, run)
+    disk = run.machine.disk
+    disk.capacity = disk.used + RESERVE_BYTES * 5 // 4
+    while not run.node.snapshots.is_out_of_space:
+        world.result(run, "Put", key=b"small", value=b"1")
+    disk.capacity = 1 << 40
+    snapshot_bytes = sum(map(len, run.v3.snapshot().chunks))
+    separate_wal_disk(
+        run,
+        wal_bytes=disk.used + RESERVE_BYTES * 7 // 8,
+        data_bytes=snapshot_bytes + RESERVE_BYTES * 3 // 8,
+    )
+    world.run(10.0)
+    assert run.node.disk_space.accepts_only_deletions
+    delete_large_keys(world, run)
+    world.until(lambda: not run.node.disk_space.is_low, 70.0)
+
+
 def compact_during_a_read(world, run):
     """Return a pin that keeps some compacted history until it is dropped."""
     world.level()
