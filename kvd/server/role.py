@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 import attrs
 from twisted.application.service import MultiService
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
 from kvd.base.process.host import Process
 from kvd.base.reactor import Reactor
@@ -85,7 +85,7 @@ class MemberOrProxyService(MultiService):
     :param source: the name of the configuration file, or an empty string.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _reactor: Reactor
     config: Config

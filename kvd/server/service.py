@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
+from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
 from kvd.base.process.host import Process
 from kvd.base.process.logs import EMBEDDING
@@ -95,7 +95,7 @@ class KvdService(PortService):
     :ivar calls: accepts in-process requests. See :mod:`kvd.embedding`.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(
         self,

@@ -21,8 +21,8 @@ from typing import ClassVar, Final, Protocol
 
 import attrs
 from twisted.internet.error import ReactorNotRunning
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.histogram import Histogram, Peak, exponential_bounds
 from kvd.base.process import main_loop
 from kvd.base.process.allocator import HeapTrimmer, configure_malloc
@@ -207,7 +207,7 @@ class Standalone:
     :param launcher: the ``twistd`` command that waits for this daemon to start, if any.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _reactor: Reactor
     _logs: Logs = attrs.field(factory=Logs)
@@ -400,7 +400,7 @@ class StallWatchdog:
     :ivar longest_lag: the largest such delay since it was last read.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _clock: Reactor
     _interval_seconds: float

@@ -39,6 +39,7 @@ from zope.interface import implementer
 import kvd
 import twisted
 from kvd.base import value_class
+from kvd.base.class_logger import ClassLogger
 from kvd.base.gocompat.strings import printable
 from kvd.base.twisted_compat import log_observers
 from kvd.errors import ConfigError
@@ -234,7 +235,7 @@ class Logs:
         etcd.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(
         self,

@@ -24,8 +24,7 @@ import signal
 from functools import partial
 from typing import Any, Final
 
-from twisted.logger import Logger
-
+from kvd.base.class_logger import ClassLogger
 from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers
 
@@ -78,7 +77,7 @@ class Watchdog:
     :param seconds: the CPU time after which an iteration is considered hung.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(self, clock: Reactor, *, seconds: float) -> None:
         self._seconds = seconds

@@ -10,8 +10,8 @@ from typing import Final
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.process.logs import version_string
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.checks.findings import Finding, Level, problem, warning
@@ -47,7 +47,7 @@ _QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
 class ClusterPage:
     """Provides the data for the web UI's Cluster screen, as seen from this member."""
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _member: MemberContext
     _keys: KeyCounter

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Final
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.v2.tree import Directory, expand_directory_chain
@@ -31,7 +31,7 @@ class KeyCounter:
     counted over several reactor iterations, at most once a minute.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(self, member: MemberContext) -> None:
         self._v2 = member.v2

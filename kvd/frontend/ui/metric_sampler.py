@@ -11,8 +11,8 @@ from math import nan
 from typing import Final
 
 import attrs
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.histogram import Histogram, Peak
 from kvd.base.timers import Timers
 from kvd.frontend.admin.member_context import MemberContext
@@ -45,7 +45,7 @@ class MetricSampler:
     :param latencies: returns the latency histograms of all kinds of client requests.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _member: MemberContext
     _sync: Callable[[], Peak | None]

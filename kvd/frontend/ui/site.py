@@ -15,13 +15,13 @@ from typing import Final
 
 from klein import Klein
 from twisted.internet.defer import CancelledError
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web import server
 from twisted.web.iweb import IRequest
 from twisted.web.resource import IResource
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
+from kvd.base.class_logger import ClassLogger
 from kvd.errors import Unavailable
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.cluster_page import ClusterPage
@@ -49,7 +49,7 @@ class UiApi:
     """
 
     app = Klein()
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(self, port: ClientPort, cluster: ClusterPage) -> None:
         self._port = port

@@ -11,11 +11,11 @@ from typing import TypeVar
 import attrs
 from klein import Klein
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web import server
 from twisted.web.resource import IResource
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.gocompat.json_struct import BadDocumentError
 from kvd.errors import RequestError, Unavailable, invariant
 from kvd.frontend.admin.member_context import MemberContext
@@ -78,7 +78,7 @@ class AuthApi:
     """
 
     app = Klein()
-    _log = Logger()
+    _log = ClassLogger()
 
     _member: MemberContext
     _authorization: Authorization

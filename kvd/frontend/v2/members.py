@@ -9,12 +9,12 @@ from collections.abc import Iterable, Iterator
 
 from klein import Klein
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web import server
 from twisted.web.resource import IResource
 from werkzeug.exceptions import MethodNotAllowed
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.gocompat import json_struct
 from kvd.base.gocompat.urls import BadUrlError, normalize_peer_urls
 from kvd.errors import ReconfigurationRejected, Unavailable
@@ -53,7 +53,7 @@ class MembersApi:
     """
 
     app = Klein()
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(self, member: MemberContext, authorization: Authorization) -> None:
         self._member = member

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.class_logger import ClassLogger
 from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow, Task
 from kvd.net.http import common_responses
@@ -115,7 +115,7 @@ class Call:
     :ivar on_finished: notifies the queue or the port that holds this call.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(self, request: CallRequest, sink: ResponseSink) -> None:
         self._request = request

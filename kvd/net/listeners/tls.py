@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 import attrs
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from twisted.internet.interfaces import IStreamClientEndpoint
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
 from kvd.config import Config
@@ -53,7 +53,7 @@ class TlsManager:
     :ivar peer: TLS for inbound and outbound peer connections.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _config: Config
     _reactor: Reactor

@@ -21,11 +21,11 @@ from twisted.internet.interfaces import (
     IStreamClientEndpoint,
     ISystemHandle,
 )
-from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.process.key_files import FILE_BYTES_MAX
 from kvd.base.twisted_compat import check_tls_transport
 from kvd.errors import PeerError
@@ -103,7 +103,7 @@ class TlsPort:
     :param pending_max: the limit on concurrent handshakes for each listener.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     settings: TlsSettings
     _what: str

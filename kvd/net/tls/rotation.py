@@ -10,8 +10,8 @@ from typing import Final
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.timers import Timers
 from kvd.errors import ConfigError
 from kvd.net.tls.material import days_left
@@ -37,7 +37,7 @@ class CertificateReloader:
     :param diagnose: returns the warnings to log about a port's newly loaded files.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _ports: Mapping[str, TlsPort]
     _clock: IReactorTime

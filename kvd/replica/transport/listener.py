@@ -9,8 +9,8 @@ import attrs
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IAddress, IReactorTime
 from twisted.internet.protocol import Factory
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.errors import PeerError
 from kvd.raft.messages import NOBODY, InstallSnapshot, Message
 from kvd.replica.transport.commands import (
@@ -92,7 +92,7 @@ class PeerListener:
         declined.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _clock: IReactorTime
     _settings: PeerSettings

@@ -11,9 +11,9 @@ from math import inf
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.class_logger import ClassLogger
 from kvd.errors import PeerError
 from kvd.raft.messages import Message
 from kvd.replica.transport.commands import (
@@ -77,7 +77,7 @@ class Peer:
         redial. A peer that is only slow closes nothing, and dialing it times out.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     member_id: int
     urls: tuple[str, ...]

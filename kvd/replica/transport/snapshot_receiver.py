@@ -9,9 +9,9 @@ from typing import NamedTuple
 import attrs
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
 from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
 from kvd.raft.messages import InstallSnapshot
@@ -50,7 +50,7 @@ class IncomingSnapshot:
     :param on_no_space: called if the snapshot does not fit on the disk.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _persistence: Persistence
     _connection: MessageConnection
@@ -264,7 +264,7 @@ class SnapshotReceiver:
     A transfer from a leader with a lower term is rejected instead.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _persistence: Persistence
     _delivered: Callable[[InstallSnapshot], None]

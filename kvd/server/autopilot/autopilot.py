@@ -10,9 +10,9 @@ from typing import Any, Final, TypeVar
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.class_logger import ClassLogger
 from kvd.config import Config
 from kvd.errors import CorruptionError, Quarantined, StorageError
 from kvd.net.listeners.listeners import ListenerGroup
@@ -76,7 +76,7 @@ class Autopilot:
     :raises ConfigError: peers cannot be authenticated with this configuration.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(
         self,

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import attrs
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.config import Config
 from kvd.raft.messages import HardState
 from kvd.replica.storage.data_dir import Identity
@@ -71,7 +71,7 @@ class NewMemberStartup:
     :param new_member_id: returns a random member ID.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _config: Config
     _storage: Storage

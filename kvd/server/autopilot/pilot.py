@@ -8,8 +8,8 @@ from typing import Final
 
 import attrs
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.errors import Quarantined, ReconfigurationRejected, Unavailable
 from kvd.server.autopilot.policy import (
     ABSENT_ELECTIONS,
@@ -37,7 +37,7 @@ class MembershipManager:
     :ivar is_removed: True once the Raft node believes that this member was removed.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _components: Components
     _record: MemberRecord

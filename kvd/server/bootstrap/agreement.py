@@ -21,9 +21,9 @@ import attrs
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.class_logger import ClassLogger
 from kvd.errors import PeerError
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 
@@ -69,7 +69,7 @@ class BootstrapAgreement:
     :param on_waiting: called with a description of the unreachable members.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _bootstrap_list: InitialMembers
     _directory_id: int

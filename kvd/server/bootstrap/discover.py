@@ -7,9 +7,9 @@ from functools import partial
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 from twisted.web.iweb import IAgent
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.config.values import InitialCluster
@@ -36,7 +36,7 @@ class InitialMemberDiscovery:
     :param records: looks up DNS records. Defaults to the configured name servers.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _config: Config
     _reactor: Reactor

@@ -15,9 +15,9 @@ from twisted.internet.interfaces import (
     IResolutionReceiver,
 )
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from zope.interface import implementer
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
 from kvd.base.reactor import Reactor
 from kvd.config import Config
@@ -84,7 +84,7 @@ class PeerUrlCheck:
     Host names are resolved if the URLs differ as written.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _config: Config
     _lookup: Lookup

@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
@@ -76,7 +76,7 @@ class Bootstrap:
     :param on_waiting: called with a description of what the member is waiting for.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _config: Config
     _reactor: Reactor

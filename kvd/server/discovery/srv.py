@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.server.discovery.failures import (
     DiscoveryFailed,
@@ -99,7 +99,7 @@ class SrvDiscovery:
     :param parse_members: parses ``initial-cluster`` syntax, or raises ValueError.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _records: DnsLookup
     _clock: IReactorTime

@@ -12,8 +12,8 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.server.discovery.failures import (
     AlreadyRegistered,
     ClusterIsFull,
@@ -105,7 +105,7 @@ class TokenDiscovery:
     :param parse_members: parses ``initial-cluster`` syntax, or raises ValueError.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _registry: MemberRegistry
     _clock: IReactorTime

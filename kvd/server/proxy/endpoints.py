@@ -16,8 +16,8 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.config.values import check_url
 from kvd.errors import PeerError, StorageError
 from kvd.server.proxy.documents import MemberUrls
@@ -40,7 +40,7 @@ class Upstreams:
         member.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _clock: IReactorTime
     _shuffle: Callable[[list[str]], None]
@@ -138,7 +138,7 @@ class EndpointRefresher:
         seconds or more drops to one second while no endpoint is available.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _clock: IReactorTime
     _endpoints: Upstreams

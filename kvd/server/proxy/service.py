@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
 from kvd.base.process.host import Process
 from kvd.base.process.logs import EMBEDDING
@@ -62,7 +62,7 @@ class ProxyService(PortService):
     :raises ConfigError: a peer URL is invalid.
     """
 
-    _log = Logger()
+    _log = ClassLogger()
 
     def __init__(
         self,

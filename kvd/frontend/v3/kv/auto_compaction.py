@@ -7,8 +7,8 @@ from functools import partial
 from typing import Final, NamedTuple
 
 import attrs
-from twisted.logger import Logger
 
+from kvd.base.class_logger import ClassLogger
 from kvd.base.timers import Timers
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import translate_failure
@@ -36,7 +36,7 @@ class _Sample(NamedTuple):
 class AutoCompaction:
     """Compacts old history periodically while this member is the leader."""
 
-    _log = Logger()
+    _log = ClassLogger()
 
     _context: ServiceContext
 
