@@ -25,7 +25,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from functools import partial
 from typing import Final
 
 import attrs
@@ -170,6 +170,30 @@ def _split_into_chunks(batches: Iterator[list[bytes]]) -> Iterator[bytes]:
             yield data[at : at + CHUNK_BYTES]
 
 
+def _batch_items(items: Iterable[bytes]) -> Iterator[list[bytes]]:
+    """Group lazily encoded items into batches that are bounded by size and count."""
+    parts: list[bytes] = []
+    size = 0
+    for item in items:
+        parts.append(item)
+        size += len(item)
+        if size >= CHUNK_BYTES or len(parts) >= _PARTS_MAX:
+            yield parts
+            parts, size = [], 0
+    yield parts
+
+
+def _encode_records(store: Store, records: list[bytes], first: int) -> Iterator[bytes]:
+    """Encode those of the records that are older than revision ``first``."""
+    # This produces a chunk even if all records are skipped, so that the caller can
+    # yield to the reactor.
+    yield _NO_OP_ITEM
+    for record in records:
+        if mod_revision_of(record) < first:
+            sub_revision = _COUNT.pack(_sub_revision_of(store, record))
+            yield _encode_item(_RECORD_KIND, sub_revision + record)
+
+
 def _encode_items(
     store: Store,
     revision: int,
@@ -179,25 +203,13 @@ def _encode_items(
     pin: RevisionPin,
 ) -> Iterator[list[bytes]]:
     yield header
-    remaining_leases = iter(leases.items())
-    while lease_batch := list(islice(remaining_leases, _STEP_ITEMS)):
-        yield [_encode_lease_item(id_, lease) for id_, lease in lease_batch]
+    yield from _batch_items(map(_encode_lease_item, leases, leases.values()))
     for kind, items in accounts:
-        while item_batch := list(islice(items, _STEP_ITEMS)):
-            yield [_encode_item(kind, item) for item in item_batch]
+        yield from _batch_items(map(partial(_encode_item, kind), items))
     first = store.log.first
     if first > 2:
         for batch in iter_record_batches(store, first - 1, EVERYTHING):
-            # Start each batch with a no-op snapshot item. A batch then produces a chunk
-            # even if all its keys are filtered out, so the caller can yield to the
-            # reactor.
-            yield [_NO_OP_ITEM] + [
-                _encode_item(
-                    _RECORD_KIND, _COUNT.pack(_sub_revision_of(store, record)) + record
-                )
-                for record in batch
-                if mod_revision_of(record) < first
-            ]
+            yield from _batch_items(_encode_records(store, batch, first))
     # Assemble each snapshot chunk in a preallocated list, because growing a list is
     # slow when the heap is large. Unused slots hold empty byte strings. The list is
     # flushed, if full, before each key change is added.

@@ -8,10 +8,14 @@ to detect any step that visits every key.
 from __future__ import annotations
 
 import gc
+import tracemalloc
 
 import pytest
 
 from kvd.frontend.v3.kv.responses import delete_response
+from kvd.store.bbolt.export import export_database
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.leases import Lease, LeaseOwner
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
@@ -109,6 +113,33 @@ def test_restoring_a_snapshot_never_blocks_the_reactor_for_long(chunks):
         return V3().prepare_restore(version=1, chunks=chunks)
 
     assert longest_iteration_ms(stepping(restoring), limit=MAX_MS) < MAX_MS
+
+
+def exported_pages(v3):
+    file = export_database(v3, ClusterMachine(), index=1, term=1)
+    run_to_completion(file.compute_layout())
+    return file.pages()
+
+
+@pytest.mark.parametrize("encode", [lambda v3: v3.snapshot().chunks, exported_pages])
+@pytest.mark.parametrize("large", ["history", "compacted keys", "lease owners"])
+def test_encoding_large_items_copies_only_a_few_at_a_time(subject, large, encode):
+    owner = LeaseOwner("u" * 100_000, 1)
+    for number in range(1, 201):
+        if large == "lease owners":
+            subject.v3.lessor.leases[number] = Lease(60, 0, owner)
+        else:
+            subject.put(b"%d" % number, bytes(100_000))
+    if large == "compacted keys":
+        subject.compact(subject.v3.revision)
+        subject.collect_all_garbage()
+    tracemalloc.start()
+    try:
+        assert sum(map(len, encode(subject.v3)))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 5 << 20
 
 
 def test_many_compares_over_all_keys_never_block_the_reactor_for_long(many):
