@@ -67,7 +67,7 @@ COMPILED = {
     "replica/apply": "*",
     "replica/node": "*",
     "replica/storage": "disk log_state persistence records segments snapshots wal "
-    "worker",
+    "wal_index worker",
     "replica/transport": "message_stream peer_counts send_queue transport",
     "store": "state_machine",
     "store/membership": "*",

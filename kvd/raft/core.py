@@ -25,6 +25,7 @@ from kvd.raft.messages import (
     ConfigChange,
     ConfigChangeRejection,
     Configuration,
+    Entry,
     EntryKind,
     Message,
     PersistRequest,
@@ -32,6 +33,7 @@ from kvd.raft.messages import (
     RaftRole,
     Ready,
     SnapshotMeta,
+    WalRead,
 )
 from kvd.raft.state import State
 from kvd.raft.status import ProgressStatus, RaftStatus
@@ -252,6 +254,14 @@ class Raft(State):
     def compact(self, index: int) -> None:
         """Discard in-memory entries up to ``index``, if applied and durable."""
         snapshots.compact(self, index)
+
+    def report_wal_read(self, read: WalRead, entries: Sequence[Entry]) -> None:
+        """
+        Supply any prefix of the entries that ``Ready.wal_reads`` requested.
+
+        :param entries: empty to send the follower a snapshot instead.
+        """
+        replication.on_wal_read(self, read, entries)
 
     def report_unreachable(self, member_id: int) -> None:
         """Record that messages to a member may have been lost."""

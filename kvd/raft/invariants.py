@@ -8,8 +8,10 @@ checks of their own updates.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from kvd.errors import InvariantViolated
-from kvd.raft.messages import NOBODY, RaftRole
+from kvd.raft.messages import NOBODY, Entry, RaftRole
 from kvd.raft.state import State
 
 
@@ -49,6 +51,17 @@ def check_single_leader(state: State, leader: int) -> None:
         raise InvariantViolated(
             f"two leaders in Raft term {state.term}: {state.leader:x} and {leader:x}"
         )
+
+
+def check_compacted_entries(state: State, entries: Sequence[Entry]) -> None:
+    """Check that entries from the WAL are the committed ones, not overwritten ones."""
+    for entry in entries:
+        term = state.log.remembered_term(entry.index)
+        if entry.term != term:
+            raise InvariantViolated(
+                f"entry {entry.index} has term {entry.term} in the WAL, but term "
+                f"{term} in the Raft log"
+            )
 
 
 def check_index_order(state: State) -> None:

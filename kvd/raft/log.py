@@ -3,10 +3,10 @@ The in-memory Raft log, which tracks how much of itself is durable.
 
 ::
 
-    compacted        durable                being         not yet sent
-    (applied)                               written       to the disk
-    ---------- | ------------------------ | ----------- | ---------- |
-            offset                      stable      submitted      last
+    in a        compacted       durable     being      not yet sent
+    snapshot    (in the WAL)                written    to the disk
+    -------- | ------------ | ---------- | --------- | ---------- |
+         wal_offset      offset        stable    submitted      last
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ from kvd.raft.messages import Entry, EntryKind, new_entry
 UNKNOWN_TERM: Final = -1
 ENTRY_OVERHEAD_BYTES: Final = 24
 """The bytes added to each Raft entry's payload size when checking any size limit."""
+COMPACTED_TERMS_MAX: Final = 1024
+"""The most terms of compacted entries that the log remembers."""
 
 
 def make_entries(
@@ -47,6 +49,8 @@ class Log:
     The Raft log entries after ``offset``, the last compacted index.
 
     :ivar changes: indexes of the membership change entries, in ascending order.
+    :ivar wal_offset: the compacted entries after this index may be read from the WAL.
+        The log remembers their terms, which identify them (Raft paper 5.3).
     :ivar stable: the last durable index. It is 0 while a snapshot that replaced the log
         is not yet durable.
     :ivar submitted: the last index that was passed to the driver for writing.
@@ -55,7 +59,9 @@ class Log:
     __slots__ = (
         "_base",
         "_cached_slice",
+        "_compacted_terms",
         "_ends",
+        "_term_starts",
         "changes",
         "entries",
         "last",
@@ -63,6 +69,7 @@ class Log:
         "offset_term",
         "stable",
         "submitted",
+        "wal_offset",
     )
 
     def __init__(self, offset: int, offset_term: int) -> None:
@@ -82,6 +89,10 @@ class Log:
         self._ends = array("Q")
         self._base = 0
         self._cached_slice: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())
+        # The distinct terms up to offset, and the first known index of each.
+        self._compacted_terms = [offset_term]
+        self._term_starts = [offset]
+        self.wal_offset = offset
         self.offset = offset
         self.offset_term = offset_term
         self.last = offset
@@ -101,6 +112,12 @@ class Log:
         if position >= 0:
             return self.entries[position].term if index <= self.last else UNKNOWN_TERM
         return self.offset_term if position == -1 else UNKNOWN_TERM
+
+    def remembered_term(self, index: int) -> int:
+        """Like :meth:`term`, but for compacted entries back to ``wal_offset`` too."""
+        if self.wal_offset <= index < self.offset:
+            return self._compacted_terms[bisect_right(self._term_starts, index) - 1]
+        return self.term(index)
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return the entries from ``first`` to ``last`` inclusive, which must exist."""
@@ -165,15 +182,13 @@ class Log:
         ``term``.
 
         After a rejected append, this is the last point at which two logs may agree. If
-        that entry has been compacted, the result is ``offset - 1``.
+        that entry's term is not remembered, the result is below ``wal_offset``.
         """
-        end = min(index, self.last) - self.offset
-        if end < 0:
+        if index < self.wal_offset:
             return index
-        position = bisect_right(self.entries, term, 0, end, key=_entry_term)
-        if position == 0 and self.offset_term > term:
-            return max(self.offset - 1, 0)
-        return self.offset + position
+        indexes = range(self.wal_offset, min(index, self.last) + 1)
+        count = bisect_right(indexes, term, key=self.remembered_term)
+        return max(self.wal_offset + count - 1, 0)
 
     def has_config_change_between(self, after: int, last: int) -> bool:
         """True if there is a membership change entry in (``after``, ``last``]."""
@@ -214,6 +229,7 @@ class Log:
             f"cannot compact the Raft log to index {index}, which is not yet persisted",
         )
         count = index - self.offset
+        self._remember_terms(count)
         self.offset_term = self.entries[count - 1].term
         self._base = self._ends[count - 1]
         self.offset = index
@@ -221,6 +237,17 @@ class Log:
         del self._ends[:count]
         self.changes = [change for change in self.changes if change > index]
         self._cached_slice = (0, 0, ())
+
+    def _remember_terms(self, count: int) -> None:
+        """Record the terms of the first ``count`` entries in memory."""
+        terms, starts = self._compacted_terms, self._term_starts
+        while terms[-1] < self.entries[count - 1].term:
+            entry = self.entries[bisect_right(self.entries, terms[-1], key=_entry_term)]
+            terms.append(entry.term)
+            starts.append(entry.index)
+        del terms[:-COMPACTED_TERMS_MAX]
+        del starts[:-COMPACTED_TERMS_MAX]
+        self.wal_offset = max(self.wal_offset, starts[0])
 
     def load_durable_entries(self, entries: Iterable[Entry]) -> None:
         """Append entries that were recovered from disk, and mark them as durable."""

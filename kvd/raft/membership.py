@@ -174,7 +174,7 @@ def promotable_learner(state: State, among: Mapping[int, int]) -> int:
     if state.role is RaftRole.LEADER and not state.has_unapplied_config_change:
         for learner in sorted(state.configuration.learners.intersection(among)):
             progress = state.progress[learner]
-            if progress.match < among[learner]:
+            if progress.match < max(among[learner], state.log.offset):
                 continue
             lag = state.commit - progress.match
             if progress.recently_active and (

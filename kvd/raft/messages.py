@@ -393,6 +393,15 @@ class PersistRequest(ValueClass):
         self.after_sync: Final = after_sync
 
 
+@attrs.frozen
+class WalRead:
+    """A request for the compacted entries ``first`` to ``last``, for a follower."""
+
+    member_id: int
+    first: int
+    last: int
+
+
 class Ready(ValueClass):
     """
     A batch of work that the Raft core hands to its driver.
@@ -404,6 +413,7 @@ class Ready(ValueClass):
     :ivar reads: confirmed reads, each to be served once its index has been applied.
     :ivar dropped_reads: contexts of reads that will never be confirmed, for example
         because the leader changed. The driver retries them with new contexts.
+    :ivar wal_reads: entries to read, and to pass to ``Raft.report_wal_read``.
     """
 
     __slots__ = (
@@ -414,6 +424,7 @@ class Ready(ValueClass):
         "reads",
         "dropped_reads",
         "notices",
+        "wal_reads",
     )
 
     def __init__(
@@ -425,6 +436,7 @@ class Ready(ValueClass):
         reads: tuple[ConfirmedRead, ...],
         dropped_reads: tuple[int, ...],
         notices: tuple[RaftEvent, ...],
+        wal_reads: tuple[WalRead, ...],
     ) -> None:
         self.persist: Final = persist
         self.messages: Final = messages
@@ -433,6 +445,7 @@ class Ready(ValueClass):
         self.reads: Final = reads
         self.dropped_reads: Final = dropped_reads
         self.notices: Final = notices
+        self.wal_reads: Final = wal_reads
 
 
 @attrs.frozen

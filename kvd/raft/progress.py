@@ -10,7 +10,7 @@ The leader's replication state and flow control for each member (thesis 10.2.1).
         |      |                      |    |
         |      +----------+-----------+    |
         |                 | needed entries | rejected, or
-        |                 v are compacted  | unreachable
+        |                 v are gone       | unreachable
         |             SNAPSHOT             |
         |                 | sent or failed |
         +-----------------+----------------+
@@ -23,6 +23,8 @@ from enum import Enum
 from typing import Final
 
 from kvd.errors import InvariantViolated
+from kvd.raft.log import Log
+from kvd.raft.messages import WalRead
 
 # Positions in an item of ``Progress.inflight``. Each append builds one, so it is a
 # plain tuple (see docs/design/native-build.rst).
@@ -57,6 +59,8 @@ class Progress:
     :ivar settled: the index up to which the member has recorded on disk that membership
         changes are committed.
     :ivar writable: True if the member reports that its disk works and has free space.
+    :ivar wal_read: the read of the WAL that is in flight for the member.
+    :ivar wal_entries: the result of the last such read, while it is being sent.
     """
 
     __slots__ = (
@@ -76,6 +80,8 @@ class Progress:
         "stalled",
         "state",
         "tick_match",
+        "wal_entries",
+        "wal_read",
         "was_active",
         "writable",
     )
@@ -99,6 +105,8 @@ class Progress:
         self.round = 0
         self.settled = 0
         self.writable = False
+        self.wal_read: WalRead | None = None
+        self.wal_entries: Log | None = None
 
     @property
     def recently_active(self) -> bool:
@@ -111,6 +119,7 @@ class Progress:
         self.inflight.clear()
         self.inflight_bytes = 0
         self.snapshot_ticks = 0
+        self.wal_entries = None
 
     def become_probe(self, *, paused: bool = False) -> None:
         """

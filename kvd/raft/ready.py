@@ -26,6 +26,7 @@ def has_ready(state: State) -> bool:
         or state.confirmed
         or state.dropped
         or state.notices
+        or state.wal_reads
         or state.restore is not None
         or (state.role is RaftRole.LEADER and reads.may_start_read_index_round(state))
     )
@@ -45,6 +46,7 @@ def ready(state: State) -> Ready:
     confirmed, state.confirmed = state.confirmed, []
     dropped, state.dropped = state.dropped, []
     notices, state.notices = state.notices, []
+    wal_reads, state.wal_reads = state.wal_reads, ()
     restore, state.restore = state.restore, None
     if restore is not None:
         state.restoring = restore
@@ -56,6 +58,7 @@ def ready(state: State) -> Ready:
         reads=tuple(confirmed),
         dropped_reads=tuple(dropped),
         notices=tuple(notices),
+        wal_reads=wal_reads,
     )
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvd.raft import invariants, transfer
-from kvd.raft.log import ENTRY_OVERHEAD_BYTES, make_entries
+from kvd.raft.log import ENTRY_OVERHEAD_BYTES, Log, make_entries
 from kvd.raft.messages import (
     ENTRIES_MAX,
     NOBODY,
@@ -22,6 +22,7 @@ from kvd.raft.messages import (
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    WalRead,
 )
 from kvd.raft.progress import Progress, ProgressState
 from kvd.raft.quorum import highest_value_on_quorum
@@ -101,24 +102,59 @@ def _is_inflight_window_full(state: State, progress: Progress) -> bool:
 
 
 def _send_entries(state: State, progress: Progress) -> bool:
-    """Send a follower its next entries; return False if it needs a snapshot instead."""
+    """Send a follower its next entries; return False if they are not in memory."""
     log = state.log
     first = progress.next
-    if first - 1 < log.offset:
-        _send_snapshot(state, progress)
-        return False
+    if first <= log.offset:
+        loaded = progress.wal_entries
+        if loaded is None or not loaded.offset < first <= loaded.last:
+            _request_compacted_entries(state, progress)
+            return False
+        log = loaded
     last = first - 1
     if first <= log.last:
         last = min(log.last, first + ENTRIES_MAX - 1)
         last = log.last_index_within_bytes(first, last, state.config.append_bytes_max)
-    _queue_append_message(
-        state, progress, log.slice(first, last) if last >= first else ()
-    )
+    entries = log.slice(first, last) if last >= first else ()
+    _queue_append_message(state, progress, log.term(first - 1), entries)
+    if last == log.last:
+        progress.wal_entries = None
     if progress.state is ProgressState.REPLICATE:
         progress.record_sent(last, log.bytes_between(first - 1, last))
     else:
         progress.paused = True
     return True
+
+
+def _request_compacted_entries(state: State, progress: Progress) -> None:
+    """Have the driver read a follower's next entries, or else send a snapshot."""
+    if progress.next <= state.log.wal_offset:
+        _send_snapshot(state, progress)
+    elif progress.wal_read is None and progress.recently_active:
+        read = WalRead(progress.member_id, progress.next, state.log.offset)
+        progress.wal_read = read
+        state.wal_reads += (read,)
+
+
+def on_wal_read(state: State, read: WalRead, entries: Sequence[Entry]) -> None:
+    """Continue to replicate with entries from the WAL, or with a snapshot if none."""
+    log, progress = state.log, state.progress.get(read.member_id)
+    if progress is None or progress.wal_read is not read:
+        return
+    progress.wal_read = None
+    state.send_wanted = True
+    if progress.next != read.first or read.first <= log.wal_offset:
+        return
+    if entries:
+        invariants.check_compacted_entries(state, entries)
+        loaded = Log(read.first - 1, log.remembered_term(read.first - 1))
+        loaded.load_durable_entries(entries)
+        progress.wal_entries = loaded
+    elif state.snapshot is None or state.snapshot.index < read.first:
+        # No snapshot can replace the unreadable entry. This makes the driver take one.
+        log.wal_offset = read.first
+    else:
+        _send_snapshot(state, progress)
 
 
 def send_empty_append(state: State, progress: Progress) -> None:
@@ -127,20 +163,21 @@ def send_empty_append(state: State, progress: Progress) -> None:
 
     The follower rejects it if an earlier append was lost.
     """
-    if progress.next - 1 < state.log.offset:
+    prev = progress.next - 1
+    if prev < state.log.wal_offset:
         _send_snapshot(state, progress)
     else:
-        _queue_append_message(state, progress, ())
+        _queue_append_message(state, progress, state.log.remembered_term(prev), ())
 
 
 def _queue_append_message(
-    state: State, progress: Progress, entries: tuple[Entry, ...]
+    state: State, progress: Progress, prev_term: int, entries: tuple[Entry, ...]
 ) -> None:
     """Queue an AppendEntries message that starts at ``progress.next``."""
     prev, commit = progress.next - 1, state.announceable_commit_index
-    to, term = progress.member_id, state.log.term(prev)
+    to = progress.member_id
     state.messages.append(
-        AppendEntries(to, state.me, state.term, prev, term, entries, commit)
+        AppendEntries(to, state.me, state.term, prev, prev_term, entries, commit)
     )
     progress.sent_commit = commit
 
@@ -158,7 +195,11 @@ def _send_entries_then_empty_append(state: State, progress: Progress) -> None:
 
 def _send_snapshot(state: State, progress: Progress) -> None:
     meta = state.snapshot
-    if not progress.recently_active or meta is None or meta.index < state.log.offset:
+    if (
+        not progress.recently_active
+        or meta is None
+        or meta.index < state.log.wal_offset
+    ):
         # The follower seems to be down, or the driver has yet to take a snapshot that
         # the log continues. Try again when the follower responds to a heartbeat.
         progress.paused = True
@@ -195,7 +236,7 @@ def handle_append_response(state: State, message: AppendResponse) -> None:
     if progress.record_ack(index, last):
         if probing or (
             progress.state is ProgressState.SNAPSHOT
-            and progress.match >= max(state.log.offset, progress.snapshot_index)
+            and progress.match >= max(state.log.wal_offset, progress.snapshot_index)
         ):
             progress.become_replicate()
         maybe_commit(state)

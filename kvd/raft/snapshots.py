@@ -72,8 +72,8 @@ def compact(state: State, index: int) -> None:
     """
     Discard log entries that are applied and durable.
 
-    No snapshot has to cover them yet, because the WAL keeps them for a restart. A
-    follower that needs them waits for the next snapshot.
+    No snapshot has to cover them yet, because the WAL keeps them for a restart and
+    for lagging followers.
     """
     if not state.is_installing_snapshot:
         state.log.compact(min(index, state.applied_index, state.log.stable))

@@ -19,6 +19,7 @@ from kvd.raft.messages import (
     RaftEvent,
     RaftRole,
     SnapshotMeta,
+    WalRead,
 )
 from kvd.raft.progress import Progress
 
@@ -99,6 +100,7 @@ class State:
     :ivar after_sync: messages that must wait until the current state is durable.
     :ivar confirmed: confirmed reads for the next Ready.
     :ivar dropped: contexts of dropped reads for the next Ready.
+    :ivar wal_reads: requests to read the WAL for the next Ready.
     :ivar round: the leader's latest heartbeat round.
     :ivar writable: True if the local disk works and has free space.
     :ivar send_wanted: True if the leader may have appends to send.
@@ -166,6 +168,7 @@ class State:
         self.confirmed: list[ConfirmedRead] = []
         self.dropped: list[int] = []
         self.notices: list[RaftEvent] = []
+        self.wal_reads: tuple[WalRead, ...] = ()
         self.writable = True
         self.send_wanted = False
         self.last_rejected_sender = NOBODY

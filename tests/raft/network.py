@@ -35,6 +35,7 @@ from kvd.raft.messages import (
     RaftRole,
     SnapshotMeta,
     VoteResponse,
+    WalRead,
 )
 
 
@@ -96,6 +97,7 @@ class Member:
     :ivar applied: (index, term, data) of each entry applied or restored since the
         start.
     :ivar saves_at_once: if False, each disk write waits for a call to :meth:`saved`.
+    :ivar reads_wal_at_once: if False, each WAL read waits for :meth:`read_wal`.
     """
 
     def __init__(self, network, member_id, disk, config, randbelow, make):
@@ -107,6 +109,7 @@ class Member:
         self.make = make
         self.up = False
         self.saves_at_once = True
+        self.reads_wal_at_once = True
         self.applies_at_once = True
         self.start()
 
@@ -116,6 +119,7 @@ class Member:
         self.reads: dict[int, int] = {}
         self.dropped: list[int] = []
         self.notices: list[RaftEvent] = []
+        self.wal_reads: list[WalRead] = []
         self.persists = 0
         snapshot = self.disk.snapshot
         self.applied = (
@@ -177,6 +181,20 @@ class Member:
             self.dropped += ready.dropped_reads
             if self.saving is not None and self.saves_at_once:
                 self._saved()
+            self.wal_reads += ready.wal_reads
+            while self.wal_reads and self.reads_wal_at_once:
+                self._read_wal()
+
+    def _read_wal(self):
+        read, snapshot = self.wal_reads.pop(0), self.disk.snapshot
+        entries = [e for e in self.disk.entries if read.first <= e.index <= read.last]
+        is_purged = snapshot is not None and read.first <= snapshot.index
+        self.raft.report_wal_read(read, [] if is_purged else entries[:3])
+
+    def read_wal(self):
+        """Complete the oldest pending WAL read."""
+        self._read_wal()
+        self.process_ready()
 
     def apply(self, entry):
         if entry.kind is EntryKind.CHANGE:

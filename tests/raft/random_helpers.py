@@ -92,7 +92,11 @@ class RandomFaultRun:
     def snapshot(self, member):
         log = member.log
         if member.up and log.offset < member.state.applied_index <= log.stable:
-            member.snapshot(keep=self.random.choice((0, 2)))
+            keep = self.random.choice((0, 2))
+            if member.state.applied_index % 3:
+                member.snapshot(keep=keep)
+            else:  # Followers get these entries from the WAL.
+                member.raft.compact(member.state.applied_index - keep)
 
     def cut(self, _):
         if self.random.random() < 0.4:

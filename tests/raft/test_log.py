@@ -86,15 +86,16 @@ def test_find_conflict_by_term_agrees_with_a_linear_search(
     log = filled(terms)
     log.stable = log.last
     log.compact(min(compacted, log.last))
+    log.wal_offset = log.offset // 2
     found = log.find_conflict_by_term(index, term)
     known = {0: 0, **dict(enumerate(terms, 1))}
     wanted = max(i for i, t in known.items() if i <= index and t <= term)
-    if index < log.offset:
+    if index < log.wal_offset:
         assert found == index
-    elif wanted >= log.offset:
+    elif wanted >= log.wal_offset:
         assert found == wanted
     else:
-        assert found == max(log.offset - 1, 0), "it must point into the compacted part"
+        assert found == max(log.wal_offset - 1, 0), "only a snapshot can help"
 
 
 @settings(max_examples=60, deadline=None)

@@ -805,6 +805,7 @@ def test_leader_sends_only_a_snapshot_that_its_log_continues(index):
     if index:
         member.raft.report_snapshot_saved(meta(index, 1))
     member.raft.compact(2)
+    member.log.wal_offset = 2
     take_sent(member)
     member.step(AppendResponse(1, 2, member.raft.term, 3, True, 0, 0))
     sent = [type(message) for message in take_sent(member)]
@@ -820,6 +821,7 @@ def test_leader_sends_a_snapshot_instead_of_compacted_entries(window):
     member.snapshot()
     take_sent(member)
     progress = progress_of(member, 2)
+    member.log.wal_offset = member.log.offset
     progress.next = 2
     progress.inflight.extend([(2, 1)] * window)
     member.tick(2)

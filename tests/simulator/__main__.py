@@ -47,6 +47,7 @@ COUNTED = (
     "snapshot_made",
     "snapshot_streamed",
     "snapshot_restored",
+    "wal_read",
     "states_compared",
     "transfer_done",
     "add_learner",

@@ -132,6 +132,13 @@ class ObservedPersistence:
         self.save_with_callback(saved.callback, hard_state, entries, snapshot)
         return saved
 
+    def read_entries(self, first: int, last: int) -> Deferred[list[Entry]]:
+        return self._inner.read_entries(first, last).addCallback(self._count_read)
+
+    def _count_read(self, entries: list[Entry]) -> list[Entry]:
+        self._run.owner.count_event("wal_read" if entries else "wal_already_purged")
+        return entries
+
     def open_snapshot(self) -> Deferred[SnapshotReader]:
         return self._inner.open_snapshot().addCallback(self._opened)
 

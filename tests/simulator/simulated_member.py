@@ -64,6 +64,7 @@ class Tuning:
     request_timeout_seconds: float = 3.0
     snapshot_count: int = 40
     catchup_entries: int = 5
+    entry_cost_bytes: int = 2048
     memory_log_bytes: int = 32 << 20
     segment_bytes: int = 8192
     ahead_bytes: int = 1024
@@ -317,6 +318,7 @@ class Run:
                 request_timeout_seconds=tuning.request_timeout_seconds,
                 snapshot_count=tuning.snapshot_count,
                 catchup_entries=tuning.catchup_entries,
+                entry_cost_bytes=tuning.entry_cost_bytes,
                 memory_log_bytes=tuning.memory_log_bytes,
                 forwarded_ids_max=tuning.forwarded_ids_max,
                 disk_reserve_bytes=tuning.disk_reserve_bytes,

@@ -133,6 +133,7 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
                 (10, 15) if "while_restoring" in kinds else (10, 25, 60, 1000)
             ),
             catchup_entries=random.choice((0, 3, 10)),
+            entry_cost_bytes=Random(f"{seed} entry cost").choice((0, 2048)),
             segment_bytes=random.choice((1024, 4096, 16384)),
             append_bytes_max=random.choice((1, 256, 4096)),
             ahead_bytes=(4096, 0, 200)[seed % 3],

@@ -10,6 +10,7 @@ Runs the Raft Ready loop, which persists, sends and applies in a safe order.
         raft.ready():
             messages  -> transport    immediately, without waiting for the disk
             persist   -> WAL          then persist.after_sync -> transport
+            wal_reads -> WAL          then the entries -> Raft core
             restore   -> applier      from the snapshot that just became durable
             committed -> applier      then results -> clients, events -> watchers
             reads     -> clients      once the read index is applied
@@ -48,8 +49,10 @@ from kvd.raft.messages import (
     RaftEvent,
     Ready,
     SnapshotMeta,
+    WalRead,
 )
 from kvd.replica.node.apply_loop import ApplyLoop
+from kvd.replica.node.catch_up import read_for_follower
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.fan_out import FanOut
 from kvd.replica.node.leader_contact import LeaderContact
@@ -98,6 +101,7 @@ class Driver:
         compactor: LogCompactor,
         callbacks: DriverCallbacks,
     ) -> None:
+        self._context: Final = context
         self.raft: Final = context.raft
         self._applier: Final = context.applier
         self._cluster: Final = context.cluster
@@ -307,6 +311,8 @@ class Driver:
                 # also delay the sends: it would take the GIL at each socket write.
                 self._transport.flush()
             self._start_wal_write(ready.persist)
+        for wal_read in ready.wal_reads:
+            Deferred.fromCoroutine(self._read_wal(wal_read)).addErrback(self.on_failure)
         if ready.restore is not None:
             self._start_snapshot_restore(ready.restore)
         if ready.committed:
@@ -352,6 +358,12 @@ class Driver:
             self._send_messages(persist.after_sync)
         self.raft.report_persisted(persist)
         self._run_iteration()
+
+    async def _read_wal(self, read: WalRead) -> None:
+        snapshot_bytes = self._snapshots.newest_bytes
+        entries = await read_for_follower(self._context, read, snapshot_bytes)
+        self.run_guarded(partial(self.raft.report_wal_read, read, entries))
+        self.wake()
 
     def on_failure(self, failure: Failure) -> None:
         """Log a ``Failure`` as fatal and stop the Raft driver. Usable as an errback."""

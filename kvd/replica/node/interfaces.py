@@ -105,7 +105,7 @@ class Persistence(Protocol):
 
     Deferreds fire in call order, and always in a later reactor iteration. After a
     :class:`kvd.errors.StorageError`, all later calls fail too. The only recoverable
-    error is a lack of disk space for a snapshot.
+    errors are a lack of disk space for a snapshot, and those of ``read_entries``.
 
     :ivar replaceable: updated by ``free_bytes``, and empty unless the disk is low.
     :ivar surplus_bytes: how much more space is free for snapshots than ``free_bytes``
@@ -131,6 +131,17 @@ class Persistence(Protocol):
 
         :param saved: called with None once the data is durable, or with a Failure. A
             Deferred would add 5 % to the CPU instructions of an unbatched write.
+        """
+
+    def measure_entries(self, first: int, last: int) -> Deferred[int]:
+        """Estimate the bytes that the entries ``first`` to ``last`` take in the WAL."""
+
+    def read_entries(self, first: int, last: int) -> Deferred[list[Entry]]:
+        """
+        Read a prefix of the entries ``first`` to ``last`` from the WAL, about 1 MiB.
+
+        Fires with an empty list if the first entry has been purged, and fails with
+        StorageError if it is unreadable.
         """
 
     def write_sync_marker(self) -> Deferred[None]:

@@ -11,7 +11,6 @@ from kvd.raft.messages import (
     SnapshotMeta,
 )
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.snapshots import Snapshotter
 
 COMPACTED_BYTES_MAX: Final = 16 << 20
 """
@@ -33,12 +32,11 @@ _UNARCHIVED_FACTOR: Final = 8
 
 
 class LogCompactor:
-    """Compacts the Raft log, but keeps what followers and the archive still need."""
+    """Compacts the Raft log, but keeps what the archive still needs."""
 
     def __init__(
         self,
         context: NodeContext,
-        snapshots: Snapshotter,
         *,
         on_compacted: Callable[[], None],
         failed: Callable[[Failure], None],
@@ -48,7 +46,6 @@ class LogCompactor:
         self._catchup_entries: Final = context.settings.catchup_entries
         self._catchup_bytes: Final[int] = context.settings.catchup_bytes
         self._memory_log_bytes: Final[int] = context.settings.memory_log_bytes
-        self._snapshots: Final = snapshots
         self._on_compacted: Final = on_compacted
         self._failed: Final = failed
         # The target index of a Raft log compaction that is being done in batches, or 0.
@@ -65,7 +62,7 @@ class LogCompactor:
         first = meta.index
         members = self._raft.configuration
         # Keep some entries from before the snapshot, so that a slightly lagging
-        # follower can catch up without a snapshot transfer.
+        # follower can catch up from memory.
         if len(members.voters) + len(members.learners) > 1:
             size_limit_index = self._raft.log.compaction_index_keeping_bytes(
                 meta.index, self._catchup_bytes
@@ -99,13 +96,10 @@ class LogCompactor:
     def _compact_log_batch(self) -> None:
         """Free one batch of in-memory log entries. Later iterations free the rest."""
         log, last = self._raft.log, self._compact_to
-        if (awaited := self._snapshots.awaited_index) is not None:
-            last = min(last, awaited)
         before = log.offset
         if before < last:
             index = log.last_index_within_bytes(before + 1, last, COMPACTED_BYTES_MAX)
-            if not self._snapshots.is_needed_for_catchup(index):
-                self._raft.compact(index)
+            self._raft.compact(index)
         if log.offset >= last:
             self._compact_to = 0
         if log.offset > before:

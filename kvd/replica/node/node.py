@@ -170,7 +170,6 @@ class Node:
         )
         self.compactor = LogCompactor(
             context,
-            self.snapshots,
             on_compacted=self._log_compacted,
             failed=self._on_failure,
         )

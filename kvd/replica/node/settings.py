@@ -52,7 +52,9 @@ class NodeSettings:
         are combined only as needed to keep up with the log.
     :ivar catchup_entries: the number of entries before a snapshot that stay in memory
         for lagging followers.
-    :ivar catchup_bytes: the size limit of those entries. A large store raises it.
+    :ivar catchup_bytes: the size limit of those entries.
+    :ivar entry_cost_bytes: how many bytes of a snapshot a follower receives and loads
+        in the time that it needs for one small entry.
     :ivar proposals_pending_max: the maximum number of requests awaiting a result.
     :ivar outbox_bytes_max: the size limit of the requests that are not yet proposed.
     :ivar forwarded_ids_max: how many IDs of forwarded requests the leader remembers.
@@ -79,6 +81,7 @@ class NodeSettings:
     snapshot_write_bytes: int = 256 << 10
     catchup_entries: int = 5_000
     catchup_bytes: int = 8 << 20
+    entry_cost_bytes: int = 2048
     proposals_pending_max: int = 20_000
     outbox_bytes_max: int = 256 << 20
     forwarded_ids_max: int = FORWARDED_IDS_MAX

@@ -72,7 +72,7 @@ class Snapshotter:
     * Their size exceeds both ``snapshot_log_bytes`` and half of the previous snapshot.
     * Their size exceeds a quarter of that limit, and the member is nearly idle. Loading
       a snapshot is several times faster than replaying entries.
-    * A follower needs some of them, and they are no longer in memory.
+    * A follower needs some of them, and they cannot be read from the WAL.
 
     On a low disk, the first three conditions do not apply. A snapshot is due if it
     frees space, since it would otherwise take the space that deletions need.
@@ -140,54 +140,9 @@ class Snapshotter:
         return max(0, self.newest_bytes - deleted)
 
     @property
-    def awaited_index(self) -> int | None:
-        """
-        The index of the snapshot that a follower waits for, or None if none waits.
-
-        A follower waits if it needs entries that are no longer in memory. If the result
-        is below the log's offset, a newer snapshot must be taken for it.
-        """
-        offset = self._raft.log.offset
-        for progress in self._raft.progress.values():
-            if (
-                progress.next <= offset
-                and progress.recently_active
-                and progress.state is not ProgressState.SNAPSHOT
-            ):
-                if self._running is not None:
-                    return self._running_index
-                return self.newest.index if self.newest is not None else 0
-        return None
-
-    @property
     def is_blocking_follower(self) -> bool:
         """Whether a follower waits for a snapshot that does not fit on this disk."""
-        awaited = self.awaited_index if self.is_out_of_space else None
-        return awaited is not None and awaited < self._raft.log.offset
-
-    def is_needed_for_catchup(self, index: int) -> bool:
-        """
-        Return whether a responsive follower still needs an entry up to ``index``.
-
-        Discarding it would cost that follower a snapshot transfer, during which the
-        same could happen again. A follower whose missing entries are larger than the
-        snapshot does not count, which bounds the leader's memory.
-        """
-        if self.newest_bytes <= SMALL_SNAPSHOT_BYTES:
-            return False
-        log = self._raft.log
-        for progress in self._raft.progress.values():
-            if progress.state is ProgressState.PROBE:
-                stored = progress.next - 1
-            else:
-                stored = max(progress.match, progress.snapshot_index)
-            if (
-                progress.recently_active
-                and log.offset <= stored < index
-                and log.bytes_between(stored, log.last) <= self.newest_bytes
-            ):
-                return True
-        return False
+        return self.is_out_of_space and self._running is None and self._is_awaited()
 
     def is_due(self) -> bool:
         """Return whether a new snapshot should be started now."""
@@ -217,7 +172,13 @@ class Snapshotter:
     def _is_awaited(self) -> bool:
         """Return whether a follower needs a newer snapshot than the newest."""
         since = self.newest.index if self.newest is not None else 0
-        return since < self._raft.log.offset and self.awaited_index is not None
+        offset = self._raft.log.wal_offset
+        return since < offset and any(
+            progress.next <= offset
+            and progress.recently_active
+            and progress.state is not ProgressState.SNAPSHOT
+            for progress in self._raft.progress.values()
+        )
 
     def _is_urgent(self) -> bool:
         return self._is_awaited() and not self._can_commit()
@@ -269,7 +230,7 @@ class Snapshotter:
         current = {
             member_id
             for member_id, progress in raft.progress.items()
-            if progress.recently_active and progress.next > raft.log.offset
+            if progress.recently_active and progress.next > raft.log.wal_offset
         }
         return len(voters & (current | {raft.member_id})) >= majority(len(voters))
 

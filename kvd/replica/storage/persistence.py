@@ -104,6 +104,14 @@ class Storage:
         job = partial(self._run_unless_storage_failed, self._save, what)
         self._worker.call_with_callback(saved, self._track_worker_load(job))
 
+    def measure_entries(self, first: int, last: int) -> Deferred[int]:
+        return self.run(self._require_wal().index.size, first, last)
+
+    def read_entries(self, first: int, last: int) -> Deferred[list[Entry]]:
+        # Unlike other jobs, a failed read leaves the storage usable.
+        index = self._require_wal().index
+        return self._submit_disk_job(partial(index.read, self._disk, first, last))
+
     def write_sync_marker(self) -> Deferred[None]:
         wal = self._require_wal()
         # Skip recording the fsynced WAL position while the disk thread is busy, so that

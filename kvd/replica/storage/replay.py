@@ -13,6 +13,7 @@ from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.records import RaftStateRecord, SegmentHeader
 from kvd.replica.storage.segments import Segment, SegmentReader, segment_name
 from kvd.replica.storage.tail import WalPosition
+from kvd.replica.storage.wal_index import WalIndex
 
 PROGRESS_BYTES = 32 << 20
 UNREADABLE: Final = -2
@@ -60,6 +61,7 @@ class WalReplay:
         self._read_bytes = 0
         self.segments = list(segments)
         self.entries: list[Entry] = []
+        self.index = WalIndex()
         self.skipped: list[CorruptionError] = []
         # A corrupt WAL record may have held a hard state, entries or both. These two
         # hold the error for such a record until a later record makes that kind of data
@@ -147,6 +149,7 @@ class WalReplay:
             except InvariantViolated as error:
                 raise reader.window.corruption_error(str(error), offset) from error
             self._collect_entries(save)
+            self.index.add(save, segment.path, reader.salt, offset, reader.end)
             if save.entries:
                 segment.max_index = max(segment.max_index, save.entries[-1].index)
             if offset >= next_progress:

@@ -29,6 +29,7 @@ from kvd.replica.storage.records import (
 from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import Segment, segment_name
 from kvd.replica.storage.tail import START, WalPosition, sync_marker_name
+from kvd.replica.storage.wal_index import WalIndex
 
 # Histogram buckets for the duration of a WAL fsync, the same as etcd's.
 FSYNC_SECONDS = exponential_bounds(0.001, 14)
@@ -96,6 +97,7 @@ class Wal:
         self._saved_offset = 0
         self._synced_position = START
         self.state = LogState(HardState(), last_index=0, last_term=0)
+        self.index = WalIndex()
 
     def create_first_segment(self) -> None:
         """Create the first segment of a new WAL, starting from :attr:`state`."""
@@ -110,6 +112,7 @@ class Wal:
         torn record cannot reappear. Unused preallocated space is truncated too.
         """
         self.state = replay.state
+        self.index = replay.index
         self._segments = replay.segments
         self._chain, self._salt = replay.chain, replay.salt
         self._size = replay.size
@@ -129,11 +132,12 @@ class Wal:
         if self._size >= self._segment_bytes:
             self.cut()
         self.state.apply_record(save)
+        segment, start = self._segments[-1], self._size
         self._write(RecordType.SAVE, encode_record_body(save))
+        self.index.add(save, segment.path, self._salt, start, self._size)
         if save is not EMPTY_SAVE:
             self._record_synced_position()
         if save.entries:
-            segment = self._segments[-1]
             segment.max_index = max(segment.max_index, save.entries[-1].index)
 
     @property
@@ -216,6 +220,7 @@ class Wal:
         oldest = self._segments[0]
         if oldest.max_index > self._released_index:
             return False
+        self.index.remove_segment(oldest.path)
         self._disk.remove(oldest.path)
         # Fsync each deletion, or a power failure could leave a gap in the segment
         # sequence.

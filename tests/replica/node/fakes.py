@@ -79,6 +79,7 @@ class MemoryDisk:
         self.replaceable = NO_FILES
         self.surplus_bytes = 0
         self.quota = False
+        self.is_wal_corrupt = False
         self.writers = 0
         self.sync_seconds = SYNC_SECONDS
         self.write_seconds = 0.0
@@ -114,6 +115,17 @@ class MemoryDisk:
             saved(None)
 
         self.clock.callLater(self.sync_seconds, durable)
+
+    def measure_entries(self, first, last):
+        indexes = range(first, last + 1)
+        return self.later(sum(len(self.entries[index].data) for index in indexes))
+
+    def read_entries(self, first, last):
+        if self.is_wal_corrupt:
+            return self.later(Failure(StorageError("corrupt WAL record")))
+        if first <= max(self.compacted, default=0):
+            return self.later([])
+        return self.later([self.entries[i] for i in range(first, last + 1)[:10]])
 
     def _made(self, meta, content):
         self.snapshot = (meta, content)

@@ -198,6 +198,8 @@ def strand_follower(world, *, without_space):
     late = world.followers[0]
     late.stop()
     world.run(3.0)
+    for member in (world.leader, *world.followers):
+        member.disk.is_wal_corrupt = True
     for one in without_space:
         one.disk.quota = True
     for n in range(200):

@@ -793,6 +793,7 @@ def test_follower_needs_one_snapshot_although_the_leader_takes_another(large_wor
     follower.stop()
     world.run(3.0)
     write_until_next_snapshot(world)
+    write_until_next_snapshot(world)
     sent = []
     world.network.lost = lambda m: isinstance(m, InstallSnapshot) and not sent.append(m)
     follower.start()
@@ -808,29 +809,30 @@ def test_follower_needs_one_snapshot_although_the_leader_takes_another(large_wor
     assert log_bytes_in_memory(leader) < 100_000
 
 
-@pytest.mark.parametrize("outcome", ["catches up", "stops", "falls further behind"])
-def test_leader_keeps_entries_for_a_lagging_follower_within_limits(
-    large_world, outcome
+@pytest.mark.parametrize(
+    ("count", "size", "needs_snapshot"),
+    [(0, 0, False), (1500, 1, True), (1, 3_000_000, True)],
+)
+def test_lagging_follower_gets_entries_from_the_wal_unless_a_snapshot_is_cheaper(
+    large_world, count, size, needs_snapshot
 ):
     world, leader, follower = large_world, large_world.leader, large_world.followers[0]
-    world.network.lost = lambda m: (
-        m.to == follower.member_id and isinstance(m, AppendEntries | InstallSnapshot)
-    )
-    needed = leader.node.applied_index + 1
-    write_until_next_snapshot(world)
-    world.run(3.0)
-    assert leader.node.status().raft.first_index <= needed
-    if outcome == "catches up":
-        world.network.lost = lambda m: isinstance(m, InstallSnapshot)
-        world.run_until(lambda: follower.node.applied_index > needed)
-    elif outcome == "stops":
-        follower.stop()
-    else:
-        for _ in range(leader.node.snapshots.newest_bytes // 200_000):
-            # These writes fail, so they grow the log but not the store.
-            assert world.result(put(leader, "/0/below-a-key", "x" * 200_000))
-    world.run(3.0)
-    assert leader.node.status().raft.first_index > needed
+    follower.stop()
+    before, needed = leader.node.snapshots.newest, leader.node.applied_index + 1
+    world.result(put(leader, "/small", "v"))
+    for _ in range(count):
+        # These writes fail, so they grow the log but not the store.
+        put(leader, "/0/below-a-key", "x" * size)
+    world.run(1.0)
+    if leader.node.snapshots.newest == before:
+        write_until_next_snapshot(world)
+    assert max(leader.disk.compacted) < needed < leader.node.status().raft.first_index
+    sent = set()
+    world.network.lost = lambda message: sent.add(type(message))
+    follower.start()
+    world.run_until(lambda: follower.node.applied_index == leader.node.applied_index)
+    assert (InstallSnapshot in sent) is needs_snapshot
+    assert state_of(follower.v2) == state_of(leader.v2)
 
 
 def test_large_store_takes_no_snapshot_until_its_log_is_replayed(monkeypatch):
@@ -977,8 +979,12 @@ def test_log_in_memory_is_bounded_without_a_snapshot():
     assert state_of(follower.v2) == state_of(world.leader.v2)
 
 
-def test_leader_takes_a_snapshot_for_a_follower_that_needs_discarded_entries():
+@pytest.mark.parametrize("is_corrupt", [False, True])
+def test_leader_takes_a_snapshot_for_a_follower_only_if_its_wal_is_corrupt(
+    is_corrupt, log_lines
+):
     world = World(3, memory_log_bytes=5000).start()
+    world.leader.disk.is_wal_corrupt = is_corrupt
     follower = world.followers[0]
     follower.stop()
     world.run(3.0)
@@ -987,6 +993,8 @@ def test_leader_takes_a_snapshot_for_a_follower_that_needs_discarded_entries():
     assert world.leader.node.snapshots.newest is None
     follower.start()
     world.run_until(lambda: value_or_none(follower, "/k49"))
+    assert world.leader.disk.writers == is_corrupt
+    assert sum("cannot read the WAL" in line for line in log_lines) == is_corrupt
     assert state_of(follower.v2) == state_of(world.leader.v2)
 
 
