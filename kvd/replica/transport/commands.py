@@ -13,6 +13,7 @@ used as a name.
 
 from __future__ import annotations
 
+import hashlib
 import struct
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -20,6 +21,7 @@ from enum import Enum
 from typing import Any, Final
 
 from twisted.protocols import amp
+from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import PeerError
 from kvd.raft.messages import Heartbeat, HeartbeatResponse, RequestVote, VoteResponse
@@ -296,23 +298,56 @@ class SnapshotStart(PeerRpc):
 
     ``message`` is an encoded ``InstallSnapshot``, and ``size`` is the content's size in
     bytes. ``window`` is the number of unacknowledged chunks that the receiver accepts.
+
+    A transfer is a *bulk transfer* if both sides set ``bulk`` to 1, which releases up
+    to 26.12 do not.
     """
 
-    arguments = [(b"message", amp.String()), (b"size", UInt64())]
-    response = [(b"window", UInt64(optional=True))]
+    arguments = [
+        (b"message", amp.String()),
+        (b"size", UInt64()),
+        (b"bulk", UInt64(optional=True)),
+    ]
+    response = [(b"window", UInt64(optional=True)), (b"bulk", UInt64(optional=True))]
 
 
 class SnapshotChunk(PeerRpc):
-    """Carries one chunk of a snapshot, which is acknowledged once it is written."""
+    """Carries one chunk, and is acknowledged once all chunks so far are written."""
 
     arguments = [(b"content", amp.String())]
+
+
+class SnapshotData(amp.Command):
+    """A one-way command that carries one chunk of a bulk transfer."""
+
+    arguments = [(b"content", amp.String())]
+    requiresAnswer = False
 
 
 class SnapshotEnd(PeerRpc):
     """
     Completes a snapshot transfer, and is acknowledged once the file is durable.
 
-    ``checksum`` is the SHA-256 hash of the content.
+    ``checksum`` is the :class:`SnapshotChecksum` of the content.
     """
 
     arguments = [(b"checksum", amp.String())]
+
+
+class SnapshotChecksum:
+    """A running checksum: CRC-32 in a bulk transfer, and SHA-256 otherwise."""
+
+    def __init__(self, *, is_bulk: bool) -> None:
+        self._sha256 = None if is_bulk else hashlib.sha256()
+        self._crc = 0
+
+    def update(self, content: bytes) -> None:
+        if self._sha256 is None:
+            self._crc = crc32(content, self._crc)
+        else:
+            self._sha256.update(content)
+
+    def digest(self) -> bytes:
+        if self._sha256 is None:
+            return _NUMBER.pack(self._crc)
+        return self._sha256.digest()

@@ -30,7 +30,9 @@ from kvd.replica.transport.commands import (
     Ping,
     RejectionCode,
     RpcDeclined,
+    SnapshotChecksum,
     SnapshotChunk,
+    SnapshotData,
     SnapshotEnd,
     SnapshotStart,
     UInt64,
@@ -102,7 +104,11 @@ class InboundHandler(Protocol):
         self, connection: InboundConnection, kind: bytes, body: bytes
     ) -> Deferred[bytes]: ...
     def start_snapshot_transfer(
-        self, connection: InboundConnection, message: InstallSnapshot, size: int
+        self,
+        connection: InboundConnection,
+        message: InstallSnapshot,
+        size: int,
+        checksum: SnapshotChecksum,
     ) -> IncomingSnapshot: ...
     def on_connection_closed(self, connection: InboundConnection, why: str) -> None: ...
 
@@ -213,6 +219,8 @@ class InboundConnection(MessageConnection):
             self.batch_received(box.get(b"piece", b""))
         elif name == UrgentMessage.commandName:
             self.urgent_received(box.get(b"message", b""))
+        elif name == SnapshotData.commandName:
+            self._current_snapshot_stream().add_chunk(box.get(b"content", b""), None)
         elif name == BytesReceived.commandName and self.send_queue is not None:
             # The peer's keepalive needs no handling: receiving any data has already
             # reset the idle timeout.
@@ -377,7 +385,9 @@ class InboundConnection(MessageConnection):
     # -- Snapshots ---------------------------------------------------------------------
 
     @SnapshotStart.responder
-    def _snapshot_started(self, message: bytes, size: int) -> AmpValues:
+    def _snapshot_started(
+        self, message: bytes, size: int, bulk: int | None
+    ) -> AmpValues:
         if self._incoming_snapshot is not None:
             raise PeerError("the peer started a second snapshot on the same connection")
         decoded = self.decode_and_validate(message)
@@ -386,9 +396,9 @@ class InboundConnection(MessageConnection):
                 "the snapshot transfer did not start with an InstallSnapshot message"
             )
         self._incoming_snapshot = self._listener.start_snapshot_transfer(
-            self, decoded, size
+            self, decoded, size, SnapshotChecksum(is_bulk=bool(bulk))
         )
-        return {"window": CHUNKS_IN_FLIGHT_MAX}
+        return {"window": CHUNKS_IN_FLIGHT_MAX, "bulk": 1}
 
     @SnapshotChunk.responder
     def _snapshot_chunk_received(self, content: bytes) -> Deferred[AmpValues]:

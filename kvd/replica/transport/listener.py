@@ -17,6 +17,7 @@ from kvd.replica.transport.commands import (
     DIRECTORY_CHANGED_REASON,
     ConnectionPurpose,
     RejectionCode,
+    SnapshotChecksum,
 )
 from kvd.replica.transport.http_queries import respond_to_get
 from kvd.replica.transport.inbound_connection import (
@@ -388,10 +389,16 @@ class PeerListener:
         return self._handle_rpc(kind, body)
 
     def start_snapshot_transfer(
-        self, connection: InboundConnection, message: InstallSnapshot, size: int
+        self,
+        connection: InboundConnection,
+        message: InstallSnapshot,
+        size: int,
+        checksum: SnapshotChecksum,
     ) -> IncomingSnapshot:
         """Start receiving a snapshot from a peer."""
-        return self._snapshot_receiver.start_transfer(connection, message, size)
+        return self._snapshot_receiver.start_transfer(
+            connection, message, size, checksum
+        )
 
     def on_connection_closed(self, connection: InboundConnection, why: str) -> None:
         """Clean up after an inbound connection has closed, and log the reason."""

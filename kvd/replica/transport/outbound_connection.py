@@ -70,6 +70,7 @@ class OutboundConnection(MessageConnection):
     :ivar on_message: receives the peer's Raft messages. If unset, they are a protocol
         violation.
     :ivar on_rpc: serves the peer's RPCs. If unset, they are a protocol violation.
+    :ivar on_bytes_received: called when the peer reports that bulk data is arriving.
     """
 
     def __init__(
@@ -94,6 +95,7 @@ class OutboundConnection(MessageConnection):
         )
         self.on_message: Callable[[Message], None] | None = None
         self.on_rpc: Callable[[bytes, bytes], Deferred[bytes]] | None = None
+        self.on_bytes_received: Callable[[], None] | None = None
         self.on_closed: Callable[[str], None] | None = None
         self.on_round_trip: Callable[[float], None] | None = None
 
@@ -175,6 +177,8 @@ class OutboundConnection(MessageConnection):
             raise PeerError(
                 "the peer sent a command that is not valid on an outgoing connection"
             )
+        elif self.on_bytes_received is not None:
+            self.on_bytes_received()
 
     def peer_id(self) -> int:
         return self._expected

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -21,6 +20,7 @@ from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
     AmpValues,
     RpcDeclined,
+    SnapshotChecksum,
 )
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.settings import PeerSettings
@@ -38,8 +38,8 @@ class IncomingSnapshot:
     """
     Writes one incoming snapshot to disk.
 
-    Chunks that arrive during a disk write, up to the window size, are combined into the
-    next write. Each chunk is acknowledged once it is written. ::
+    Chunks are buffered, up to the window size, until one needs an acknowledgment and
+    the disk is idle. They are then written together. ::
 
         opening -> receiving <-> writing -> committing -> done
            |           |            |           |
@@ -56,6 +56,7 @@ class IncomingSnapshot:
     _connection: MessageConnection
     message: InstallSnapshot
     size: int
+    _checksum: SnapshotChecksum
     _ready: Deferred[None]
     _delivered: Callable[[InstallSnapshot], None]
     _on_no_space: Callable[[IncomingSnapshot, InsufficientDiskSpace], None]
@@ -67,13 +68,13 @@ class IncomingSnapshot:
         self._stall_seconds = self._settings.snapshot_stall_seconds
         self._stall_call: IDelayedCall | None = None
         self._writer: SnapshotWriter | None = None
-        self._waiting: list[tuple[bytes, Deferred[AmpValues]]] = []
+        self._waiting: list[bytes] = []
+        self._responses: list[Deferred[AmpValues]] = []
         self._unwritten = 0
         self._busy = True
         self._logged_start = False
         self._finished = False
         self._released = False
-        self._digest = hashlib.sha256()
         self._received_bytes = 0
         self._end_response: Deferred[AmpValues] | None = None
         self.idle: Deferred[None] = Deferred()
@@ -89,7 +90,7 @@ class IncomingSnapshot:
         self._writer = self._persistence.receive_snapshot(meta, self.size)
         self._write_or_commit_snapshot()
 
-    def add_chunk(self, content: bytes, response: Deferred[AmpValues]) -> None:
+    def add_chunk(self, content: bytes, response: Deferred[AmpValues] | None) -> None:
         """Queue a snapshot chunk for writing. ``response`` fires once it is written."""
         self._unwritten += 1
         self._received_bytes += len(content)
@@ -98,14 +99,17 @@ class IncomingSnapshot:
             or self._received_bytes > self.size
             or self._end_response is not None
             or not content
+            or (response is None and self._received_bytes == self.size)
         ):
             raise PeerError(
                 "the peer sent a snapshot chunk that is empty, out of order or past "
                 "the end"
             )
-        self._digest.update(content)
-        self._waiting.append((content, response))
-        if self._busy:
+        self._checksum.update(content)
+        self._waiting.append(content)
+        if response is not None:
+            self._responses.append(response)
+        if self._busy or response is None:
             # Tell the sender that data is arriving, so that it does not time out. On a
             # slow link, its pings are stuck behind the snapshot chunks that are still
             # in flight.
@@ -121,7 +125,7 @@ class IncomingSnapshot:
                 f"the snapshot transfer ended after {self._received_bytes} of "
                 f"{self.size} bytes"
             )
-        if checksum != self._digest.digest():
+        if checksum != self._checksum.digest():
             raise PeerError("checksum mismatch in the received snapshot")
         self._end_response = response
         self._write_or_commit_snapshot()
@@ -150,14 +154,15 @@ class IncomingSnapshot:
         self._cancel_stall_timeout()
         if self._busy or self._writer is None:
             return
-        if self._waiting:
+        if self._responses:
             chunks, self._waiting = self._waiting, []
+            responses, self._responses = self._responses, []
             self._busy = True
-            _, first = chunks[0]
-            self._writer.write(b"".join(content for content, _ in chunks)).addCallbacks(
+            first = responses[0]
+            self._writer.write(b"".join(chunks)).addCallbacks(
                 self._on_written,
                 self._on_write_failed,
-                callbackArgs=(chunks,),
+                callbackArgs=(len(chunks), responses),
                 errbackArgs=(first,),
             ).addErrback(self._on_write_failed, first)
         elif self._end_response is not None:
@@ -173,7 +178,7 @@ class IncomingSnapshot:
             )
 
     def _on_written(
-        self, _: object, chunks: list[tuple[bytes, Deferred[AmpValues]]]
+        self, _: object, chunks: int, responses: list[Deferred[AmpValues]]
     ) -> None:
         self._busy = False
         if self._finished:
@@ -188,8 +193,8 @@ class IncomingSnapshot:
                 member_id=self.member_id,
                 size=self.size,
             )
-        for _content, response in chunks:
-            self._unwritten -= 1
+        self._unwritten -= chunks
+        for response in responses:
             response.callback({})
         self._write_or_commit_snapshot()
 
@@ -277,7 +282,11 @@ class SnapshotReceiver:
         self._logged_no_space = False
 
     def start_transfer(
-        self, connection: MessageConnection, message: InstallSnapshot, size: int
+        self,
+        connection: MessageConnection,
+        message: InstallSnapshot,
+        size: int,
+        checksum: SnapshotChecksum,
     ) -> IncomingSnapshot:
         """
         Start receiving a snapshot, aborting any transfer in progress.
@@ -296,6 +305,7 @@ class SnapshotReceiver:
             connection=connection,
             message=message,
             size=size,
+            checksum=checksum,
             ready=completion_of(self._disk_free),
             delivered=self._on_snapshot_durable,
             on_no_space=self._on_no_space,

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections import deque
 from collections.abc import Callable
-from typing import NoReturn
+from functools import partial
+from typing import NamedTuple
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -20,14 +20,24 @@ from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
     DEFAULT_WINDOW_CHUNKS,
     AmpValues,
+    SnapshotChecksum,
     SnapshotChunk,
+    SnapshotData,
     SnapshotEnd,
     SnapshotStart,
 )
 from kvd.replica.transport.outbound_connection import OutboundConnection
 from kvd.replica.transport.settings import PeerSettings
 
-_READ_BYTES = 8 * CHUNK_BYTES
+BLOCK_CHUNKS = (1 << 20) // CHUNK_BYTES
+"""How many chunks are read together, and in a bulk transfer acknowledged together."""
+
+
+class _Acknowledgment(NamedTuple):
+    """A pending response, and the number of chunks that were sent up to its request."""
+
+    response: Deferred[AmpValues]
+    chunks: int
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -98,50 +108,60 @@ class SnapshotSender:
     ) -> None:
         message = self._message._replace(meta=reader.meta)
         offer = {"message": encode_message(message), "size": reader.size}
-        started = await self._await_response(
-            connection.callRemote(SnapshotStart, **offer)
-        )
+        wait = partial(self._await_response, connection)
+        started = await wait(connection.callRemote(SnapshotStart, **offer, bulk=1))
         window = min(started["window"] or DEFAULT_WINDOW_CHUNKS, CHUNKS_IN_FLIGHT_MAX)
-        digest = hashlib.sha256()
-        unacknowledged: deque[Deferred[AmpValues]] = deque()
+        is_bulk = bool(started["bulk"])
+        interval = min(window, BLOCK_CHUNKS) if is_bulk else 1
+        checksum = SnapshotChecksum(is_bulk=is_bulk)
+        pending: deque[_Acknowledgment] = deque()
+        sent = written = 0
         try:
-            while block := await reader.read(_READ_BYTES):
+            while block := await reader.read(BLOCK_CHUNKS * CHUNK_BYTES):
                 if connection.closed:
                     raise PeerError(connection.close_reason)
+                checksum.update(block)
                 for start in range(0, len(block), CHUNK_BYTES):
+                    # Wait for the response to the first snapshot chunk before sending
+                    # more. A receiver without disk space rejects it and closes the
+                    # connection. With more data in flight, a TCP reset could discard
+                    # that error response.
+                    if sent - written >= (window if written else 1):
+                        response, written = pending.popleft()
+                        await wait(response)
                     chunk = block[start : start + CHUNK_BYTES]
-                    digest.update(chunk)
-                    while len(unacknowledged) >= window:
-                        await self._await_response(unacknowledged.popleft())
-                    unacknowledged.append(
-                        connection.callRemote(SnapshotChunk, content=chunk)
-                    )
-                    if not self.sent_bytes:
-                        # Wait for the response to the first snapshot chunk before
-                        # sending more. A receiver without disk space rejects it and
-                        # closes the connection. With more data in flight, a TCP reset
-                        # could discard that error response.
-                        await self._await_response(unacknowledged.popleft())
                     self.sent_bytes += len(chunk)
-            while unacknowledged:
-                await self._await_response(unacknowledged.popleft())
+                    if sent % interval and self.sent_bytes < reader.size:
+                        connection.send_one_way(SnapshotData, content=chunk)
+                    else:
+                        response = connection.callRemote(SnapshotChunk, content=chunk)
+                        pending.append(_Acknowledgment(response, sent + 1))
+                    sent += 1
+            while pending:
+                await wait(pending.popleft().response)
         finally:
-            for response in unacknowledged:
-                response.addErrback(lambda _: None)
-        await self._await_response(
-            connection.callRemote(SnapshotEnd, checksum=digest.digest()),
+            for abandoned in pending:
+                abandoned.response.addErrback(lambda _: None)
+        await wait(
+            connection.callRemote(SnapshotEnd, checksum=checksum.digest()),
             self._settings.snapshot_commit_seconds,
         )
 
     async def _await_response(
-        self, response: Deferred[AmpValues], seconds: float | None = None
+        self,
+        connection: OutboundConnection,
+        response: Deferred[AmpValues],
+        seconds: float | None = None,
     ) -> AmpValues:
+        """Wait for a response, as long as the receiver reports that data arrives."""
         if seconds is None:
             seconds = self._settings.snapshot_stall_seconds
-
-        def raise_stall_error(_: object, seconds: float) -> NoReturn:
-            raise PeerError(
-                f"the snapshot transfer made no progress for {seconds:g} seconds"
-            )
-
-        return await response.addTimeout(seconds, self._clock, raise_stall_error)
+        why = f"the snapshot transfer made no progress for {seconds:g} seconds"
+        stall = self._clock.callLater(seconds, connection.drop, why)
+        connection.on_bytes_received = partial(stall.reset, seconds)
+        try:
+            return await response
+        finally:
+            connection.on_bytes_received = None
+            if stall.active():
+                stall.cancel()

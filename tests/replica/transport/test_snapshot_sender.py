@@ -2,6 +2,7 @@
 
 import hashlib
 import random
+import zlib
 
 import pytest
 from twisted.internet.defer import fail
@@ -18,6 +19,8 @@ from kvd.replica.transport.commands import (
     SnapshotStart,
 )
 from kvd.replica.transport.snapshot_receiver import IncomingSnapshot
+from kvd.replica.transport.snapshot_sender import BLOCK_CHUNKS
+from tests.replica.transport import network
 from tests.replica.transport.network import META, World
 from tests.replica.transport.raw_peer import RawPeerClient
 
@@ -70,6 +73,49 @@ def test_snapshot_chunks_fit_in_an_amp_box():
     sizes = [len(box[b"content"]) for box in boxes if b"content" in box]
     assert sum(sizes) == len(CONTENT)
     assert max(sizes) == CHUNK_BYTES
+
+
+def transferred_boxes():
+    world, one, two = cluster_with_snapshot()
+    one.transport.send([INSTALL_SNAPSHOT])
+    world.run(1)
+    assert two.messages == [INSTALL_SNAPSHOT]
+    (_, client, _) = world.network.connections[-1]
+    return amp.parseString(bytes(client.written)), two.disk
+
+
+def test_snapshot_is_written_and_acknowledged_once_per_block():
+    boxes, disk = transferred_boxes()
+    requests = [box for box in boxes if b"content" in box and b"_ask" in box]
+    blocks = len(CONTENT) // (BLOCK_CHUNKS * CHUNK_BYTES)
+    assert len(disk.writes) <= len(requests) == blocks + 2
+
+
+def test_receiver_of_26_12_gets_acknowledged_chunks_and_a_sha256(monkeypatch):
+    parse = SnapshotStart.parseArguments
+    monkeypatch.setattr(
+        SnapshotStart, "parseArguments", lambda *args: parse(*args) | {"bulk": None}
+    )
+    monkeypatch.setattr(SnapshotStart, "makeResponse", lambda *_: amp.AmpBox())
+    boxes, _ = transferred_boxes()
+    assert all(b"_ask" in box for box in boxes)
+    assert boxes[-1][b"checksum"] == hashlib.sha256(CONTENT).digest()
+
+
+def test_slow_link_is_no_stall_although_a_block_takes_longer(monkeypatch):
+    def move_later(stream):
+        if not stream.scheduled:
+            stream.scheduled = True
+            stream.clock.callLater(0.1, stream._move)
+
+    world, one, _two = cluster_with_snapshot(bytes(1 << 20))
+    monkeypatch.setattr(network, "BUFFER_BYTES", 5000)
+    monkeypatch.setattr(network.Stream, "_schedule", move_later)
+    one.transport.send([INSTALL_SNAPSHOT])
+    world.run(20)
+    assert one.events.snapshots == []
+    world.run(5)
+    assert one.events.snapshots == [(2, True)]
 
 
 def test_raft_messages_are_not_delayed_by_a_snapshot_transfer():
@@ -259,10 +305,10 @@ def test_sender_disk_error_aborts_the_snapshot_transfer():
     assert two.disk.writers[0].state == "aborted"
 
 
-def start_box(message=None, size=10, tag=b"2"):
+def start_box(message=None, size=10, tag=b"2", bulk=None):
     message = message or InstallSnapshot(1, 2, 8, META)
     box = SnapshotStart.makeArguments(
-        {"message": encode_message(message), "size": size}, None
+        {"message": encode_message(message), "size": size, "bulk": bulk}, None
     )
     box[b"_command"], box[b"_ask"] = b"SnapshotStart", tag
     return box.serialize()
@@ -274,6 +320,10 @@ def chunk_box(content, tag=b"3"):
     return box.serialize()
 
 
+def data_box(content):
+    return amp.AmpBox(_command=b"SnapshotData", content=content).serialize()
+
+
 def end_box(checksum, tag=b"9"):
     box = SnapshotEnd.makeArguments({"checksum": checksum}, None)
     box[b"_command"], box[b"_ask"] = b"SnapshotEnd", tag
@@ -281,6 +331,16 @@ def end_box(checksum, tag=b"9"):
 
 
 GOOD = hashlib.sha256(b"0123456789").digest()
+CRC = zlib.crc32(b"0123456789").to_bytes(8, "big")
+BULK = start_box(bulk=1)
+
+
+def test_receiver_accepts_a_bulk_transfer_sent_as_raw_amp_commands():
+    world, one, _two = cluster_with_snapshot()
+    raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
+    raw.write(BULK + data_box(b"01234") + chunk_box(b"56789") + end_box(CRC))
+    assert one.messages == [InstallSnapshot(1, 2, 8, META)]
+    assert one.disk.writers[0].content == b"0123456789"
 
 
 def test_receiver_accepts_a_snapshot_sent_as_raw_amp_commands():
@@ -304,6 +364,13 @@ def test_receiver_accepts_a_snapshot_sent_as_raw_amp_commands():
         [start_box(), chunk_box(b"0123456789"), end_box(GOOD), chunk_box(b"0")],
         [start_box(), chunk_box(b"0123456789"), end_box(GOOD), end_box(GOOD)],
         [start_box(size=1000), chunk_box(b"0") * (CHUNKS_IN_FLIGHT_MAX + 1)],
+        [BULK, data_box(b"01235"), chunk_box(b"56789"), end_box(CRC)],
+        [BULK, data_box(b"56789"), chunk_box(b"01234"), end_box(CRC)],
+        [BULK, data_box(b"01234"), end_box(CRC)],
+        [BULK, data_box(b"0123456789"), end_box(CRC)],
+        [BULK, data_box(b"")],
+        [start_box(size=1000, bulk=1), data_box(b"0") * (CHUNKS_IN_FLIGHT_MAX + 1)],
+        [data_box(b"0")],
         [start_box(), start_box()],
         [start_box(InstallSnapshot(1, 3, 8, META))],
         [start_box(InstallSnapshot(3, 2, 8, META))],
