@@ -34,6 +34,7 @@ COUNTED = (
     "applied_entries_lost",
     "single_faults_checked",
     "failover_checked",
+    "quota_checked",
     "watch_resumed",
     "stopped",
     "crash_at_write",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -202,6 +203,7 @@ class CheckedRun(Run):
         self.invariants.started(self.member_id)
         self.opened_index = 0  # of the last snapshot that it began to read
         self.restored_index = 0  # of the last snapshot that replaced its state
+        self.needed_space_at = -inf  # when writes last waited for the quota
         self.has_joined = False  # whether an earlier process had already joined
         self.known_at_join: set[int] = (
             set()
@@ -296,9 +298,7 @@ class CheckedRun(Run):
             watch_progress_notify_interval=300,
             quota_backend_bytes=self.owner.tuning.quota_bytes,
         )
-        is_old = (
-            self.owner.tuning.has_old_quota and self.machine.feature_level_max < NEW
-        )
+        is_old = self.machine.feature_level_max <= SECOND_RELEASE
         self.quota = (SecondReleaseQuota if is_old else Quota)(
             config,
             self.node,
@@ -426,6 +426,8 @@ class CheckedRun(Run):
                 commit=raft.commit,
                 term_at=self.core.log.term,
             )
+            if self.v3.watchers.needs_space:
+                self.needed_space_at = self.owner.timeline.now
             compared = self.node.corruption_check.index
             if compared != self._compared:
                 self._compared = compared

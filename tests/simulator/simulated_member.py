@@ -76,7 +76,6 @@ class Tuning:
     watch_matches_max: int = MATCHES_MAX
     promote_learners: bool = True
     quota_bytes: int = 0
-    has_old_quota: bool = False  # whether members before their upgrade act as kvd 2.0
 
     @property
     def election_seconds(self) -> float:

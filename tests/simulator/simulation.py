@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable, Iterator
 from random import Random
 
 import attrs
@@ -40,6 +41,27 @@ EXTRA_FAULT_SHARES = {
 }
 """Extra probabilities for the fault kinds that would otherwise be too rare."""
 
+FEATURE_SHARES = {
+    "wire": 1 / 8,
+    "grants": 1 / 4,
+    "upgrades": 1 / 4,
+    "v3": 1 / 2,
+    "v3_grants": 1 / 4,
+    "cloned": 1 / 5,
+    "has_replica": 1 / 8,
+    "has_quota": 1 / 8,
+    "has_short_log": 1 / 7,
+}
+"""
+The probability of each flag of :class:`SeedPlan`.
+
+Each flag is drawn independently, so every combination occurs. Adding a flag does not
+change the rest of any seed's plan.
+"""
+
+FINAL_CHECKS = {"lasting": 1, "delays": 2, "failovers": 4, "single_faults": 2}
+"""The weights of the availability checks. A run ends with at most one of them."""
+
 
 @attrs.frozen(kw_only=True)
 class SeedPlan:
@@ -65,7 +87,7 @@ class SeedPlan:
     :ivar has_replica: whether a read replica joins at the start. Clients choose it as
         often as any other member.
     :ivar has_quota: whether a client writes many times a small storage quota. In a
-        rolling upgrade, the old members handle it as kvd 2.0 does.
+        rolling upgrade from kvd 2.0 or earlier, the old members never compact.
     :ivar has_short_log: whether members keep only a few applied entries in memory.
     """
 
@@ -101,7 +123,7 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
 
     :param members: 0: let the seed choose.
     """
-    random = Random(f"{seed} plan")
+    random = _draw(seed, "plan")
     drawn = random.choices((1, 2, 3, 4, 5), weights=(8, 15, 45, 12, 20))[0]
     count = members or drawn
     names = SINGLE_MEMBER_FAULTS if count == 1 else NAMES
@@ -110,13 +132,20 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         if name in names and random.random() < share:
             kinds.add(name)
     kinds.update(random.sample(tuple(TRIGGERS), random.choice((0, 1, 2, 3))))
-    if seed % 3 == 0 and count > 1:
+    if _draw(seed, "failover faults").random() < 1 / 3 and count > 1:
         kinds.update(FAILOVER_FAULTS)
-    if seed % 7 < 3:
+    if _draw(seed, "stall faults").random() < 3 / 7:
         kinds.update(STALL_FAULTS)
     forced = ""
     if random.random() < FORCED_SHARE:
         forced = random.choice(FORCED if count > 1 else SINGLE_MEMBER_FORCED)
+    features = {
+        name: _draw(seed, name).random() < share
+        for name, share in FEATURE_SHARES.items()
+    }
+    features["cloned"] &= count > 1
+    # kvd 1.0 does not bump the revision, as the checks of forced clusters require.
+    oldest_level = SECOND_RELEASE if forced else FIRST_RELEASE
     plan = SeedPlan(
         seed=seed,
         members=count,
@@ -136,44 +165,33 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
             entry_cost_bytes=Random(f"{seed} entry cost").choice((0, 2048)),
             segment_bytes=random.choice((1024, 4096, 16384)),
             append_bytes_max=random.choice((1, 256, 4096)),
-            ahead_bytes=(4096, 0, 200)[seed % 3],
+            ahead_bytes=random.choice((4096, 0, 200)),
             state_check_seconds=0.7,
-            watch_matches_max=(3, 30)[seed // 2 % 2],
+            watch_matches_max=random.choice((3, 30)),
         ),
-        wire=seed % 16 == 0,
-        grants=seed % 4 == 3,
-        upgrades=seed % 4 == 1,
-        first_level=_first_level(seed, is_forced=bool(forced)),
-        v3=seed % 2 == 0,
-        v3_grants=seed % 4 == 2,
-        lasting=seed % 16 == 6 and not forced,
-        cloned=seed % 5 == 4 and count > 1,
-        has_replica=seed % 8 == 4,
-        has_quota=seed % 16 in {9, 11},
-        has_short_log=seed % 7 == 3,
+        first_level=_draw(seed, "first level").randint(oldest_level, OLD),
+        **features,
     )
-    return _with_final_checks(plan)
+    return _with_final_check(plan)
 
 
-def _first_level(seed: int, *, is_forced: bool) -> int:
-    # kvd 1.0 does not bump the revision, as the checks of forced clusters require.
-    if seed % 8 == 5 and not is_forced:
-        return FIRST_RELEASE
-    return OLD if seed % 16 == 1 else SECOND_RELEASE
+def seeds_with(is_wanted: Callable[[SeedPlan], object]) -> Iterator[int]:
+    """Yield the seeds whose plans satisfy a condition, in ascending order."""
+    return (seed for seed in range(100_000) if is_wanted(plan_of(seed)))
 
 
-def _with_final_checks(plan: SeedPlan) -> SeedPlan:
-    """Add availability checks to a plan, or else limits that may fail requests."""
-    seed = plan.seed
+def _draw(seed: int, name: str) -> Random:
+    return Random(f"{seed} {name}")
+
+
+def _with_final_check(plan: SeedPlan) -> SeedPlan:
+    """Add an availability check to a plan, or else limits that may fail requests."""
+    random = _draw(plan.seed, "final check")
+    (check,) = random.choices(tuple(FINAL_CHECKS), tuple(FINAL_CHECKS.values()))
     outlasts_pause = plan.tuning.request_timeout_seconds > PAUSE_SECONDS
-    if outlasts_pause and not plan.forced:
-        return attrs.evolve(
-            plan,
-            delays=seed % 4 == 2,
-            failovers=seed % 4 in {0, 1},
-            single_faults=seed % 4 == 3,
-        )
-    if plan.lasting or seed % 5 < 2:
+    if not plan.forced and (outlasts_pause or check == "lasting"):
+        return attrs.evolve(plan, **{check: True})
+    if random.random() < 2 / 5:
         return plan
     tuning = attrs.evolve(plan.tuning, unsaved_bytes_max=600, forwarded_ids_max=3)
     return attrs.evolve(plan, tuning=tuning)
@@ -213,9 +231,7 @@ class Simulation:
     ) -> None:
         self.plan, tuning = plan, plan.tuning
         if plan.has_quota:
-            tuning = attrs.evolve(
-                tuning, quota_bytes=QUOTA_BYTES, has_old_quota=plan.upgrades
-            )
+            tuning = attrs.evolve(tuning, quota_bytes=QUOTA_BYTES)
         if plan.has_short_log:
             tuning = attrs.evolve(tuning, memory_log_bytes=2048)
         self.cluster = CheckedCluster(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import cycle
+from random import Random
 from typing import TYPE_CHECKING
 
 from twisted.python.failure import Failure
@@ -21,6 +22,7 @@ from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 
 if TYPE_CHECKING:
+    from tests.simulator.cluster import CheckedCluster
     from tests.simulator.member import CheckedRun
 
 QUOTA_BYTES = 48 << 10
@@ -53,6 +55,12 @@ class SpaceClient(RandomClient):
 
     think_seconds = 0.06
 
+    def __init__(
+        self, number: int, cluster: CheckedCluster, random: Random, caller: Caller
+    ) -> None:
+        super().__init__(number, cluster, random)
+        self._caller = caller
+
     def _send_request(self, run: CheckedRun) -> None:
         self._count += 1
         phase = self._count % 60
@@ -79,7 +87,7 @@ class SpaceClient(RandomClient):
 
         def send() -> None:
             rpc = run.rpcs[f"/etcdserverpb.KV/{name}"]
-            rpc.invoke(Caller(), request).addCallbacks(
+            rpc.invoke(self._caller, request).addCallbacks(
                 lambda _: outcome.append(None), failed
             )
 
@@ -104,6 +112,8 @@ class SpaceClient(RandomClient):
         def is_rejected(name: str, request: pb.Message) -> bool:
             outcome = self._call(next(members), name, request)
             self._wait("a response", lambda: bool(outcome))
+            if outcome not in ([None], [rpc_errors.NO_SPACE]):
+                raise Violated(f"quota: {name} failed: {outcome}")
             return outcome == [rpc_errors.NO_SPACE]
 
         def check_recovery() -> None:

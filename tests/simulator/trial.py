@@ -10,6 +10,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
 
+from kvd.frontend.v3.calls import Caller
 from tests.simulator.auth_client import AuthClient
 from tests.simulator.clients import KEYS, TREES, SimulatedClient, WatchingClient
 from tests.simulator.cluster import CheckedCluster
@@ -30,7 +31,7 @@ from tests.simulator.single_faults import SingleFaultChecker
 from tests.simulator.space import SpaceClient
 from tests.simulator.upgrades import Upgrades
 from tests.simulator.v3_auth_client import V3AuthClient
-from tests.simulator.v3_clients import V3Client, V3WatchingClient
+from tests.simulator.v3_clients import ROOT_CALLER, V3Client, V3WatchingClient
 from tests.simulator.v3_history import hashes
 from tests.store.v2.states import state_of
 
@@ -92,7 +93,12 @@ class Trial:
             cluster, Random(f"{self._seed} upgrades"), plan.first_level
         )
         self._ledger = LedgerClient(number, cluster, Random(f"{self._seed} ledger"))
-        self._space = SpaceClient(number, cluster, Random(f"{self._seed} space"))
+        self._space = SpaceClient(
+            number,
+            cluster,
+            Random(f"{self._seed} space"),
+            ROOT_CALLER if plan.v3_grants else Caller(),
+        )
         self._v3_granting = V3AuthClient(
             number, cluster, Random(f"{self._seed} v3 granting")
         )

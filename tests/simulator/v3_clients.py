@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -42,8 +43,8 @@ if TYPE_CHECKING:
 
 KEYS = (b"k/a", b"k/b", b"k/c", b"l")
 PREFIX, PREFIX_END = b"k/", b"k0"
-_CALLER = Caller()
-_CALLER.principal = AS_ROOT
+ROOT_CALLER = Caller()
+ROOT_CALLER.principal = AS_ROOT
 _UNKNOWN = frozenset(
     (
         Status.UNAVAILABLE,
@@ -70,7 +71,7 @@ class V3Client(RandomClient):
         self, number: int, cluster: CheckedCluster, random: Random, *, as_root: bool
     ) -> None:
         super().__init__(number, cluster, random)
-        self._caller = _CALLER if as_root else Caller()
+        self._caller = ROOT_CALLER if as_root else Caller()
         self._seen: dict[bytes, int] = {}  # mod revisions
         self._revision = 1
         self.waiting = 0
@@ -372,19 +373,24 @@ class V3WatchingClient(WanderingClient):
         def on_response(response: WatchResponse) -> None:
             nonlocal session
             if generation == self._generation:
-                if response.compact_revision:
+                # Writes that wait for space take precedence over a watcher that lags.
+                is_displaced = run.needed_space_at >= lags_since
+                if response.compact_revision and not is_displaced:
                     self._check_end(run, session, restored_index)
                 session = self._on_response(response, session)
 
         restored_index = run.restored_index
+        pauses = self._random.random() < 0.5
+        may_lag = pauses or 0 < start <= run.v3.revision
+        lags_since = self._cluster.timeline.now if may_lag else inf
         outlet = SimulatedOutlet(on_response, self._cluster.report_problem)
-        call = open_(_CALLER, outlet)
+        call = open_(ROOT_CALLER, outlet)
         create = WatchCreateRequest(
             key=PREFIX, range_end=PREFIX_END, start_revision=start, prev_kv=True
         )
         call.on_request(WatchRequest(create_request=create))
         self._stop_call = call.stop
-        if self._random.random() < 0.5:
+        if pauses:
             run.process.after(0.1, self._pause, outlet, call.resume, run)
         if self._random.random() < 0.5:
             progress = WatchRequest(progress_request=WatchProgressRequest())

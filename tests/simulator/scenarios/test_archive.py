@@ -1,6 +1,5 @@
 """Seeds of the backup archive's simulation pass, and find bugs that are put back."""
 
-from collections import Counter
 from contextlib import suppress
 
 import pytest
@@ -8,15 +7,19 @@ import pytest
 from kvd.replica.archive import ownership, planner, retries, timelines, uploader
 from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveUnreachable
 from tests.simulator.archive.simulation import simulate
+from tests.simulator.scenarios.mutants_helpers import SEEDS_MAX
 
-SEEDS = range(40)
+SEEDS_MIN = 40
 
 
 def test_archive_seeds_pass_and_reach_every_kind_of_restore_and_rival():
-    counts = sum(map(simulate, SEEDS), Counter())
     restores = {f"restored {it}" for it in ("latest", "time_ns", "revision")}
     rivals = {"drill", "clone", "old clone", "empty"}
-    assert restores | rivals | {"expired", "week", "bad network"} <= set(counts)
+    missing = restores | rivals | {"expired", "week", "bad network"}
+    for seed in range(SEEDS_MAX):
+        if missing or seed < SEEDS_MIN:
+            missing -= set(+simulate(seed))
+    assert not missing
 
 
 def test_the_same_archive_seed_gives_the_same_result():
@@ -88,5 +91,5 @@ def list_every_timeline(monkeypatch):
 def test_ordinary_archive_seeds_find_a_planted_bug(monkeypatch, plant, violation):
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=violation) as caught:
-        list(map(simulate, SEEDS))
+        list(map(simulate, range(SEEDS_MAX)))
     print(caught.value)

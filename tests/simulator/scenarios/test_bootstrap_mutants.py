@@ -3,11 +3,14 @@
 import zlib
 
 import attrs
+import pytest
 
 from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.server.bootstrap import start
 from kvd.server.bootstrap.join import ClusterJoiner
 from kvd.store.membership.directory_ids import InitialMembers
+from tests.simulator.cluster import CheckedCluster
+from tests.simulator.invariants import Violated
 from tests.simulator.member import Factories
 from tests.simulator.scenarios.mutants_helpers import expect
 
@@ -74,10 +77,20 @@ class _ClonedDataDir:
     reset_directory_identity = directory_identity
 
 
-def test_simulator_catches_initial_members_that_share_a_cloned_data_directory_id():
-    expect(
-        "takes part again, and has forgotten all|election safety",
-        factories=Factories(persistence=_ClonedDataDir),
-        faults=("lost_disk", "power_cut"),
-        cloned=True,
-    )
+def clone_loses_its_disk(factories=None):
+    """Its only reachable peer has bootstrapped, but has never heard from a leader."""
+    cluster = CheckedCluster("clones", 3, factories=factories)
+    cluster.start_all_from_one_image()
+    assert cluster.run_while(lambda: len(cluster.serving()) < 3, 15.0)
+    cluster.network.isolate([3], [1, 2])
+    cluster.run(5.0)
+    cluster.destroy(cluster.machines[1])
+    cluster.lose_disk(cluster.machines[2])
+    cluster.heal()
+    cluster.run(10.0)
+
+
+def test_scenario_finds_initial_members_that_share_a_cloned_data_directory_id():
+    clone_loses_its_disk()
+    with pytest.raises(Violated, match=r"has forgotten all|election safety"):
+        clone_loses_its_disk(Factories(persistence=_ClonedDataDir))

@@ -4,19 +4,13 @@ import pytest
 
 from kvd.replica.storage import recovery, segments
 from kvd.replica.storage.tail import START
-from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
-from tests.simulator.simulation import plan_of, simulate
+from tests.simulator.scenarios.mutants_helpers import expect_in_ordinary_seeds
 
 pytestmark = pytest.mark.slow
 
 
-def first_problem():
-    """Return the first problem in the seeds of ``make simulation`` that flip bits."""
-    for seed in range(ENOUGH_TO_COUNT):
-        if "bit_flip" in plan_of(seed).faults and (problem := simulate(seed).problem):
-            print(f"seed {seed}: {problem}")
-            return problem
-    return ""
+def flips_bits(plan):
+    return "bit_flip" in plan.faults
 
 
 def test_simulator_finds_corrupt_last_record_truncated_as_torn(monkeypatch):
@@ -24,7 +18,7 @@ def test_simulator_finds_corrupt_last_record_truncated_as_torn(monkeypatch):
     monkeypatch.setattr(recovery, "last_synced_position", lambda names: START)
     monkeypatch.setattr(segments, "_is_torn_body", lambda *_: True)
     monkeypatch.setattr(segments, "_is_torn_header", lambda *_, **__: True)
-    assert "restart forgot" in first_problem()
+    expect_in_ordinary_seeds("restart forgot", flips_bits)
 
 
 def test_simulator_finds_recovery_that_skips_corrupt_records(monkeypatch):
@@ -36,4 +30,4 @@ def test_simulator_finds_recovery_that_skips_corrupt_records(monkeypatch):
 
     monkeypatch.setattr(recovery, "last_synced_position", lambda names: START)
     monkeypatch.setattr(segments.SegmentReader, "read_records", without_errors)
-    assert "restart forgot" in first_problem()
+    expect_in_ordinary_seeds("restart forgot", flips_bits)

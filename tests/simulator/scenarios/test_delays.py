@@ -2,8 +2,6 @@
 Slow disks and paused processes: scenarios, and planted bugs that ordinary seeds find.
 """
 
-import re
-
 import pytest
 
 from kvd.frontend.v3.lease.clock import LeaseClock
@@ -13,17 +11,12 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.leader_contact import LeaderContact
 from kvd.replica.node.node import Node
 from kvd.store.v2.commands import Op
-from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
+from tests.simulator.scenarios.mutants_helpers import expect_in_ordinary_seeds
 from tests.simulator.scenarios.world import World
-from tests.simulator.simulation import plan_of, simulate
 
 
-def first_problem():
-    """Run those seeds of ``make simulation`` that check delays, until one fails."""
-    for seed in range(ENOUGH_TO_COUNT):
-        if plan_of(seed).delays and (problem := simulate(seed).problem):
-            return problem
-    return "no seed failed"
+def expect(pattern):
+    expect_in_ordinary_seeds(pattern, lambda plan: plan.delays and plan.members >= 3)
 
 
 def test_simulator_catches_bug_where_lease_renewals_wait_for_entries_to_be_applied(
@@ -35,7 +28,7 @@ def test_simulator_catches_bug_where_lease_renewals_wait_for_entries_to_be_appli
     monkeypatch.setattr(
         ready, "_last_index_to_apply", lambda state: min(last(state), state.log.stable)
     )
-    assert re.search("slow disks: a keep-alive", first_problem())
+    expect("slow disks: a keep-alive")
 
 
 def test_simulator_finds_leases_that_do_not_expire_while_apply_is_lagging(
@@ -49,13 +42,13 @@ def test_simulator_finds_leases_that_do_not_expire_while_apply_is_lagging(
         tick(self)
 
     monkeypatch.setattr(LeaseClock, "_tick", stop_while_lagging)
-    assert "an abandoned lease does not expire" in first_problem()
+    expect("an abandoned lease does not expire")
 
 
 def test_random_simulation_finds_writes_lost_after_a_process_pause(monkeypatch):
     monkeypatch.setattr(LeaderContact, "may_send_proposals", lambda _self, now: True)
     monkeypatch.setattr(Raft, "resend", lambda *_: None)  # As below feature level 6.
-    assert "a write that queued failed" in first_problem()
+    expect("a write that queued failed")
 
 
 def settled_world(members=3):

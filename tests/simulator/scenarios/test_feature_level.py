@@ -11,6 +11,7 @@ from kvd.store.membership.codec import (
     encode_record,
 )
 from tests.simulator.ledger import NEW, OLD
+from tests.simulator.scenarios.mutants_helpers import SEEDS_MAX
 from tests.simulator.simulated_member import record_of
 
 from .world import World
@@ -242,7 +243,7 @@ def an_old_leader_finds_the_raise(seed):
 
 
 def test_old_release_leader_commits_a_new_feature_level_but_exits_before_applying_it():
-    assert any(an_old_leader_finds_the_raise(str(seed)) for seed in range(20))
+    assert any(an_old_leader_finds_the_raise(str(seed)) for seed in range(SEEDS_MAX))
 
 
 def add_learner(world, member_id):

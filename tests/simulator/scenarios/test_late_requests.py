@@ -1,15 +1,18 @@
 """No request takes effect long after its client has given up on it."""
 
+from math import inf
+
 from kvd.errors import Unavailable
+from kvd.replica.node.proposals import ProposalTracker
 from kvd.store.v2.commands import Op
 from tests.simulator.upgrades import FIRST_RELEASE
 
 from .world import World
 
 
-def test_write_queued_at_a_deposed_leader_is_not_applied_after_it_has_timed_out():
+def values_after_write_was_queued_at_a_deposed_leader():
     # The leader starts a transfer, learns the next term but not its leader, and is then
-    # partitioned for ten minutes. Only below feature level 5 does it queue the write.
+    # partitioned for 90 seconds. Only below feature level 5 does it queue the write.
     world = World(3, request_timeout_seconds=7.0)
     for machine in world.cluster.machines.values():
         machine.feature_level_max = FIRST_RELEASE
@@ -26,11 +29,25 @@ def test_write_queued_at_a_deposed_leader_is_not_applied_after_it_has_timed_out(
     assert isinstance(results[0], Unavailable)
     assert results[0].may_take_effect
     world.put(world.lead(), "/owner", "new")
-    world.run(600.0)
+    world.run(60.0)
     world.heal()
     world.run(10.0)
     world.settle()
-    assert {world.value(run, "/owner") for run in world.cluster.serving()} == {"new"}
+    return {world.value(run, "/owner") for run in world.cluster.serving()}
+
+
+def test_write_queued_at_a_deposed_leader_is_not_applied_after_it_has_timed_out():
+    assert values_after_write_was_queued_at_a_deposed_leader() == {"new"}
+
+
+def test_scenario_finds_forwarded_write_that_is_queued_without_a_timeout(monkeypatch):
+    enqueue = ProposalTracker.enqueue_forwarded
+    monkeypatch.setattr(
+        ProposalTracker,
+        "enqueue_forwarded",
+        lambda self, message, *, now: enqueue(self, message, now=inf),
+    )
+    assert values_after_write_was_queued_at_a_deposed_leader() == {"old"}
 
 
 def test_requests_queued_during_long_leader_pause_are_not_applied():

@@ -6,6 +6,7 @@ from kvd.frontend.v3.lease.clock import LeaseClock
 from kvd.frontend.v3.lease.service import Leases
 from tests.simulator.faults import Nemesis
 from tests.simulator.scenarios.leases import LeaseViolation, LeaseWorld, run_with_faults
+from tests.simulator.scenarios.mutants_helpers import SEEDS_MAX
 
 SEEDS = range(6)
 
@@ -199,7 +200,7 @@ def test_simulator_catches_planted_bugs_in_lease_timekeeping(planted):
             super().__init__(context, *factories)
             self.clock = planted(context)
 
-    for seed in range(30):
+    for seed in range(SEEDS_MAX):
         try:
             run_with_faults(seed, nemesis=Nemesis, service=Service)
         except LeaseViolation:

@@ -5,17 +5,19 @@ These tests patch step-size constants, which is impossible in the native build, 
 ``make on-native`` excludes them.
 """
 
+from itertools import islice
+
 import pytest
 
 from kvd.replica.node import driver
 from kvd.store.mvcc import machine, ranges, transaction, watchers
 from tests.simulator import __main__ as simulator
 from tests.simulator.__main__ import describe
+from tests.simulator.simulation import seeds_with
 
 
-@pytest.mark.parametrize("seed", [2, 14, 22])
 def test_requests_applied_over_many_reactor_iterations_stay_correct_under_faults(
-    seed, monkeypatch
+    monkeypatch,
 ):
     """Each reactor iteration runs one step, and each step handles one key."""
     monkeypatch.setattr(driver, "APPLY_SECONDS", 0.0)
@@ -24,6 +26,11 @@ def test_requests_applied_over_many_reactor_iterations_stay_correct_under_faults
     monkeypatch.setattr(ranges, "STEP_KEYS", 2)
     monkeypatch.setattr(transaction, "STEP_KEYS", 1)
     monkeypatch.setattr(watchers, "CALLBACKS_MAX", 1)
-    report = simulator.simulate(seed)
-    assert not report.problem, describe(report)
-    assert report.counts["long_request"]
+    reached = 0
+    for seed in islice(seeds_with(lambda plan: plan.v3), 30):
+        report = simulator.simulate(seed)
+        assert not report.problem, describe(report)
+        reached += bool(report.counts["long_request"])
+        if reached == 3:
+            return
+    pytest.fail("too few seeds had a long request")

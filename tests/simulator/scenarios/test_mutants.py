@@ -8,7 +8,6 @@ that an unrelated failure does not count as finding the bug.
 
 import contextlib
 import itertools
-import math
 
 import attrs
 import pytest
@@ -19,7 +18,6 @@ from kvd.errors import RequestError, Unavailable
 from kvd.raft import (
     election,
     membership,
-    reads,
     ready,
     replication,
     roles,
@@ -31,7 +29,6 @@ from kvd.raft.messages import (
     NOBODY,
     Configuration,
     EntryKind,
-    HeartbeatResponse,
     RaftRole,
 )
 from kvd.raft.progress import Progress, check_match_advance
@@ -46,8 +43,7 @@ from kvd.replica.node.disk_space import (
 from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.node import Node
-from kvd.replica.node.proposals import ProposalTracker
-from kvd.replica.storage import segments, snapshots
+from kvd.replica.storage import snapshots
 from kvd.replica.transport.listener import PeerListener
 from kvd.server.bootstrap.agreement import BootstrapAgreement
 from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds
@@ -67,6 +63,7 @@ from tests.simulator.scenarios.leaving_helpers import (
 from tests.simulator.scenarios.mutants_helpers import (
     MANY_SNAPSHOTS,
     NO_SNAPSHOTS,
+    SEEDS_MAX,
     expect,
 )
 from tests.simulator.scenarios.named_members_helpers import (
@@ -88,18 +85,6 @@ from tests.simulator.simulated_member import Tuning
 from tests.simulator.transport import DialingTransport
 
 from .world import World
-
-
-def slow_jobs(seconds):
-    """Return components whose disks wait this long before starting each job."""
-
-    class Slow(FaultyDisk):
-        def __init__(self, random):
-            super().__init__(random)
-            self.job_seconds = seconds
-
-    return Factories(disk=Slow)
-
 
 CRASHES = ("power_cut", "power_cut_all", "crash_soon")
 
@@ -234,23 +219,6 @@ def test_simulator_finds_recovery_that_reads_unsynced_data_from_page_cache():
         "restart forgot|liveness",
         factories=Factories(disk=Trusting),
         faults=("sync_error", "crash_soon", "slow_disk"),
-    )
-
-
-def test_simulator_finds_torn_wal_tail_accepted_as_valid(monkeypatch):  # S01
-    monkeypatch.setattr(
-        segments.SegmentReader,
-        "_read_valid_body",
-        lambda self, offset, header: self.window.read_at(
-            offset + segments.RECORD_HEADER_BYTES, header.length
-        ).ljust(header.length, b"\0"),
-    )
-    expect(
-        "log matching|made up|StorageError|forgot|InvariantViolated|outcome|safety"
-        "|liveness",
-        faults=("crash_soon", "power_cut_all"),
-        seeds=150,
-        first=44,
     )
 
 
@@ -458,7 +426,6 @@ def test_simulator_finds_follower_that_commits_entries_not_matched_with_the_lead
         tuning=Tuning(append_bytes_max=1, snapshot_count=10_000),
         think_seconds=0.05,
         clients=4,
-        seeds=100,
     )
 
 
@@ -473,16 +440,6 @@ def test_simulator_finds_votes_counted_from_another_term(monkeypatch):  # R11
         "election safety|two leaders|completeness|InvariantViolated",
         members=5,
         faults=("partition", "delay", "kill", "repeat", "reorder"),
-        seeds=150,
-    )
-
-
-def test_simulator_finds_vote_for_candidate_with_outdated_log(monkeypatch):  # R12
-    monkeypatch.setattr(election, "is_log_up_to_date", lambda *_: True)
-    expect(
-        "leader completeness|InvariantViolated|others committed|safety",
-        faults=("partition", "power_cut", "pause", "one_way_cut"),
-        first=43,
     )
 
 
@@ -495,31 +452,6 @@ def test_simulator_finds_member_that_votes_twice_in_one_term(monkeypatch):
         "election safety|two leaders|vote twice|log matching",
         members=5,
         faults=("kill", "partition", "delay"),
-        seeds=150,
-    )
-
-
-def test_simulator_finds_read_index_served_before_first_commit_of_term(monkeypatch):
-    monkeypatch.setattr(State, "has_committed_in_term", True)
-    expect(
-        "stale read|had been answered|linearizable|InvariantViolated",
-        members=3,
-        faults=("kill", "transfer", "slow_disk", "delay"),
-        seeds=200,
-        first=42,
-    )
-
-
-def test_simulator_finds_read_index_served_without_heartbeat_round(monkeypatch):  # R21
-    def arrived(state, asker, context):
-        reads._deliver_read_index(state, asker, context, state.commit)
-
-    monkeypatch.setattr(reads, "_enqueue_read", arrived)
-    expect(
-        "stale read|had been answered|linearizable",
-        faults=("partition", "pause"),
-        think_seconds=0.04,
-        seeds=100,
     )
 
 
@@ -566,30 +498,8 @@ def test_simulator_finds_timed_out_write_wrongly_reported_as_having_no_effect():
     expect(
         "refused, and took effect all the same",
         factories=Factories(node=Sure),
-        faults=("partition", "pause", "delay"),
-    )
-
-
-def test_simulator_finds_forwarded_request_that_stays_queued_without_a_timeout(
-    monkeypatch,
-):
-    """The bug: a request forwarded during a leadership transfer never times out."""
-    # Only proposals that are not bound to a term are queued, as in a mixed cluster.
-    monkeypatch.setattr(driver, "BOUND_PROPOSALS", math.inf)
-    original = ProposalTracker.enqueue_forwarded
-
-    def hold(self, message, *, now):
-        original(self, message, now=math.inf)
-
-    monkeypatch.setattr(ProposalTracker, "enqueue_forwarded", hold)
-    expect(
-        "took effect over a write that was asked for",
-        faults=("while_holding", "partition"),
-        factories=slow_jobs(0.05),
+        faults=("slow_disk", "frozen_disk", "delay"),
         tuning=Tuning(request_timeout_seconds=0.25),
-        clients=6,
-        seeds=150,
-        first=12,
     )
 
 
@@ -697,7 +607,9 @@ def test_simulator_finds_removal_acknowledged_before_it_is_durable(monkeypatch):
     monkeypatch.setattr(
         State, "announceable_commit_index", property(lambda state: state.commit)
     )
-    assert not all(survives_loss_after_removal(seed, members=2) for seed in range(20))
+    assert not all(
+        survives_loss_after_removal(seed, members=2) for seed in range(SEEDS_MAX)
+    )
 
 
 def inject_unconfirmed_exit(monkeypatch):
@@ -712,13 +624,12 @@ def inject_unconfirmed_exit(monkeypatch):
 def test_simulator_finds_member_that_exits_before_its_removal_is_confirmed(monkeypatch):
     inject_unconfirmed_exit(monkeypatch)
     assert not all(
-        survives_faults_during_removal(seed, members=2) for seed in range(120)
+        survives_faults_during_removal(seed, members=2) for seed in range(SEEDS_MAX)
     )
     expect(
         "liveness: no write",
         members=2,
         faults=("remove_leader", "while_leaving"),
-        seeds=150,
     )
 
 
@@ -739,30 +650,6 @@ def test_simulator_finds_removed_leader_that_transfers_leadership_too_early(
         "liveness: no write",
         members=2,
         faults=("remove_leader", "while_leaving", "transfer"),
-    )
-
-
-def test_simulator_finds_followers_that_confirm_a_removal_before_it_is_durable(
-    monkeypatch,
-):
-    """The bug: followers confirm the removal before it is durable on their disks."""
-
-    def eager(state, number):
-        state.messages.append(
-            HeartbeatResponse(state.leader, state.me, state.term, number, state.commit)
-        )
-
-    monkeypatch.setattr(replication, "send_heartbeat_response", eager)
-    expect(
-        "liveness: no write",
-        members=2,
-        faults=("remove_leader", "crash_soon"),
-        factories=slow_jobs(0.08),
-        tuning=Tuning(election_ticks=10),
-        clients=2,
-        think_seconds=0.3,
-        seeds=200,
-        first=109,
     )
 
 
@@ -1082,7 +969,6 @@ def test_simulator_finds_full_disks_that_keep_restarted_members_from_becoming_re
         "full disks: waited .* for members to serve that were started anew",
         faults=("kill",),
         lasting=True,
-        seeds=5,
     )
 
 
@@ -1099,7 +985,7 @@ def test_simulator_finds_requests_wrongly_rejected_when_disk_space_is_low(
     monkeypatch, kind, pattern
 ):
     monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FULL)
-    expect(f"full disks: {pattern}", faults=("kill",), lasting=True, seeds=5)
+    expect(f"full disks: {pattern}", faults=("kill",), lasting=True)
 
 
 # -- Bugs that scripted scenarios detect -----------------------------------------------

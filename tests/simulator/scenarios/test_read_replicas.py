@@ -104,9 +104,9 @@ def test_simulator_finds_a_read_replica_that_skips_the_read_index(monkeypatch):
 
     monkeypatch.setattr(Node, "read_index", local_on_replicas)
     expect(
-        "not linearizable",
-        faults=("partition", "pause"),
-        first=11,
+        "stale read|had been answered|linearizable",
+        faults=("partition", "delay"),
+        think_seconds=0.04,
         has_replica=True,
         v3=False,
     )

@@ -1,7 +1,5 @@
 """Planted bugs that lower revisions in a restore: unmodified seeds must find them."""
 
-import re
-
 import pytest
 
 from kvd.server.bootstrap import force
@@ -9,20 +7,13 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.v2.machine import V2
 from tests.simulator.faults import FORCED
 from tests.simulator.member import Factories
-from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
-from tests.simulator.simulation import plan_of, simulate
+from tests.simulator.scenarios.mutants_helpers import expect_in_ordinary_seeds
 
 
 def expect(pattern, *, factories=None, faults=FORCED):
-    """Run the seeds of ``make simulation`` that have these faults, until one fails."""
-    for seed in range(ENOUGH_TO_COUNT):
-        if plan_of(seed).forced in faults:
-            problem = simulate(seed, factories=factories).problem
-            if problem:
-                assert re.search(pattern, problem), f"seed {seed}: {problem}"
-                print(f"seed {seed}: {problem}")
-                return
-    pytest.fail("no seed found the bug")
+    expect_in_ordinary_seeds(
+        pattern, lambda plan: plan.forced in faults, factories=factories
+    )
 
 
 @pytest.mark.parametrize("fault", FORCED)

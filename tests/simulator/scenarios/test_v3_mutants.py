@@ -1,7 +1,5 @@
 """Mutation tests for the v3 store and its watchers, which the simulator must detect."""
 
-import pytest
-
 from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
 from kvd.frontend.v3.watch import service as watches
 from kvd.store.mvcc import accounts, machine, ranges, transaction
@@ -122,14 +120,6 @@ def test_simulator_finds_compaction_that_never_discards_tombstones(monkeypatch):
 def test_simulator_finds_wrong_key_counts_at_older_revisions(monkeypatch):
     monkeypatch.setattr(ranges, "_key_count_delta", lambda change, within: 0)
     expect(r"never was true: RecordedResponse\(what='Range", faults=("kill",), v3=True)
-
-
-@pytest.mark.parametrize("seed", [0, 2])
-def test_every_second_simulation_seed_includes_v3_clients(seed):
-    from tests.simulator.simulation import plan_of
-
-    assert plan_of(seed).v3
-    assert not plan_of(seed + 1).v3
 
 
 def test_simulator_finds_snapshot_that_loses_permissions(monkeypatch):  # T04
