@@ -148,6 +148,42 @@ def test_command_and_its_children_die_with_kvctl(lock):
     assert finish(holder) == (-signal.SIGKILL, "", "")
 
 
+@pytest.mark.parametrize(
+    ("wrapper", "end", "status"),
+    [
+        ("timeout 600", "signal", 128 + signal.SIGTERM),
+        ("setsid --fork", "signal", 128 + signal.SIGTERM),
+        ("setsid --fork", "loss", 76),
+        ("setsid --fork", "kill", -signal.SIGKILL),
+        ("setsid --fork", "kill-guard", 128 + signal.SIGKILL),
+    ],
+)
+def test_descendant_in_another_process_group_does_not_outlive_the_lock(
+    lock, kvctl, wrapper, end, status
+):
+    work = "echo $ETCD_LOCK_KEY $PPID; exec sleep 600"
+    script = f'{wrapper} sh -c "{work}"; sleep 600'
+    holder = lock("--ttl", "5", f"/{end}", "sh", "-c", script)
+    key, guard = holder.stdout.readline().split()
+    {
+        "signal": holder.terminate,
+        "loss": lambda: kvctl("lease", "revoke", key.rpartition("/")[2]),
+        "kill": lambda: os.killpg(holder.pid, signal.SIGKILL),
+        "kill-guard": lambda: os.kill(int(guard), signal.SIGKILL),
+    }[end]()
+    # The output ends only when the descendant has exited.
+    assert finish(holder)[0] == status
+
+
+def test_lock_is_held_until_a_background_process_has_finished(lock, kvctl):
+    work = "sleep 0.5; echo; read _; echo finished"
+    holder = lock("/k", "sh", "-c", f"setsid --fork sh -c '{work}'; exit 7")
+    holder.stdout.readline()
+    assert len(keys(kvctl, "/k/")) == 1
+    assert finish(holder)[:2] == (7, "finished\n")
+    assert keys(kvctl, "/k/") == []
+
+
 def test_missing_command_is_reported_and_the_lock_released(lock, kvctl):
     error = "Error: cannot run /none: no such file or directory\n"
     assert finish(lock("/f", "/none")) == (127, "", error)

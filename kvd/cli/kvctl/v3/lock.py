@@ -1,21 +1,19 @@
 """
 ``kvctl lock``: runs a command while holding a distributed lock.
 
-The command must not outlive the lock. kvctl stops it if the lock is lost, and a guard
-process kills it if kvctl itself dies.
+Neither the command nor any of its descendants may outlive the lock. kvctl stops them if
+the lock is lost, and a guard process kills them if kvctl itself dies.
 """
 
 from __future__ import annotations
 
-import os
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from typing import Final, NoReturn
 
+from kvd.base.process_tree import STOP_SIGNALS, ProcessTree, start_process_tree
 from kvd.cli.kvctl.cluster_access import tls_files
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
@@ -41,14 +39,7 @@ The part of the TTL that remains when kvctl gives up renewing the lock.
 The command gets half of it to exit after SIGTERM. The rest allows for clock skew.
 """
 _POLL_SECONDS: Final = 0.05
-_TERMINAL_SIGNALS: Final = (signal.SIGINT, signal.SIGQUIT)
-_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, *_TERMINAL_SIGNALS)
-_GUARD: Final = """
-import contextlib, os, signal, sys
-with contextlib.suppress(OSError, ValueError):
-    os.kill(int(sys.stdin.read()), signal.SIGKILL)
-"""
-"""A program that reads a process ID, and kills that process when the input ends."""
+_NOTICE_SECONDS: Final = 5.0
 
 
 def run(context: Context) -> int:
@@ -107,122 +98,58 @@ def _acquire(context: Context, name: str, ttl: int) -> Held:
 
 def _run_command(context: Context, held: Held, ttl: int) -> int:
     """
-    Run the command until it exits or the lock is lost, and return its exit status.
+    Run the command until its last descendant exits or the lock is lost.
 
+    :return: the exit status of the command itself.
     :raises CommandError: if the command cannot be started.
     """
-    # A process group lets signals reach the command's children too. But only the
-    # foreground group may read the terminal, so there the command stays in kvctl's.
-    has_own_group = not _is_in_foreground()
-    received: list[int] = []
-    with (
-        _handle_stop_signals(lambda number, _: received.append(number)),
-        _start_guard() as guard,
-    ):
-        process = _spawn(context, held, guard, has_own_group=has_own_group)
-        target = -process.pid if has_own_group else process.pid
-        is_signaled, deadline = False, time.monotonic() + ttl
-        while held.is_held and time.monotonic() < deadline:
-            if process.poll() is None:
-                deadline = time.monotonic() + ttl
-            # A signal ends a shell at once. Its children get a TTL to clean up.
-            elif not (is_signaled and _is_running(process, target)):
-                break
-            while received:
-                number, is_signaled = received.pop(0), True
-                # The terminal has already sent its signals to the whole group.
-                if has_own_group or number not in _TERMINAL_SIGNALS:
-                    _send_signal(target, number)
-            time.sleep(_POLL_SECONDS)
-        if process.returncode is None or (is_signaled and _is_running(process, target)):
-            _terminate(process, target, ttl * _MARGIN_FRACTION / 2)
-        status = process.wait()
-    return status if status >= 0 else _SIGNALED - status
-
-
-def _spawn(
-    context: Context, held: Held, guard: int, *, has_own_group: bool
-) -> subprocess.Popen[bytes]:
     command = context.args[1:]
     # The variables have etcdctl's names.
     about = {"ETCD_LOCK_KEY": held.key, "ETCD_LOCK_REV": str(held.token)}
-    sign = -1 if has_own_group else 1
-    try:
-        return subprocess.Popen(  # noqa: S603 -- the user's own command
-            command,
-            env={**context.environ, **about},
-            process_group=0 if has_own_group else None,
-            # The child reports its own ID, so that it is never unguarded.
-            preexec_fn=lambda: os.write(guard, b"%d" % (sign * os.getpid())),  # noqa: PLW1509 -- takes no lock
-        )
-    except OSError as error:
-        status = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
-        problem = f"cannot run {command[0]}: {error_text(error)}"
-        raise CommandError(problem, status) from None
-
-
-@contextmanager
-def _start_guard() -> Iterator[int]:
-    """
-    Start a process that kills another one if kvctl dies during the block.
-
-    Yield the file descriptor to which that process's ID, or the negated ID of its
-    group, must be written.
-    """
-    reading, writing = os.pipe()
-    with subprocess.Popen(  # noqa: S603 -- a constant program
-        [sys.executable, "-I", "-S", "-c", _GUARD],
-        stdin=reading,
-        start_new_session=True,
-    ) as guard:
-        os.close(reading)
+    received: list[int] = []
+    with (
+        _handle_stop_signals(lambda number, _: received.append(number)),
+        ExitStack() as stack,
+    ):
         try:
-            yield writing
-            guard.kill()
-        finally:
-            os.close(writing)
+            starting = start_process_tree(command, {**context.environ, **about})
+            tree = stack.enter_context(starting)
+        except OSError as error:
+            is_missing = isinstance(error, FileNotFoundError)
+            status = _NOT_FOUND if is_missing else _NOT_EXECUTABLE
+            problem = f"cannot run {command[0]}: {error_text(error)}"
+            raise CommandError(problem, status) from None
+        if not _wait_for_exit(context, tree, held, received):
+            tree.send_signal(signal.SIGTERM)
+            tree.wait(ttl * _MARGIN_FRACTION / 2)
+    status = -signal.SIGKILL if tree.status is None else tree.status
+    return status if status >= 0 else _SIGNALED - status
 
 
-def _terminate(
-    process: subprocess.Popen[bytes], target: int, grace_seconds: float
-) -> None:
-    """Send SIGTERM to a process or its group, and SIGKILL to what remains later."""
-    deadline = time.monotonic() + grace_seconds
-    _send_signal(target, signal.SIGTERM)
-    # A shell exits at once, while its children may still be cleaning up.
-    while _is_running(process, target):
-        if time.monotonic() >= deadline:
-            _send_signal(target, signal.SIGKILL)
-            return
-        time.sleep(_POLL_SECONDS)
+def _wait_for_exit(
+    context: Context, tree: ProcessTree, held: Held, received: list[int]
+) -> bool:
+    """
+    Forward signals until all processes exit. Return False if they must be stopped.
 
-
-def _is_running(process: subprocess.Popen[bytes], target: int) -> bool:
-    """Return whether the command or another process of its group still exists."""
-    if process.poll() is None:
-        return True
-    # As process 1 of a container, kvctl inherits the orphans and must reap them.
-    with suppress(ChildProcessError):
-        os.waitpid(target, os.WNOHANG)
-    return _send_signal(target, 0)
-
-
-def _send_signal(target: int, number: int) -> bool:
-    """Signal a process or a group, and return whether there is one to receive it."""
-    try:
-        os.kill(target, number)
-    except (ProcessLookupError, PermissionError):
-        return False
+    :param received: the list to which the signal handlers append.
+    """
+    is_signaled = has_warned = False
+    since = time.monotonic()
+    while not tree.wait(_POLL_SECONDS):
+        if tree.status is None or (received and not is_signaled):
+            since = time.monotonic()
+        while received:
+            is_signaled = True
+            tree.send_signal(received.pop(0))
+        seconds = time.monotonic() - since
+        # A signal ends a shell at once. Its descendants get a TTL to clean up.
+        if not held.is_held or (is_signaled and seconds >= context.int_flag("ttl")):
+            return False
+        if seconds >= _NOTICE_SECONDS and not (is_signaled or has_warned):
+            has_warned = True
+            context.warn("kvctl: waiting for the command's background processes")
     return True
-
-
-def _is_in_foreground() -> bool:
-    """Return whether kvctl is in the foreground process group of a terminal."""
-    try:
-        with open(os.ctermid(), "rb", buffering=0) as terminal:
-            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    except OSError:
-        return False
 
 
 def _exit_on_signal(number: int, _frame: object) -> NoReturn:
@@ -234,7 +161,7 @@ def _handle_stop_signals(handler: Callable[[int, object], object]) -> Iterator[N
     """Handle signals during the block, except those that are ignored, as by nohup."""
     before = {
         number: signal.signal(number, handler)
-        for number in _STOP_SIGNALS
+        for number in STOP_SIGNALS
         if signal.getsignal(number) is not signal.SIG_IGN
     }
     try:
