@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import io
+import re
 import sys
 from typing import BinaryIO, Final, NamedTuple, TextIO
 
@@ -12,18 +13,15 @@ ERROR_HANDLER: Final = "kvctl"
 Name of the codec error handler for output. It restores bytes that were not valid UTF-8
 on input, and replaces other lone surrogates (allowed in JSON) with U+FFFD.
 """
+_NOT_A_BYTE: Final = re.compile("[\ud800-\udc7f\udd00-\udfff]")
 
 
 def _encode_surrogates(error: UnicodeError) -> tuple[bytes, int]:
     if not isinstance(error, UnicodeEncodeError):
         raise error
-    out = b"".join(
-        bytes((ord(char) - 0xDC00,))
-        if 0xDC80 <= ord(char) < 0xDD00
-        else b"\xef\xbf\xbd"
-        for char in error.object[error.start : error.end]
-    )
-    return out, error.end
+    # Encode all remaining text, or binary data would need a call for every few bytes.
+    rest = _NOT_A_BYTE.sub("\ufffd", error.object[error.start :])
+    return rest.encode("utf-8", "surrogateescape"), len(error.object)
 
 
 codecs.register_error(ERROR_HANDLER, _encode_surrogates)

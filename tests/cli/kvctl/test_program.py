@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import io
 import shlex
 
@@ -107,6 +108,11 @@ def test_output_encoding_preserves_invalid_utf8_bytes():
     out.write("é \udcff\ud800\U0001d11e\n")
     out.flush()
     assert out.buffer.getvalue() == b"\xc3\xa9 \xff\xef\xbf\xbd\xf0\x9d\x84\x9e\n"
+
+
+def test_binary_output_needs_only_one_call_of_the_error_handler():
+    error = UnicodeEncodeError("utf-8", "a\udcffb\udc80c", 1, 2, "surrogate")
+    assert codecs.lookup_error(ERROR_HANDLER)(error) == (b"\xffb\x80c", 5)
 
 
 class BrokenPipeStream(io.StringIO):
