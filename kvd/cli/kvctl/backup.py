@@ -109,6 +109,8 @@ def _as_command_error() -> Iterator[None]:
 def save(context: Context) -> None:
     """Save the cluster's complete state to a file or an archive."""
     (where,) = context.args
+    if where == "-":
+        raise CommandError("cannot save to standard output; name a file or a URL")
     with _as_command_error(), progress_bar(context, "saving", None) as progress:
         if context.is_empty("backup-key-file"):  # such as an unset shell variable
             raise ArchiveError("--backup-key-file is empty; omit it to save plaintext")
