@@ -68,9 +68,9 @@ def _children_reversed(node: V2Node) -> list[tuple[V2Node, bool]]:
 
 def _node_label(name: str, node: V2Node, style: TreeStyle, *, values: bool) -> str:
     shown = printable(name)
-    if node.is_dir:
-        return shown if shown.endswith("/") else f"{shown}/"
-    if not values:
+    if node.is_dir and not shown.endswith("/"):
+        shown += "/"
+    if not values or (node.is_dir and not node.value):
         return shown
     return f"{shown} = {truncate_value(node.value, style)}"
 

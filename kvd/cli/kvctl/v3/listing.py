@@ -111,6 +111,7 @@ def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> V2Node
     :raises CommandError: if ``bytes_max`` is exceeded.
     """
     top: list[V2Node] = []
+    top_value = ""
     # A stack of directories, from the root to the current one.
     path = [_OpenDirectory(directory, top)]
     for kv in kvs:
@@ -121,16 +122,20 @@ def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> V2Node
         key = decode_base64_text(kv["key"])
         while not key.startswith(path[-1].prefix):
             path.pop()
-        while (
-            len(path) < DEPTH_MAX
-            and (child := _direct_child(key, path[-1].prefix)) != key
-        ):
+        text = decode_base64_text(value)
+        while len(path) < DEPTH_MAX and key != path[-1].prefix:
+            child = _direct_child(key, path[-1].prefix)
+            if not child.endswith("/"):
+                break
+            # A key that ends with a slash is shown as the value of its directory.
+            own = text if child == key else ""
             below: list[V2Node] = []
             path[-1].children.append(
-                V2Node(child[:-1], is_dir=True, value="", nodes=below)
+                V2Node(child[:-1], is_dir=True, value=own, nodes=below)
             )
             path.append(_OpenDirectory(child, below))
-        path[-1].children.append(
-            V2Node(key, is_dir=False, value=decode_base64_text(value), nodes=None)
-        )
-    return V2Node(directory, is_dir=True, value="", nodes=top)
+        if key == directory:
+            top_value = text
+        elif key != path[-1].prefix:
+            path[-1].children.append(V2Node(key, is_dir=False, value=text, nodes=None))
+    return V2Node(directory, is_dir=True, value=top_value, nodes=top)

@@ -57,3 +57,12 @@ def test_key_tree_listing_is_limited_in_size_and_depth():
     assert (
         len(list(draw_tree(build_tree("", kvs(deep), 10_000), ASCII))) == DEPTH_MAX + 1
     )
+
+
+@pytest.mark.parametrize(
+    ("directory", "lines"),
+    [("", ["/", "`-- a/ = 1", "    `-- b = 1"]), ("a/", ["a/ = 1", "`-- b = 1"])],
+)
+def test_key_with_a_trailing_slash_is_shown_as_its_directory(directory, lines):
+    tree = build_tree(directory, kvs("a/", "a/b"), 100)
+    assert list(draw_tree(tree, ASCII, values=True)) == lines
