@@ -35,7 +35,9 @@ def run(context: Context) -> None:
     """Export the keys, and warn about values that could not be read exactly."""
     prefix, is_v2 = context.string_flag("prefix"), context.string_flag("api") == "2"
     if is_v2:
-        prefix = normalize_prefix(prefix)
+        # Keep a trailing slash, because "/a/*" grants access to "/a/" but not to "/a".
+        slash = "/" if prefix.endswith("/") else ""
+        prefix = normalize_prefix(prefix).rstrip("/") + slash or "/"
     end = connect_end(context, context.duration_flag("wait") if is_v2 else 0)
     try:
         header, records = end.run(
@@ -83,7 +85,7 @@ async def read_v2(
         if directory is not None:
             yield directory
 
-    header = Header(prefix=prefix, index=index, piecewise=piecewise)
+    header = Header(prefix=normalize_prefix(prefix), index=index, piecewise=piecewise)
     return header, without_implied_directories()
 
 

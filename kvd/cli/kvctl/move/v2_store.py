@@ -50,7 +50,7 @@ class V2Store:
     A v2 key or directory, with all of its descendants except hidden keys.
 
     :cvar history_length: number of events that a server keeps by default.
-    :param top: the root, or another key without a trailing slash.
+    :param top: the root, or another key. A trailing slash affects only permissions.
     :ivar size: number of keys that the current scan has found so far.
     """
 
@@ -154,7 +154,8 @@ class V2Store:
         while stack:
             node, is_recursive, read = stack.pop()
             if node.dir and not is_recursive:
-                found = await self._read(node.key, is_recursive=not piecewise)
+                key = self._top if node is top else node.key
+                found = await self._read(key, is_recursive=not piecewise)
                 read = now()
                 if found is not None:
                     node, is_recursive = found

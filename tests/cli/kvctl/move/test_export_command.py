@@ -39,6 +39,15 @@ def test_tree_is_read_in_one_quorum_request(tree):
     assert "1 records are marked as lossy" in result.err
 
 
+@pytest.mark.parametrize("flags", ["", "--piecewise"])
+def test_prefix_with_a_slash_reads_only_paths_that_a_wildcard_grants(tree, flags):
+    result = tree.run(f"export - --prefix /a/ {flags}")
+    assert {request.target.partition("?")[0] for request in tree.sent} == {
+        "/v2/keys/a/"
+    }
+    assert result.out == tree.run(f"export - --prefix /a {flags}").out
+
+
 def test_export_warns_about_keys_of_the_other_api(tree):
     result = tree.run("export -", other_api={"count": "3"})
     assert result.err.startswith("kvctl: 3 keys of the v3 API were not exported")
