@@ -96,8 +96,10 @@ def shared_part(result: CommandResult) -> CommandResult:
     Reduce a result to what etcdctl and kvctl must agree on.
 
     Each program words its errors differently. Both must report one, and pass on the
-    code, message and cause of an error of the v2 keys API.
+    code, message and cause of an error of the v2 keys API. Only etcdctl prints its
+    password prompts to a pipe.
     """
+    result = result._replace(out=re.sub("(?m)^(New p|P)assword: \n", "", result.out))
     if not result.status:
         return result
     lines = result.err.splitlines()

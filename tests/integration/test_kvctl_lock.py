@@ -184,6 +184,11 @@ def test_lock_is_held_until_a_background_process_has_finished(lock, kvctl):
     assert keys(kvctl, "/k/") == []
 
 
+def test_command_gets_the_input_that_follows_the_password(lock):
+    holder = lock("--user", "ann", "/l", "cat")
+    assert holder.communicate("secret\ndata\n", COMMAND_SECONDS) == ("data\n", "")
+
+
 def test_missing_command_is_reported_and_the_lock_released(lock, kvctl):
     error = "Error: cannot run /none: no such file or directory\n"
     assert finish(lock("/f", "/none")) == (127, "", error)

@@ -76,7 +76,11 @@ class _NullStream(io.StringIO):
 
 
 def prompt_password(streams: Streams, prompt: str) -> str:
-    """Read a password from standard input without echoing it. Return "" on EOF."""
+    """
+    Read a password from standard input without echoing it. Return "" on EOF.
+
+    Only a terminal shows the prompt, because standard output may carry data.
+    """
     if streams.stdin.isatty():
         from getpass import getpass  # noqa: PLC0415 -- lazy import
 
@@ -85,9 +89,9 @@ def prompt_password(streams: Streams, prompt: str) -> str:
         except EOFError:
             return ""
         except KeyboardInterrupt:
-            streams.out.write("\n")
+            streams.warn("")
             raise
-    streams.out.write(f"{prompt}\n")
-    streams.out.flush()
-    line = streams.stdin.readline().decode("utf-8", "surrogateescape")
+    # Bypass the buffer, so that a child process can read the rest of the input.
+    unbuffered: BinaryIO = getattr(streams.stdin, "raw", streams.stdin)
+    line = unbuffered.readline().decode("utf-8", "surrogateescape")
     return line.removesuffix("\n").removesuffix("\r")

@@ -80,8 +80,7 @@ def test_a_user_is_added_with_the_password_that_was_given_or_typed(
     line, stdin, name, password
 ):
     result = run(line, (201, ANN), stdin=stdin)
-    prompt = "New password: \n" if stdin else ""
-    assert (result.status, result.out) == (0, f"{prompt}User {name} created\n")
+    assert (result.status, result.out) == (0, f"User {name} created\n")
     assert result.sent[0][:2] == ("PUT", f"/v2/auth/users/{name}")
     assert body(result) == {"user": name, "password": password, "roles": None}
 
@@ -99,7 +98,7 @@ def test_empty_password_is_validated_by_the_server(line, stdin):
 @pytest.mark.parametrize("found", [ANN, NO_ROLE])
 def test_user_passwd_changes_the_password(found):
     result = run("user passwd ann", found, ANN, stdin=b"new\n")
-    assert (result.status, result.out) == (0, "New password: \nPassword updated\n")
+    assert (result.status, result.out) == (0, "Password updated\n")
     assert [method for method, _, _ in result.sent] == ["GET", "PUT"]
     assert body(result) == {"user": "ann", "password": "new", "roles": None}
 
