@@ -37,6 +37,7 @@ class ParsedCommand(NamedTuple):
     :ivar args: the positional arguments that were given.
     :ivar values: the options' values, keyed by their first name without dashes.
     :ivar uses_default_api: True if no option or variable selected the API version.
+    :ivar trailing: the command that follows the arguments and ``--``.
     """
 
     handler: CommandHandler
@@ -44,6 +45,7 @@ class ParsedCommand(NamedTuple):
     args: tuple[str, ...]
     values: Mapping[str, object]
     uses_default_api: bool = False
+    trailing: tuple[str, ...] = ()
 
 
 class HelpRequested(Exception):
@@ -71,6 +73,11 @@ class _BaseCommand(click.Command):
     """What commands and groups have in common."""
 
     handler: CommandHandler | str = ""
+    has_trailing = False
+
+    def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
+        pieces = super().collect_usage_pieces(ctx)
+        return [*pieces, "[-- COMMAND...]"] if self.has_trailing else pieces
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         # As in etcdctl, global options may follow the command only with the v3 API.
@@ -80,14 +87,18 @@ class _BaseCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         is_v2 = ctx.find_root().params.get("api") == "2"
         takes_text = any(param.name in {"value", "command"} for param in self.params)
-        words = translate_go_flags(
+        words, disabled, ctx.meta["trailing"] = translate_go_flags(
             args,
             self.get_params(ctx),
             is_group=isinstance(self, Group),
             allows_dashes=is_v2 and takes_text,
             runs_program=any(param.type is click.UNPROCESSED for param in self.params),
+            has_trailing=self.has_trailing,
         )
-        return super().parse_args(ctx, words)
+        rest = super().parse_args(ctx, words)
+        for option in disabled:
+            ctx.set_parameter_source(option.name, ParameterSource.COMMANDLINE)
+        return rest
 
     def load_handler(self) -> CommandHandler:
         """Return the command's handler, importing its module if necessary."""
@@ -110,7 +121,13 @@ class _BaseCommand(click.Command):
             if isinstance(param, click.Argument) and value is not None:
                 args += value if isinstance(value, tuple) else [str(value)]
         path = tuple(ctx.command_path.split())
-        return ParsedCommand(self.load_handler(), path, (*args,), option_values(ctx))
+        return ParsedCommand(
+            self.load_handler(),
+            path,
+            (*args,),
+            option_values(ctx),
+            trailing=ctx.meta["trailing"],
+        )
 
 
 class CliCommand(_BaseCommand):
@@ -120,6 +137,7 @@ class CliCommand(_BaseCommand):
     :param handler: a function, or ``module:function`` to import it only when it is
         needed. The module is relative to ``kvd.cli.kvctl``.
     :param epilog: further text for the command's own help.
+    :param has_trailing: True if ``-- COMMAND...`` may follow the arguments.
     """
 
     def __init__(
@@ -130,9 +148,11 @@ class CliCommand(_BaseCommand):
         *params: click.Parameter,
         epilog: str = "",
         hidden: bool = False,
+        has_trailing: bool = False,
     ) -> None:
         super().__init__(name, callback=self._collect, params=[*params], help=help)
         self.handler, self.epilog, self.hidden = handler, epilog, hidden
+        self.has_trailing = has_trailing
         self.short_help = help  # By default, click truncates it in the command list.
 
 
@@ -190,7 +210,10 @@ class Context:
         environ: Mapping[str, str],
         connect: Callable[[Context, bool], Cluster],
     ) -> None:
-        self.handler, self.path, self.args, self._values, self.uses_default_api = parsed
+        self.handler, self.path, self.args = parsed.handler, parsed.path, parsed.args
+        self._values = parsed.values
+        self.uses_default_api = parsed.uses_default_api
+        self.trailing = parsed.trailing
         self.streams = streams
         self.environ = environ
         self._connect = connect

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
@@ -149,6 +149,19 @@ GLOBAL_OPTIONS: Final = (
 )
 
 
+class Translation(NamedTuple):
+    """
+    A command line in click's syntax, and the parts that this syntax cannot express.
+
+    :ivar disabled: the boolean options that were set to false.
+    :ivar trailing: the command after the arguments and ``--``.
+    """
+
+    words: list[str]
+    disabled: Sequence[click.Option] = ()
+    trailing: tuple[str, ...] = ()
+
+
 def translate_go_flags(
     words: Sequence[str],
     params: Sequence[click.Parameter],
@@ -156,7 +169,8 @@ def translate_go_flags(
     is_group: bool,
     allows_dashes: bool,
     runs_program: bool = False,
-) -> list[str]:
+    has_trailing: bool = False,
+) -> Translation:
     """
     Rewrite the spellings that etcdctl accepts and click does not.
 
@@ -166,7 +180,8 @@ def translate_go_flags(
     :param is_group: True to stop at the first argument, which names a subcommand.
     :param allows_dashes: True if later arguments may start with a dash: ``set /a -1``.
     :param runs_program: True to stop at the second argument, which names a program.
-    :raises click.BadParameter: if a boolean option has an invalid value.
+    :param has_trailing: True if ``--`` after an argument starts a command.
+    :raises click.UsageError: if a boolean value is invalid, or that command is empty.
     """
     known = {
         name.lstrip("-"): param
@@ -176,13 +191,14 @@ def translate_go_flags(
     }
     options: list[str] = []
     arguments: list[str] = []
+    disabled: list[click.Option] = []
     rest = iter(words)
     for word in rest:
         is_dashed = word.startswith("-") and word != "-"
         name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
         param = known.get(name) if is_dashed else None
         if word == "--":
-            arguments += rest
+            arguments += [word, *rest] if has_trailing and arguments else rest
         elif param is None and is_dashed and not (allows_dashes and arguments):
             options.append(word)
         elif param is None:
@@ -191,10 +207,18 @@ def translate_go_flags(
         elif not param.is_flag:
             given = value if equals else next(rest, None)
             if given is None:
-                return [*options, param.opts[0]]  # click reports the missing value.
+                # click reports the missing value.
+                return Translation([*options, param.opts[0]])
             options.append(f"{param.opts[0]}={given}")
         elif not equals or click.BOOL.convert(value, param, None):
             options.append(param.opts[0])
         else:
             options = [earlier for earlier in options if earlier != param.opts[0]]
-    return [*options, "--", *arguments]
+            disabled.append(param)
+    trailing: list[str] = []
+    if has_trailing and "--" in arguments:
+        position = arguments.index("--")
+        arguments, trailing = arguments[:position], arguments[position + 1 :]
+        if not trailing:
+            raise click.UsageError("Missing command after '--'.")
+    return Translation([*options, "--", *arguments], disabled, (*trailing,))

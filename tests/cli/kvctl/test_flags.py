@@ -46,6 +46,9 @@ def parse_line(line: str):
         ("--api 3 lease --timeout 9s list", "timeout", 9.0, ""),
         ("--api 3 del /a --prefix=false", "prefix", False, "/a"),
         ("--api 3 get /a --key k.pem", "key-file", "k.pem", "/a"),
+        ("--api 3 --debug get /a --debug=false", "debug", False, "/a"),
+        ("--api 3 watch a b -- ls --prefix", "prefix", False, "a b"),
+        ("--api 3 watch --prefix -- -a -- ls", "prefix", True, "-a"),
         ("--api 3 --user root user get ann", "username", "root", "ann"),
     ],
 )
@@ -69,6 +72,7 @@ def test_flag_spelling_is_understood(line, name, value, args):
         ("set /a b --swap-with-value", "requires an argument"),
         ("set /a two words", "unexpected extra argument"),
         ("--api 3 put /a -5", "put -- before a value"),
+        ("--api 3 watch a --", "Missing command"),
         ("get /a --endpoints x", "put --endpoints before the command"),
         ("--api 3 get /a --api 2", "put --api before the command"),
     ],

@@ -72,6 +72,10 @@ COMMANDS: Final = (
         "Print changes to keys until interrupted.",
         *_KEYS,
         option("--rev", "Start at this revision. 0 means now.", integer),
+        has_trailing=True,
+        epilog="COMMAND runs after each change, with ETCD_WATCH_REVISION, and with "
+        "ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE in double quotes. "
+        "If it fails, kvctl exits with 1.",
     ),
     CliCommand(
         "lock",

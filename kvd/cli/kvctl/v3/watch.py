@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import subprocess
 import time
+from base64 import b64decode
 from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
+from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed, plain_message
 from kvd.cli.kvctl.gateway import Message, as_bytes, connect_gateway, prefix_range_end
+from kvd.cli.kvctl.transport import error_text
 from kvd.cli.kvctl.v3.keys import decode_base64_text, print_response, usage_error
 
 INTERRUPTED: Final = 5
@@ -42,12 +46,39 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
             with suppress(EndpointFailed), closing(stream["responses"]) as responses:
                 for response in responses:
                     _print_events(context, response)
+                    if context.trailing:
+                        _run_for_events(context, response)
                     events = response.get("events")
                     if events:
                         request["start_revision"] = events[-1]["kv"]["mod_revision"] + 1
                     elif not request["start_revision"]:
                         request["start_revision"] = response["header"]["revision"] + 1
         pause(1)
+
+
+def _run_for_events(context: Context, response: Message) -> None:
+    """
+    Run the user's command for one event after another, with etcdctl's variables.
+
+    :raises CommandError: if the command fails.
+    """
+    command = context.trailing
+    for event in response.get("events", ()):
+        about = {
+            "ETCD_WATCH_REVISION": str(response["header"]["revision"]),
+            "ETCD_WATCH_EVENT_TYPE": quote(event.get("type", "PUT").encode()),
+            "ETCD_WATCH_KEY": quote(b64decode(event["kv"]["key"])),
+            "ETCD_WATCH_VALUE": quote(b64decode(event["kv"].get("value", ""))),
+        }
+        try:
+            status = subprocess.call(  # noqa: S603 -- the user's own command
+                command, stdin=subprocess.DEVNULL, env={**context.environ, **about}
+            )
+        except OSError as error:
+            problem = f"cannot run {command[0]}: {error_text(error)}"
+            raise CommandError(problem) from None
+        if status:
+            raise CommandError(f"{command[0]} exited with status {status}")
 
 
 def _print_events(context: Context, response: Message) -> None:

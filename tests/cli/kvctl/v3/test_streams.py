@@ -64,6 +64,19 @@ def test_watch_resumes_after_last_seen_revision(gateway):
     assert err == "Error: the server canceled the watch: that is all\n"
 
 
+def test_watch_runs_a_command_for_each_event_until_it_fails(gateway, capfd):
+    deleted = {"events": [{"type": "DELETE", "kv": {"key": "YQ=="}}]}
+    gateway.lines = [[{"created": True}, put_event(7), deleted]]
+    names = (
+        f"$ETCD_WATCH_{name}" for name in ("REVISION", "EVENT_TYPE", "KEY", "VALUE")
+    )
+    script = f"echo {' '.join(names)}; test $ETCD_WATCH_VALUE = '\"1\"'"
+    status, _, err = kvctl(gateway, "watch", "a", "--", "sh", "-c", script)
+    assert gateway.sent[0]["create_request"]["range_end"] == ""
+    assert capfd.readouterr().out == '7 "PUT" "a" "1"\n7 "DELETE" "a" ""\n'
+    assert (status, err) == (1, "Error: sh exited with status 1\n")
+
+
 def test_keep_alive_renews_lease_until_it_expires(gateway):
     gateway.lines = [[{"ID": "7", "TTL": "1"}], [{"ID": "7"}]]
     lines = "lease {0} keepalived with TTL(1)\nlease {0} expired or revoked.\n"
