@@ -5,13 +5,19 @@ from __future__ import annotations
 import subprocess
 import time
 from base64 import b64decode
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from itertools import islice
 from typing import Final
 
 from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import CommandError, EndpointFailed, plain_message
+from kvd.cli.kvctl.errors import (
+    CommandError,
+    EndpointFailed,
+    ErrorResponse,
+    plain_message,
+)
 from kvd.cli.kvctl.gateway import Message, as_bytes, connect_gateway, prefix_range_end
 from kvd.cli.kvctl.transport import error_text
 from kvd.cli.kvctl.v3.keys import decode_base64_text, print_response, usage_error
@@ -44,7 +50,7 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
         else:
             has_started = True
             with suppress(EndpointFailed), closing(stream["responses"]) as responses:
-                for response in responses:
+                for response in _until_interrupted(responses):
                     _print_events(context, response)
                     if context.trailing:
                         _run_for_events(context, response)
@@ -54,6 +60,17 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
                     elif not request["start_revision"]:
                         request["start_revision"] = response["header"]["revision"] + 1
         pause(1)
+
+
+def _until_interrupted(responses: Iterator[Message]) -> Iterator[Message]:
+    """
+    Yield a stream's responses. Only an error in place of the first one is raised.
+
+    etcd ends its streams with an error when it shuts down.
+    """
+    yield from islice(responses, 1)
+    with suppress(ErrorResponse):
+        yield from responses
 
 
 def _run_for_events(context: Context, response: Message) -> None:

@@ -28,7 +28,8 @@ def gateway():
             self.send_response(200 if server.lines else 503)
             self.end_headers()
             for item in server.lines.pop(0) if server.lines else ():
-                document = {"result": {"header": HEADER, **item}}
+                result = {"result": {"header": HEADER, **item}}
+                document = item if "error" in item else result
                 self.wfile.write(json.dumps(document).encode() + b"\n")
 
         def log_message(self, *_):
@@ -62,6 +63,13 @@ def test_watch_resumes_after_last_seen_revision(gateway):
     assert first == [0, 8, 10]
     assert (status, out) == (5, "PUT\na\n1\n")
     assert err == "Error: the server canceled the watch: that is all\n"
+
+
+def test_watch_resumes_after_a_shutdown_but_not_after_a_rejection(gateway):
+    shutdown = {"error": {"code": 14, "message": "error reading from server: EOF"}}
+    gateway.lines = [[put_event(9), shutdown], [{"error": {"message": "rejected"}}]]
+    assert kvctl(gateway, "watch", "a") == (1, "PUT\na\n1\n", "Error: rejected\n")
+    assert gateway.sent[1]["create_request"]["start_revision"] == 10
 
 
 def test_watch_runs_a_command_for_each_event_until_it_fails(gateway, capfd):
