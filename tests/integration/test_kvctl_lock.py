@@ -78,7 +78,9 @@ def test_command_gets_its_options_and_token_and_sets_the_exit_status(lock, kvctl
     line = holder.stdout.readline()
     (key,) = keys(kvctl, "/a/")
     assert line == f"{key['create_revision']} --ttl -- -h\n"
-    assert finish(holder) == (7, "", "")
+    status, out, err = finish(holder)
+    assert (status, out) == (7, "")
+    assert err.startswith("Warning: --ttl is passed to sh; ")
     assert keys(kvctl, "/a/") == []
 
 

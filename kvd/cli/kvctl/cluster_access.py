@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from kvd.cli.kvctl.cluster import Cluster
@@ -14,8 +14,6 @@ from kvd.cli.kvctl.errors import (
     CommandError,
     command_error,
 )
-from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
-from kvd.cli.kvctl.streams import prompt_password
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transport import BlockingTransport, TransportSettings
 from kvd.net.client_core import Endpoint, parse_endpoint
@@ -26,23 +24,6 @@ if TYPE_CHECKING:
 DIAL_SECONDS: Final = 30.0
 
 
-def environment_variable(environ: Mapping[str, str], name: str) -> str:
-    """
-    The environment variable ``KVCTL_NAME``, or else ``ETCDCTL_NAME``; empty if neither
-    is set.
-    """
-    return environ.get(f"KVCTL_{name}") or environ.get(f"ETCDCTL_{name}", "")
-
-
-def _flag_or_env_var(context: Context, flag: str) -> str:
-    """Return a global flag's value, falling back to its environment variables."""
-    (option,) = (option for option in GLOBAL_OPTIONS if f"--{flag}" in option.opts)
-    names = (name.lstrip("-") for name in option.opts)
-    variables = (name.upper().replace("-", "_") for name in names if len(name) > 1)
-    found = (environment_variable(context.environ, name) for name in variables)
-    return context.string_flag(flag) or next(filter(None, found), "")
-
-
 def connect(
     context: Context, *, sync: bool, request_settings: TransportSettings | None = None
 ) -> Cluster:
@@ -51,8 +32,7 @@ def connect(
 
     :param sync: True to replace the endpoints with the members' advertised client URLs,
         unless ``--no-sync`` is given.
-    :param request_settings: an earlier result of :func:`build_settings`. Passing it
-        avoids a second password prompt.
+    :param request_settings: the settings to use instead of :func:`build_settings`.
     :raises CommandError: if the flags are invalid or the cluster is unreachable.
     """
     debug_log = context.warn if context.is_set("debug") else None
@@ -108,9 +88,7 @@ def build_settings(context: Context) -> TransportSettings:
         dial_seconds=min(DIAL_SECONDS, total) if total else DIAL_SECONDS,
         body_bytes_max=context.int_flag("response-bytes-max"),
         files=files,
-        auth=read_credentials(
-            context, _flag_or_env_var(context, "username"), "Password: "
-        ),
+        auth=context.credentials,
     )
 
 
@@ -140,18 +118,14 @@ def are_endpoints_given(context: Context) -> bool:
 
 def _endpoints_setting(context: Context) -> str:
     names = ("endpoints", "endpoint", "peers")
-    flags = [context.string_flag(name) for name in names]
-    variables = [environment_variable(context.environ, name.upper()) for name in names]
-    return next(filter(None, flags + variables), "")
+    return next(filter(None, map(context.string_flag, names)), "")
 
 
 def _srv_domain(context: Context) -> tuple[str, bool]:
     """
     Return the SRV discovery domain, and whether endpoints without TLS are allowed.
     """
-    insecure = context.is_set("insecure-discovery")
-    is_set = bool(environment_variable(context.environ, "INSECURE_DISCOVERY"))
-    return _flag_or_env_var(context, "discovery-srv"), insecure or is_set
+    return context.string_flag("discovery-srv"), context.is_set("insecure-discovery")
 
 
 def _discover_endpoints(context: Context) -> list[str]:
@@ -160,7 +134,7 @@ def _discover_endpoints(context: Context) -> list[str]:
         return []
     from kvd.cli.kvctl.srv import client_urls  # noqa: PLC0415 -- slow import
 
-    service = environment_variable(context.environ, "DISCOVERY_SRV_NAME")
+    service = context.string_flag("discovery-srv-name")
     urls = []
     for url in client_urls(domain, service):
         if url.startswith("http://") and not insecure:
@@ -176,22 +150,8 @@ def tls_files(context: Context) -> TlsFiles:
     """
     domain, insecure = _srv_domain(context)
     return TlsFiles(
-        ca=_flag_or_env_var(context, "ca-file"),
-        certificate=_flag_or_env_var(context, "cert-file"),
-        key=_flag_or_env_var(context, "key-file"),
+        ca=context.string_flag("ca-file"),
+        certificate=context.string_flag("cert-file"),
+        key=context.string_flag("key-file"),
         server_name="" if insecure else domain.rstrip("."),
     )
-
-
-def read_credentials(
-    context: Context, user: str, prompt: str
-) -> tuple[str, str] | None:
-    """
-    Split ``name[:password]``, and prompt for the password if it is missing.
-
-    Return None if there is no user name.
-    """
-    name, colon, password = user.partition(":")
-    if name and not colon:
-        password = prompt_password(context.streams, prompt)
-    return (name, password) if name else None

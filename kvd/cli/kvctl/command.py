@@ -7,18 +7,18 @@ effects, and kvctl can test whether a rejected command line suits the other API 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from copy import copy
 from functools import cached_property
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeVar
 
 import click
 from click.core import ParameterSource
 
 from kvd.cli.kvctl.flags import GLOBAL_OPTIONS, translate_go_flags
-from kvd.cli.kvctl.streams import Streams
+from kvd.cli.kvctl.streams import Streams, read_credentials
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.cluster import Cluster
@@ -38,6 +38,9 @@ class ParsedCommand(NamedTuple):
     :ivar values: the options' values, keyed by their first name without dashes.
     :ivar uses_default_api: True if no option or variable selected the API version.
     :ivar trailing: the command that follows the arguments and ``--``.
+    :ivar given: the options that are on the command line.
+    :ivar variables: the environment variable of each option that was read from one.
+    :ivar warnings: what to report before the command runs.
     """
 
     handler: CommandHandler
@@ -46,6 +49,9 @@ class ParsedCommand(NamedTuple):
     values: Mapping[str, object]
     uses_default_api: bool = False
     trailing: tuple[str, ...] = ()
+    given: frozenset[str] = frozenset()
+    variables: Mapping[str, str] = {}
+    warnings: tuple[str, ...] = ()
 
 
 class HelpRequested(Exception):
@@ -127,6 +133,7 @@ class _BaseCommand(click.Command):
             (*args,),
             option_values(ctx),
             trailing=ctx.meta["trailing"],
+            given=frozenset(_given_options(ctx)),
         )
 
 
@@ -187,6 +194,16 @@ def option_values(ctx: click.Context) -> dict[str, object]:
     return values
 
 
+def _given_options(ctx: click.Context) -> Iterator[str]:
+    """Yield the options on the command line of a command and its groups."""
+    if ctx.parent:
+        yield from _given_options(ctx.parent)
+    for param in ctx.command.get_params(ctx):
+        is_given = ctx.get_parameter_source(param.name) is ParameterSource.COMMANDLINE
+        if isinstance(param, click.Option) and is_given:
+            yield param.opts[0].lstrip("-")
+
+
 def align_columns(rows: Iterable[Sequence[str]]) -> list[str]:
     """Format table rows as lines with aligned columns, separated by two spaces."""
     rows = list(rows)
@@ -214,6 +231,7 @@ class Context:
         self._values = parsed.values
         self.uses_default_api = parsed.uses_default_api
         self.trailing = parsed.trailing
+        self.variables = parsed.variables
         self.streams = streams
         self.environ = environ
         self._connect = connect
@@ -259,6 +277,20 @@ class Context:
     def output(self) -> str:
         """The value of ``--output``, normally ``simple``, ``extended`` or ``json``."""
         return self.string_flag("output")
+
+    @cached_property
+    def credentials(self) -> tuple[str, str] | None:
+        """The user name and password, if any. The first access may prompt."""
+        user, password = self.string_flag("username"), self.string_flag("password")
+        # Only the name of a v3 user can contain a colon.
+        if user and password and (":" not in user or self.string_flag("api") == "3"):
+            return user, password
+        return read_credentials(self.streams, user, "Password: ")
+
+    def data_input(self) -> BinaryIO:
+        """Return standard input, after reading any password that precedes data."""
+        _ = self.credentials
+        return self.streams.stdin
 
     @cached_property
     def cluster(self) -> Cluster:

@@ -241,7 +241,10 @@ def connect_gateway(context: Context, *formats: str) -> BlockingGatewayClient:
         raise CommandError(problem, BAD_FEATURE)
     if context.output not in (formats or ("simple", "json")):
         choices = " or ".join(formats or ("simple", "json"))
-        raise CommandError(f"--output must be {choices}", BAD_FEATURE)
+        # A variable is set for all commands, so it must not disable some of them.
+        if not (variable := context.variables.get("output")):
+            raise CommandError(f"--output must be {choices}", BAD_FEATURE)
+        context.warn(f"Warning: ignoring {variable}, because it is not {choices}")
     settings = build_settings(context)
     # Apply the per-request timeout to connecting, so that a write fails over from an
     # unreachable endpoint. Only waiting for its response may take the whole command

@@ -38,7 +38,7 @@ def value_argument(context: Context, status: int = BAD_ARGUMENTS) -> str:
     if len(context.args) > 1:
         return context.args[1]
     try:
-        value = context.streams.stdin.read()
+        value = context.data_input().read()
     except OSError:
         value = b""  # Treat unreadable input, such as a directory, as empty.
     if not value:

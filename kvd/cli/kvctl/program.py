@@ -20,6 +20,7 @@ from kvd.cli.kvctl.command import (
     HelpRequested,
     ParsedCommand,
 )
+from kvd.cli.kvctl.environment import apply_environment, find_differences
 from kvd.cli.kvctl.errors import (
     BAD_ARGUMENTS,
     V3_BAD_ARGUMENTS,
@@ -145,10 +146,13 @@ def _run(
     """
     try:
         try:
-            context = Context(parse(), streams, environ, _connect)
+            parsed = parse()
         except HelpRequested as text:
             streams.out.write(f"{text}\n")
             return 0
+        for warning in parsed.warnings:
+            streams.warn(f"Warning: {warning}")
+        context = Context(parsed, streams, environ, _connect)
         with context.closing:
             return context.handler(context) or 0
     except (CommandError, ClusterError) as error:
@@ -223,7 +227,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ParsedCommand:
     """
     program = Program(environ)
     try:
-        parsed = _invoke(program, "kvctl", argv)
+        parsed = apply_environment(_invoke(program, "kvctl", argv), environ)
     except click.UsageError as error:
         status = V3_BAD_ARGUMENTS if program.api == "3" else BAD_ARGUMENTS
         if isinstance(error, click.NoSuchCommand):
@@ -232,7 +236,10 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ParsedCommand:
             raise CommandError(advice, status) from None
         hint = f"see {error.ctx.command_path} --help" if error.ctx else ""
         raise CommandError(error.format_message(), status, hint) from None
-    return parsed._replace(uses_default_api=not program.requested_api)
+    return parsed._replace(
+        uses_default_api=not program.requested_api,
+        warnings=tuple(find_differences(parsed, argv, environ)),
+    )
 
 
 def _invoke(command: click.Command, name: str, words: Sequence[str]) -> ParsedCommand:

@@ -95,3 +95,17 @@ def prompt_password(streams: Streams, prompt: str) -> str:
     unbuffered: BinaryIO = getattr(streams.stdin, "raw", streams.stdin)
     line = unbuffered.readline().decode("utf-8", "surrogateescape")
     return line.removesuffix("\n").removesuffix("\r")
+
+
+def read_credentials(
+    streams: Streams, user: str, prompt: str
+) -> tuple[str, str] | None:
+    """
+    Split ``name[:password]``, and prompt for the password if it is missing.
+
+    Return None if there is no user name.
+    """
+    name, colon, password = user.partition(":")
+    if name and not colon:
+        password = prompt_password(streams, prompt)
+    return (name, password) if name else None

@@ -12,7 +12,6 @@ from kvd.base.reactor import Reactor
 from kvd.cli.kvctl.cluster_access import (
     build_settings,
     configured_endpoints,
-    read_credentials,
 )
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
 from kvd.cli.kvctl.library import background_reactor, library_error, run_coroutine
@@ -25,6 +24,7 @@ from kvd.cli.kvctl.move.records import MARKER
 from kvd.cli.kvctl.move.v2_store import V2AsV3Store, V2Store, normalize_prefix
 from kvd.cli.kvctl.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
+from kvd.cli.kvctl.streams import read_credentials
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.client import (
     ClientError,
@@ -102,7 +102,7 @@ def _connect_clusters(
             )
         )
         user, prompt = context.string_flag(f"{flag}-user"), f"Password for the {name}: "
-        auth = read_credentials(context, user, prompt)
+        auth = read_credentials(context.streams, user, prompt)
         urls = context.string_flag(flag).split(",")
         all_clients.append(connect(name, urls, files, auth))
     return all_clients[0], all_clients[1]

@@ -111,7 +111,7 @@ def _open_input(context: Context) -> Iterator[BinaryIO]:
     path = context.args[0]
     try:
         if path == "-":
-            file = _spool_to_temporary_file(context.streams.stdin)
+            file = _spool_to_temporary_file(context.data_input())
         else:
             file = open(path, "rb")  # noqa: SIM115 -- closed below
             if not file.seekable():
