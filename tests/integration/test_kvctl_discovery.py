@@ -122,14 +122,14 @@ def run_client(namespace, program, line, **environ):
         (0, "--insecure-discovery --discovery-srv plain.{domain} get /a", {}),
         (0, "--insecure-discovery --no-sync -D plain.{domain} get /a", {}),
         (0, "--debug --insecure-discovery -D plain.{domain} get /a", {}),
-        (0, "-D plain.{domain} get /a", {}),  # ignored; falls back to the default
+        (0, "-D plain.{domain} get /a", {"ENDPOINTS": "http://127.0.0.1:2379"}),
         (0, "--no-sync --insecure-discovery -D both.{domain} get /a", {}),
         (2, "-D both.{domain} get /a", {}),
         (4, "--no-sync --insecure-discovery -D sealed.{domain} get /a", {}),
         (1, "-D none.{domain} get /a", {}),
         (1, "-D named.{domain} get /a", {}),
         (0, "get /a", {"DISCOVERY_SRV": "plain.{domain}", "INSECURE_DISCOVERY": "1"}),
-        (0, "get /a", {"DISCOVERY_SRV": "plain.{domain}"}),
+        (0, "-C http://127.0.0.1:2379 get /a", {"DISCOVERY_SRV": "plain.{domain}"}),
         (1, "-D none.{domain} get /a", {"DISCOVERY_SRV": "plain.{domain}"}),
         (
             0,

@@ -141,6 +141,11 @@ def _discover_endpoints(context: Context) -> list[str]:
             context.warn(f'ignoring discovered insecure endpoint "{url}"')
         else:
             urls.append(url)
+    if not urls and not _endpoints_setting(context):
+        raise CommandError(
+            f"the SRV records of {domain} name no endpoint with TLS",
+            hint="pass --insecure-discovery to use the others",
+        )
     return urls
 
 

@@ -284,3 +284,8 @@ def test_piped_password_precedes_a_piped_value(trace):
     assert '"password":"p"' in result
     assert '"value":"MQ=="' in result
     assert "out: OK\n" in result
+
+
+def test_rejected_srv_records_fall_back_only_to_explicit_endpoints(trace):
+    assert trace("get a -d plain").startswith("status: 1\n")
+    assert "to http://m:1" in trace("get a -d plain --endpoints m:1")
