@@ -399,9 +399,7 @@ class Components:
             key = load_key(self.config.backup_key_file)
         except ArchiveError as error:
             raise ConfigError(str(error)) from None
-        # Use daemon threads, so that an upload to an unresponsive backup archive cannot
-        # keep the process from exiting.
-        worker = partial(ThreadWorker, self.environment.reactor, daemon=True)
+        worker = partial(ThreadWorker, self.environment.reactor)
         return Uploader(
             source=self.backup_source,
             store=EncryptingStore(open_store(self.config.backup_url), key),

@@ -277,7 +277,7 @@ class KvdService(PortService):
         # WAL.
         audit_log = AuditLog(
             self.config.audit_log,
-            worker=ThreadWorker(self.reactor, name="kvd-audit", daemon=True),
+            worker=ThreadWorker(self.reactor, name="kvd-audit"),
             clock=self.reactor,
             wall_time_ns=time.time_ns,
         )

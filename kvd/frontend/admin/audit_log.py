@@ -217,7 +217,7 @@ class AuditLog:
         """
         Reopen the file after log rotation, once the writes in flight have finished.
         """
-        if self._output not in _STREAMS:
+        if self._output not in _STREAMS and not self._is_closed:
             self._worker.call(self._reopen_file).addErrback(self._on_reopen_failed)
 
     def write(self, fields: str, user: str, address: str, result: AuditResult) -> None:
@@ -380,6 +380,9 @@ class AuditLog:
         if last:
             written = self._worker.call(partial(self._append_to_file, last))
             written.addErrback(self._on_write_failed)
+        if self._output not in _STREAMS and self._descriptor >= 0:
+            closed = self._worker.call(partial(os.close, self._descriptor))
+            closed.addErrback(self._on_write_failed)
         stopped = self._worker.stop().addTimeout(CLOSE_SECONDS, self._clock)
         with suppress(CancelledError, DeferredTimeoutError):
             await stopped

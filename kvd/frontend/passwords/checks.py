@@ -11,6 +11,7 @@ import os
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, fail
@@ -38,6 +39,8 @@ class LowPriorityThreads:
     def __init__(self, reactor: Reactor, threads_max: int) -> None:
         self._reactor = reactor
         self._pool = ThreadPool(0, threads_max, "kvd-passwords")
+        # A host that exits without stopping its member must not wait for the threads.
+        self._pool.threadFactory = partial(threading.Thread, daemon=True)  # type: ignore[assignment]  # any callable works
         self._lowered = threading.local()
 
     def start(self) -> None:

@@ -43,15 +43,11 @@ class Worker(Protocol):
 
 
 class _Reactor(Protocol):
-    """The reactor methods that the worker thread needs."""
+    """The reactor method that the worker thread needs."""
 
-    # These methods copy the signatures of Twisted's reactor, including the Any types
-    # and the parameter named ``callable``.
+    # This copies the signature of Twisted's reactor, including the Any type and the
+    # parameter named ``callable``.
     def callFromThread(self, callable: Callable[..., Any], *args: object) -> None: ...
-
-    def addSystemEventTrigger(
-        self, phase: str, eventType: str, callable: Callable[..., Any]
-    ) -> object: ...
 
 
 class _ReactorWaker:
@@ -98,13 +94,12 @@ class ThreadWorker:
     """
     Implements :class:`Worker` with a dedicated thread.
 
-    The thread starts with the first job. It exits after :meth:`stop` or after the
-    reactor's shutdown, so it never keeps the process alive.
+    The thread starts with the first job. It exits after :meth:`stop`, and never keeps
+    the process alive: every job must be safe to interrupt, as by ``kill -9``.
 
     :param after_reading: lets job results be handled as one batch, like data read from
         a socket.
     :param name: the name of the thread.
-    :param daemon: allow the process to exit in the middle of a job.
     """
 
     def __init__(
@@ -113,12 +108,10 @@ class ThreadWorker:
         after_reading: AfterReading | None = None,
         *,
         name: str = "kvd-storage",
-        daemon: bool = False,
     ) -> None:
         self._reactor = reactor
         self._after_reading = after_reading
         self._name = name
-        self._daemon = daemon
         # Typed as Any because each job has its own result type.
         self._jobs: SimpleQueue[
             tuple[Callable[[], Any], Callable[[Any], None]] | None
@@ -151,13 +144,8 @@ class ThreadWorker:
         if self._worker_thread is None:
             if hasattr(os, "eventfd") and IReactorFDSet.providedBy(self._reactor):
                 self._waker = _ReactorWaker(self._reactor, self._on_results_ready)
-            self._worker_thread = Thread(
-                target=self._run, name=self._name, daemon=self._daemon
-            )
+            self._worker_thread = Thread(target=self._run, name=self._name, daemon=True)
             self._worker_thread.start()
-            self._reactor.addSystemEventTrigger(
-                "after", "shutdown", self._request_thread_exit
-            )
         self._jobs.put((job, callback))
 
     def stop(self) -> Deferred[None]:
@@ -165,13 +153,10 @@ class ThreadWorker:
         self._waiting.append(done)
         if self._worker_thread is None or self._stopped:
             self._reactor.callFromThread(self._on_thread_exit)
-        self._request_thread_exit()
-        return done
-
-    def _request_thread_exit(self) -> None:
         if not self._stopping:
             self._stopping = True
             self._jobs.put(None)
+        return done
 
     def _run(self) -> None:
         take, put = self._jobs.get, self._results.append

@@ -185,7 +185,7 @@ class StartupArchives:
 
     async def _in_thread(self, job: Callable[[], _T]) -> _T:
         """Run a job in a daemon thread, so that a hung archive cannot delay an exit."""
-        worker = ThreadWorker(self._reactor, name="kvd-restore", daemon=True)
+        worker = ThreadWorker(self._reactor, name="kvd-restore")
         try:
             return await worker.call(job)
         finally:

@@ -20,13 +20,9 @@ class Reactor:
 
     def __init__(self):
         self.calls = SimpleQueue()
-        self.triggers = []
 
     def callFromThread(self, call, *args):
         self.calls.put((call, args))
-
-    def addSystemEventTrigger(self, phase, event, call):
-        self.triggers.append((phase, event, call))
 
     def iterate(self):
         call, args = self.calls.get(timeout=10)
@@ -185,18 +181,10 @@ def test_worker_starts_no_thread_until_its_first_job(reactor):
     worker = ThreadWorker(reactor)
     assert threading.active_count() == before
     reactor.until(worker.stop())
-    assert reactor.triggers == []
 
 
-def test_worker_thread_exits_at_reactor_shutdown(reactor):
-    """The process can exit even if the service never stopped the worker."""
-    worker = ThreadWorker(reactor)
-    reactor.until(worker.call(lambda: None))
-    ((phase, event, call),) = reactor.triggers
-    assert (phase, event) == ("after", "shutdown")
-    call()
-    reactor.iterate()
-    assert [item for item in threading.enumerate() if item.name == "kvd-storage"] == []
+def test_worker_thread_does_not_keep_the_process_alive(reactor, worker):
+    assert reactor.until(worker.call(threading.current_thread)).daemon
 
 
 def test_the_result_of_a_canceled_job_is_dropped(reactor, worker):
