@@ -6,6 +6,7 @@ package may change between releases.
 """
 
 from kvd.base.process.clock import use_monotonic_clock
+from kvd.base.process.exit_status import ExitStatus
 from kvd.base.process.host import Embedded, Standalone
 from kvd.errors import ConfigError, InvariantViolated, KvdError, StorageError
 from kvd.server.options.keywords import Config
@@ -17,6 +18,7 @@ __all__ = [
     "Config",
     "ConfigError",
     "Embedded",
+    "ExitStatus",
     "InvariantViolated",
     "KvdError",
     "KvdService",

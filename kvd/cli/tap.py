@@ -1,8 +1,8 @@
 """
 ``twistd kvd``: parses the command line and creates the member's service.
 
-Parsing only reads the configuration file. Other files, ports and timers are opened in
-``startService``, because twistd may fork in between.
+Parsing only reads the configuration file. Other files, ports and timers are opened once
+the reactor runs, because twistd may fork before that.
 """
 
 from __future__ import annotations
@@ -254,7 +254,9 @@ def makeService(options: Options) -> IService:
             handshakes_max=handshakes_max(config),
             notify=partial(notify, supervisor) if supervisor else None,
             hang_seconds=config.hang_timeout / 1000,
-            launcher=None if twistd.get("nodaemon", True) else DaemonLauncher(twistd),
+            launcher=DaemonLauncher(
+                None if twistd.get("nodaemon", True) else os.dup(2)
+            ),
         ),
         warnings=loaded.warnings,
         source=loaded.file,

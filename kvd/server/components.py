@@ -17,7 +17,6 @@ from kvd.config.options import WRITE_BYTES_MAX
 from kvd.errors import ConfigError
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.member_context import MemberContext
-from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.frontend.admin.versions import version_json
 from kvd.frontend.client_port import ClientPort
@@ -206,8 +205,10 @@ class Components:
         """
         # Accessing these cached properties creates all other components too, as
         # their dependencies.
-        _ = self.node, self.password_threads, self.metrics_port, self.uploader
+        _ = self.node, self.password_threads, self.uploader
         _ = self.site.routes
+        self.node.on_log_compacted(self.process.on_memory_freed)
+        self.quota.collector.on_shrunk = self.process.on_memory_freed
         # The recovered entries can be half the size of the store. Leave them to the
         # Raft log, which frees them as they are applied.
         self.log = attrs.evolve(self.log, entries=())
@@ -553,18 +554,6 @@ class Components:
             sync=lambda: self.storage.wal.slowest_sync if self.storage.wal else None,
             loop_lag=self.watchdog.longest_lag,
             latencies=lambda: self.site.request_latencies(),  # noqa: PLW0108 -- lazy
-        )
-
-    @cached_property
-    def metrics_port(self) -> MetricsPort:
-        """
-        The HTTP server for ``listen-metrics-urls``: metrics and health checks only.
-        """
-        return MetricsPort(
-            config=metrics_settings(self.config),
-            handler=self.site.render,
-            clock=self.environment.reactor,
-            wall_time_ns=self.environment.wall_time_ns,
         )
 
     @cached_property

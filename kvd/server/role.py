@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
+from kvd.base.process.exit_status import ExitStatus
 from kvd.base.process.host import Process
 from kvd.base.reactor import Reactor
 from kvd.config import Config
@@ -111,11 +112,15 @@ class MemberOrProxyService(MultiService):
             if self.inner is None:
                 self._choose_role()
         except ConfigError as error:
-            self._process.prepare()
-            for line in error.problems:
-                self._log.critical("cannot start: {line}", line=line)
-            self._process.end(1)
+            self._process.starting()
+            self._reactor.callLater(0, self._fail, f"cannot start: {error}")
         super().startService()
+
+    def _fail(self, reason: str) -> None:
+        with suppress(ConfigError):  # The default log then gets the reason.
+            self._process.prepare()
+        self._log.critical("{reason}", reason=reason)
+        self._process.end(ExitStatus(1, reason))
 
     def _choose_role(self) -> None:
         role, note = determine_role(self._disk, self.config)

@@ -1,27 +1,27 @@
-"""The Twisted service that runs a member, with its startup and shutdown sequence."""
+"""The Twisted service that runs a member, as a tree of smaller services."""
 
 from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
+from twisted.application.service import IService
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
 from kvd.base.class_logger import ClassLogger
-from kvd.base.completion import completion_of
+from kvd.base.process.exit_status import ExitStatus
 from kvd.base.process.host import Process
 from kvd.base.process.logs import EMBEDDING
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.reactor import Reactor
+from kvd.base.services import FunctionService
 from kvd.config import Config
 from kvd.errors import (
-    ConfigError,
     CorruptionError,
     DataLost,
     EntriesLost,
@@ -33,26 +33,31 @@ from kvd.errors import (
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.metrics_port import (
     MetricsPort,
-    handle_while_starting,
+    handle_without_raft,
     metrics_settings,
 )
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED
-from kvd.net.http.port import LAST_REQUEST_SECONDS
+from kvd.net.http.exchange import AnyResponse, Request
 from kvd.net.listeners.listeners import ListenerGroup
-from kvd.net.listeners.service import PortService
-from kvd.replica.storage.data_dir import Identity
+from kvd.net.listeners.service import CHILD_STOP_SECONDS, PortService
 from kvd.replica.storage.disk import Disk, RealDisk
-from kvd.replica.storage.open import OpenedStorage, open_storage
-from kvd.replica.storage.persistence import Storage
+from kvd.replica.storage.open import open_storage
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.server.bootstrap.directories import describe_storage_error, storage_settings
 from kvd.server.bootstrap.discover import describe_discovery_failure, peer_urls
 from kvd.server.bootstrap.force import replace_default_peer_url
-from kvd.server.bootstrap.identity import InitialLog
 from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.components import Components, Environment
 from kvd.server.discovery.failures import ClusterIsFull
+from kvd.server.member_services import (
+    AmpPeerService,
+    KleinApiService,
+    LeadershipService,
+    PersistenceService,
+    RaftService,
+    RecoveredMember,
+)
 from kvd.server.options.schemes import unauthenticated_peer_urls
 from kvd.server.root_password import enable_auth, keep_auth_enabled, read_root_password
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
@@ -60,8 +65,6 @@ from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 if TYPE_CHECKING:
     from kvd.server.autopilot.autopilot import Autopilot
 
-_POLL_SECONDS: Final = 0.01
-_DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 _REPAIR_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
     "cluster from a backup if the other members have no quorum; without a recent "
@@ -84,6 +87,9 @@ class KvdService(PortService):
     accepts clients, once it has a leader and has published its own membership record.
     With ``root-password-file``, authentication must be enabled as well.
 
+    A child service, added with ``job.setServiceParent(member)``, starts once the member
+    is serving, and finishes stopping before the member begins to.
+
     :param process: an :class:`Embedded` object, which is the default, or a
         :class:`Standalone` object.
     :param warnings: configuration warnings to log at startup.
@@ -92,6 +98,8 @@ class KvdService(PortService):
     :param become_proxy: called with the peer URLs of the cluster if discovery finds
         that it was bootstrapped without this member. The service is then idle until it
         is stopped.
+    :param child_stop_seconds: how long a stop waits for each child service, which
+        must be more than 0. The member then stops without it.
     :ivar calls: accepts in-process requests. See :mod:`kvd.embedding`.
     """
 
@@ -108,17 +116,18 @@ class KvdService(PortService):
         disk: Disk | None = None,
         worker: Worker | None = None,
         become_proxy: Callable[[tuple[str, ...]], None] | None = None,
+        child_stop_seconds: float = CHILD_STOP_SECONDS,
     ) -> None:
-        super().__init__(reactor, config, process, warnings, source)
+        super().__init__(reactor, config, process, warnings, source, child_stop_seconds)
         config = self.config
         self.calls = CallQueue(waiting_max=config.connections_max)
         self._disk = disk if disk is not None else RealDisk()
         self._worker = worker
         self._become_proxy = become_proxy
-        self._storage: Storage | None = None
         self._audit_log: AuditLog | None = None
         self._components: Components | None = None
         self._autopilot: Autopilot | None = None
+        self._raft: RaftService | None = None
         self._tasks: list[Deferred[None]] = []
         tls = self._tls
         # The client ports, the WAL and the peer ports share one queue of callbacks that
@@ -143,10 +152,9 @@ class KvdService(PortService):
         self._metrics_ports = ListenerGroup(
             reactor, "listen-metrics-urls", config.listen_metrics_urls, tls.client
         )
-        # Responds to health probes on the metrics ports while the member is starting.
-        self._startup_probes = MetricsPort(
+        self._probes = MetricsPort(
             config=metrics_settings(config),
-            handler=handle_while_starting,
+            handler=self._handle_probe,
             clock=reactor,
             wall_time_ns=time.time_ns,
         )
@@ -159,63 +167,62 @@ class KvdService(PortService):
             on_waiting=self._process.waiting,
         )
         self._listeners = (self._peer_ports, self._client_ports, self._metrics_ports)
-        self._failed = False
 
     # -- start ----------------------------------------------------------------------
 
-    async def _start(self) -> None:
-        capacity = self._prepare()
-        password_file = self.config.root_password_file
-        root_password = read_root_password(password_file) if password_file else b""
-        problems = [*self._open_listeners(), *self._open_audit_log()]
-        if problems:
-            raise ConfigError(problems)
-        self._startup_probes.start_serving()
-        self._metrics_ports.accept(self._startup_probes)
-        # Importing Klein takes 100 ms. Until the first await, twistd has not started
-        # the reactor, so that delays no peer and does not count as a stall.
+    def startService(self) -> None:
+        # Importing Klein takes 100 ms, which should not stall a running reactor.
         import_module("kvd.server.http_api")
-        try:
-            components = await self._create_components(*await self._recover_or_join())
-        finally:
-            # Close the connections that health probes opened during startup, or they
-            # would keep getting "starting" responses. No new ones can be opened,
-            # because the code below installs the real handler before it yields to the
-            # reactor.
-            self._startup_probes.drain(0)
-        components.create_all()
-        self._components = components
-        self._log.info(
-            "starting member {name} (ID {member_id:x}) of cluster {cluster_id:x}",
-            name=self.config.name,
-            member_id=components.identity.member_id,
-            cluster_id=components.identity.cluster_id,
+        super().startService()
+
+    def _create_services(self) -> Iterator[IService]:
+        """Yield the member's services, which start downward and stop upward."""
+        config, has_failed = self.config, self._has_failed
+        yield from super()._create_services()
+        password_file = config.root_password_file
+        password = read_root_password(password_file) if password_file else b""
+        if config.audit_log:
+            self._audit_log = audit_log = self._create_audit_log()
+            yield FunctionService("audit log", audit_log.open, audit_log.close)
+        if config.listen_metrics_urls:
+            yield self._probes.service(self._metrics_ports)
+        if config.autopilot:
+            self._autopilot = self._create_autopilot()
+
+        yield (persistence := self._create_persistence())
+        self._components = member = self._create_components(persistence.take_result())
+        # The rest starts within one reactor iteration, before any request is read.
+        yield AmpPeerService(member.transport, self._peer_ports, self._bootstrap)
+        self._raft = raft = RaftService(member, on_load_failed=self._start_failed)
+        yield raft
+        if backup := member.uploader:
+            yield FunctionService(
+                "backup",
+                backup.start,
+                lambda: backup.stop(is_graceful=not has_failed()),
+            )
+        yield KleinApiService(member, self._client_ports, self._tls.client, self.calls)
+        if member.web_ui:
+            yield FunctionService("web UI", member.web_ui.start, member.web_ui.stop)
+        yield LeadershipService(member, has_failed)
+        if autopilot := self._autopilot:
+            yield FunctionService(
+                "autopilot",
+                lambda: autopilot.start(member),
+                lambda: autopilot.stop(is_graceful=not has_failed()),
+            )
+        yield FunctionService(
+            "readiness",
+            lambda: self._start_task(self._serve_when_ready(member, raft, password)),
+            self._cancel_tasks,
         )
-        if capacity is not None:
-            components.site.limit_connections(capacity.clients)
-        if self._stopping:
-            return
-        components.password_threads.start()
-        if self._autopilot is not None:
-            self._autopilot.start(components)
-        components.transport.start()
-        self._peer_ports.accept(components.transport.factory)
-        self._bootstrap.finish()
-        self._client_ports.accept(components.site)
-        self.calls.connect(components.site)
-        components.metrics_port.start_serving()
-        self._metrics_ports.accept(components.metrics_port)
-        components.v3_api.start()
-        if components.web_ui is not None:
-            components.web_ui.start()
-        if components.uploader is not None:
-            components.uploader.start()
-        components.node.on_log_compacted(self._process.on_memory_freed)
-        components.quota.collector.on_shrunk = self._process.on_memory_freed
-        components.start_memory_backstop()
-        await components.node.start()
-        self._process.waiting("a quorum of members")
-        self._start_task(self._serve_when_ready(components, root_password))
+
+    def _handle_probe(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
+        if self._components and self._raft and self._raft.running:
+            return self._components.site.render(request)
+        return handle_without_raft(
+            request, "stopping" if self._stopping else "starting"
+        )
 
     def _start_task(self, coroutine: Coroutine[Deferred[None], object, None]) -> None:
         """Run a coroutine until the member stops. An error in it is fatal."""
@@ -226,24 +233,9 @@ class KvdService(PortService):
         if not isinstance(failure.value, CancelledError):
             self._on_fatal_error(failure.value or RuntimeError())
 
-    async def _recover_or_join(self) -> tuple[Storage, Identity, InitialLog]:
-        """Open the storage, and determine this member's identity and Raft log."""
-        if self.config.autopilot:
-            self._autopilot = self._create_autopilot()
-        autopilot = self._autopilot
-        started = self.reactor.seconds()
-        if autopilot is not None:
-            opened = await autopilot.open_storage(self._open_storage)
-        else:
-            opened = await self._open_storage()
-        self._storage = opened.persistence
-        seconds = self.reactor.seconds() - started
-        if autopilot is not None and autopilot.needs_bootstrap_or_join(opened):
-            if member := await autopilot.bootstrap_or_join(opened):
-                return opened.persistence, *member
-            opened = await self._open_storage()  # It was restored.
-        identity, log = await self._bootstrap.run(opened, read_seconds=seconds)
-        return opened.persistence, identity, log
+    def _cancel_tasks(self) -> None:
+        for task in self._tasks:
+            task.cancel()
 
     def _create_autopilot(self) -> Autopilot:
         from kvd.server.autopilot.autopilot import Autopilot  # noqa: PLC0415 -- lazy
@@ -260,44 +252,39 @@ class KvdService(PortService):
     def _create_worker(self) -> Worker:
         return self._worker or ThreadWorker(self.reactor, self._after_reading)
 
-    def _open_storage(self) -> Deferred[OpenedStorage]:
-        return open_storage(
-            disk=self._disk,
-            worker=self._create_worker(),
-            settings=storage_settings(self.config),
-            random_bytes=secrets.token_bytes,
-            progress=self._log_recovery_progress,
+    def _create_persistence(self) -> PersistenceService:
+        return PersistenceService(
+            clock=self.reactor,
+            open_storage=lambda: open_storage(
+                disk=self._disk,
+                worker=self._create_worker(),
+                settings=storage_settings(self.config),
+                random_bytes=secrets.token_bytes,
+                progress=self._log_recovery_progress,
+            ),
+            bootstrap=self._bootstrap,
+            autopilot=self._autopilot,
+            peer_ports=self._peer_ports,
         )
 
-    def _open_audit_log(self) -> Sequence[str]:
-        """Open the audit log if one is configured, and return any error messages."""
-        if not self.config.audit_log:
-            return ()
-        # The audit log has its own thread, so that a hung audit disk cannot block the
-        # WAL.
+    def _create_audit_log(self) -> AuditLog:
         audit_log = AuditLog(
             self.config.audit_log,
+            # With a thread of its own, a hung audit disk cannot block the WAL.
             worker=ThreadWorker(self.reactor, name="kvd-audit"),
             clock=self.reactor,
             wall_time_ns=time.time_ns,
         )
-        try:
-            audit_log.open()
-        except ConfigError as error:
-            return error.problems
         self._process.on_hangup(audit_log.reopen)
-        self._audit_log = audit_log
-        return ()
+        return audit_log
 
-    async def _create_components(
-        self, storage: Storage, identity: Identity, log: InitialLog
-    ) -> Components:
-        return Components(
+    def _create_components(self, recovered: RecoveredMember) -> Components:
+        components = Components(
             config=self.config,
-            identity=identity,
-            directory=await storage.directory_identity(),
-            log=log,
-            storage=storage,
+            identity=recovered.identity,
+            directory=recovered.directory,
+            log=recovered.log,
+            storage=recovered.storage,
             process=self._process,
             watchdog=self._watchdog,
             environment=self._environment(),
@@ -305,6 +292,16 @@ class KvdService(PortService):
             removed=self._on_removed,
             audit_log=self._audit_log,
         )
+        components.create_all()
+        if self._connection_limits is not None:
+            components.site.limit_connections(self._connection_limits.clients)
+        self._log.info(
+            "starting member {name} (ID {member_id:x}) of cluster {cluster_id:x}",
+            name=self.config.name,
+            member_id=components.identity.member_id,
+            cluster_id=components.identity.cluster_id,
+        )
+        return components
 
     def _environment(self) -> Environment:
         """
@@ -376,8 +373,10 @@ class KvdService(PortService):
             )
 
     async def _serve_when_ready(
-        self, components: Components, root_password: bytes
+        self, components: Components, raft: RaftService, root_password: bytes
     ) -> None:
+        await raft.when_loaded()
+        self._process.waiting("a quorum of members")
         await components.node.when_ready()
         if root_password:
             await enable_auth(components, root_password)
@@ -434,7 +433,7 @@ class KvdService(PortService):
             error=error,
             advice=_recovery_advice(error, has_autopilot=self.config.autopilot),
         )
-        self._exit_process()
+        self._fail(ExitStatus(1, f"{type(error).__name__}: {error}"))
 
     def _on_removed(self, reason: str) -> None:
         if self._autopilot is not None:
@@ -448,97 +447,19 @@ class KvdService(PortService):
             reason=reason,
             data=storage_settings(self.config).data_dir,
         )
-        self._exit_process(EXIT_NO_RESTART)
+        self._fail(ExitStatus(EXIT_NO_RESTART, reason))
 
-    def _exit_process(self, status: int = 1) -> None:
-        self._failed = True
-        self.calls.close(STOPPED)
+    def _reject_requests(self, reason: str) -> None:
+        self.calls.close(f"{STOPPED}: {reason}")
+        self._probes.mark_failed()
+        if self._raft is not None:
+            self._raft.abort()
         if self._components is not None:
             self._components.site.mark_failed()
-            self._components.metrics_port.mark_failed()
-        super()._exit_process(status)
 
     async def _stop(self) -> None:
-        """
-        Transfer leadership, finish in-flight requests, and close ports and storage.
-        """
-        self._bootstrap.cancel()
-        if self._autopilot is not None:
-            await self._autopilot.stop(is_graceful=not self._failed)
-        if self._starting is not None:
-            await completion_of(self._starting)
-        for task in self._tasks:
-            task.cancel()
-        components = self._components
-        if components is not None and not self._failed:
-            if components.uploader is not None:
-                await components.uploader.wait_for_timeline()
-            await self._transfer_leadership(components)
-        if components is not None and components.web_ui is not None:
-            components.web_ui.stop()
-        self.calls.close()
-        is_serving = components is not None and components.site.is_open
-        await self._client_ports.close(accept_backlog=is_serving)
-        if is_serving and not self._failed:
-            await self._wait_for_handshakes()
-        node_stopped = None
-        if components is not None:
-            if self._failed:
-                # After a fatal error, stop the Raft node first, so that pending
-                # requests fail immediately.
-                node_stopped = components.node.stop()
-            await components.site.drain(_DRAIN_SECONDS)
-            components.memory_backstop.stop()
-            # A member that is still the leader needs its leases for the last requests.
-            components.v3_api.stop()
-        await self._metrics_ports.close()
-        if components is not None:
-            await components.metrics_port.drain(_DRAIN_SECONDS)
-            if components.uploader is not None:
-                await components.uploader.stop(is_graceful=not self._failed)
-            await self._wait_for_wal(components)
-            await (node_stopped or components.node.stop())
-        await self._peer_ports.close()
-        await self._bootstrap.finish()
-        if components is not None:
-            await components.transport.stop()
-            components.password_threads.stop()
-        if self._storage is not None:
-            await self._storage.close()
-        if self._audit_log is not None:
-            await self._audit_log.close()
-
-    async def _wait_for_handshakes(self) -> None:
-        """Let clients finish their TLS handshakes, which a request follows at once."""
-        deadline = self.reactor.seconds() + LAST_REQUEST_SECONDS
-        while (
-            self._tls.client.pending_handshake_count
-            and self.reactor.seconds() < deadline
-        ):
-            await deferLater(self.reactor, _POLL_SECONDS)
-
-    async def _wait_for_wal(self, components: Components) -> None:
-        """Wait until the data directory has every write that this member has served."""
-        node = components.node
-        served = node.applied_index
-        while node.saved_index < served and not self._failed:
-            await deferLater(self.reactor, _POLL_SECONDS)
-
-    async def _transfer_leadership(self, components: Components) -> None:
-        """Transfer leadership, so that the cluster need not wait for an election."""
-        target = (
-            components.node.best_leadership_successor()
-            if components.node.is_leader
-            else 0
-        )
-        if target:
-            done = await components.node.transfer_leadership(target)
-            self._log.info(
-                "transferred leadership to {target:x}"
-                if done
-                else "leadership transfer to {target:x} timed out",
-                target=target,
-            )
+        await super()._stop()
+        self.calls.close(STOPPED)
 
 
 def _recovery_advice(error: BaseException, *, has_autopilot: bool) -> str:

@@ -88,7 +88,7 @@ def test_request_to_a_stopped_member_fails(harness):
     harness.stop()
     for late in (client.set("/a", "1"), client.get("/a")):
         harness.run(0.1)
-        with pytest.raises(NoResponse, match="the member is stopping"):
+        with pytest.raises(NoResponse, match="the member has stopped"):
             result(late)
     closed = client.close()
     harness.run(0.1)

@@ -164,7 +164,7 @@ def test_member_can_be_mounted_as_a_resource_in_a_twisted_site(tmp_path):
         assert b'"key":"/b"' in b"".join(chunks)
         gone = await treq.get(f"{url}/a")
         assert gone.code == 503
-        assert await gone.text() == "the member is stopping\n"
+        assert await gone.text() == "the member has stopped\n"
         await client.close()
         await maybeDeferred(listening.stopListening)
         await pool.closeCachedConnections()
@@ -203,7 +203,7 @@ def test_lock_and_watch_survive_the_failover_of_an_embedded_leader(tmp_path):
         await first.put("/a", "after")
         assert (await change).events[0].kv.value == b"after"
         assert (held.is_held, waiting.called) == (True, False)
-        with pytest.raises(NoResponse, match="the member is stopping"):
+        with pytest.raises(NoResponse, match="the member has stopped"):
             await v3_client(leader).put("/a", "stopped")
         await held.release()
         await (await waiting).release()

@@ -65,7 +65,7 @@ class Reactor(MemoryReactorClock):
         self.ports = {}
 
     def callFromThread(self, do):
-        raise AssertionError("no test here has a second thread")
+        self.callLater(0, do)
 
     def listenTCP(self, port, factory, backlog=50, interface=""):
         if port in self.taken:
@@ -133,6 +133,11 @@ class Process:
         self.output.append(level)
         return True
 
+    def starting(self):
+        """Do nothing, since there are no signals and no launcher."""
+
+    stopped = starting
+
     def prepare(self, *, sockets_per_client=1):
         self.output.append("prepare")
         return self.capacity
@@ -178,6 +183,7 @@ class MemberHarness:
             **others,
         )
         self.service.startService()
+        self.run_next_call()  # startService only schedules the start.
         return self.service
 
     def run(self, seconds=3.0):

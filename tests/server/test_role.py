@@ -154,6 +154,7 @@ def test_warning_is_issued_when_existing_proxy_data_overrides_the_configured_rol
 def test_process_exits_if_the_data_directory_has_both_member_and_proxy_data():
     instance, process = daemon(CONFIG, disk_with(MEMBER, KEPT))
     instance.startService()
+    instance._reactor.advance(0)
     assert process.output == ["prepare", 1]
     assert instance.inner is None
 

@@ -8,6 +8,7 @@ import itertools
 import sys
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -49,7 +50,8 @@ from kvd.server.bootstrap.identity import (
     initial_member_identity,
     initial_member_records,
 )
-from kvd.server.components import node_settings
+from kvd.server.components import Components, node_settings
+from kvd.server.web_ui import WebUi
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.directory_ids import InitialMembers
 from kvd.store.membership.feature_level import NEWEST
@@ -409,7 +411,7 @@ def test_member_waiting_for_its_peers_to_bootstrap_is_live_but_not_ready(harness
     harness.stop()
 
 
-def test_probe_connection_opened_during_wal_recovery_is_closed_when_recovery_ends(
+def test_probe_connection_opened_during_wal_recovery_sees_the_member_become_ready(
     harness,
 ):
     harness.start(attrs.evolve(CONFIG, listen_metrics_urls=("http://127.0.0.1:9379",)))
@@ -419,8 +421,10 @@ def test_probe_connection_opened_during_wal_recovery_is_closed_when_recovery_end
     protocol.dataReceived(READY)
     assert transport.value().startswith(b"HTTP/1.1 503 ")
     harness.run()
-    assert transport.disconnecting
-    assert harness.fetch(READY, 9379).startswith(b"HTTP/1.1 200 ")
+    transport.clear()
+    protocol.dataReceived(READY)
+    harness.run(0.2)
+    assert transport.value().startswith(b"HTTP/1.1 200 ")
 
 
 def test_web_ui_is_served_without_a_leader(harness, monkeypatch):
@@ -1093,7 +1097,7 @@ def test_failed_fsync_stops_the_member(harness, monkeypatch, logged_failures):
     harness.start()
     harness.run()
     monkeypatch.setattr(
-        harness.service._storage,
+        harness.service._components.storage,
         "_save",
         lambda *_: (_ for _ in ()).throw(StorageError("planted", path="/data/x")),
     )
@@ -1196,73 +1200,61 @@ def test_member_stopped_before_it_has_a_leader_never_serves(harness):
     assert harness.process.output == ["prepare"]
 
 
-class Recorder:
-    """A fake component that records the service's calls in order."""
+@pytest.mark.parametrize("handed", [True, False])
+def test_stopping_leader_transfers_leadership_before_closing_its_ports(
+    harness, monkeypatch, handed
+):
+    """Checks only the shutdown order. tests/integration tests the real transfer."""
+    backup = SimpleNamespace(start=list, stop=None, wait_for_timeline=None)
+    monkeypatch.setattr(Components, "uploader", backup)
+    calls = []
 
-    def __init__(self, name, calls, **responses):
-        self._name = name
-        self._calls = calls
-        self._answers = responses
-
-    def __getattr__(self, method):
-        response = self._answers.get(method)
-        if isinstance(response, int):
-            return response
+    def record(name, owner, method, fake=None):
+        original = fake or getattr(owner, method)
 
         def call(*arguments, **named):
-            self._calls.append((f"{self._name}.{method}", *arguments, *named.items()))
-            return succeed(None) if response is None else response(*arguments)
+            values = [value for value in arguments if isinstance(value, int | float)]
+            calls.append(
+                (f"{name.format(*arguments)}.{method}", *values, *named.items())
+            )
+            return original(*arguments, **named)
 
-        return call
+        monkeypatch.setattr(owner, method, call)
 
-
-@pytest.mark.parametrize("handed", [True, False])
-def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, handed):
-    """Checks only the shutdown order. tests/integration tests the real transfer."""
-    service = harness.start()
+    record("page", WebUi, "stop")
+    metrics = ("http://127.0.0.1:9379",)
+    service = harness.start(attrs.evolve(CONFIG, listen_metrics_urls=metrics))
     harness.run()
     parts = service._components
-    calls = []
-    service._components = Recorder("parts", calls)
-    service._components.node = Recorder(
-        "node",
-        calls,
-        is_leader=True,
-        applied_index=9,
-        saved_index=9,
-        best_leadership_successor=lambda: 7,
-        transfer_leadership=lambda _: succeed(handed),
-    )
-    service._components.v3_api = Recorder("v3 api", calls)
-    service._components.web_ui = Recorder("page", calls)
-    service._components.site = Recorder("site", calls, is_open=True)
-    service._components.memory_backstop = Recorder("backstop", calls)
-    service._components.uploader = Recorder("backup", calls)
-    service._components.metrics_port = Recorder("metrics", calls)
-    service._components.transport = Recorder("transport", calls)
-    service._components.password_threads = Recorder("threads", calls)
-    service._client_ports = Recorder("clients", calls)
-    service._peer_ports = Recorder("peers", calls)
-    service._metrics_ports = Recorder("metrics ports", calls)
-    service._storage = Recorder("storage", calls)
+    record("backup", backup, "wait_for_timeline", lambda: succeed(None))
+    record("backup", backup, "stop", lambda **_: succeed(None))
+    record("node", parts.node, "best_leadership_successor", lambda: 7)
+    record("node", parts.node, "transfer_leadership", lambda _: succeed(handed))
+    for name in "node", "v3_api", "memory_backstop", "transport", "password_threads":
+        record(name, type(getattr(parts, name)), "stop")
+    record("site", parts.site, "drain")
+    record("metrics", service._probes, "drain")
+    record("storage", parts.storage, "close")
+    record("{0._option}", type(service._peer_ports), "close")
     harness.stop()
-    assert calls == [
+    assert list(dict.fromkeys(calls)) == [
         ("backup.wait_for_timeline",),
         ("node.best_leadership_successor",),
         ("node.transfer_leadership", 7),
         ("page.stop",),
-        ("clients.close", ("accept_backlog", True)),
+        ("listen-client-urls.close", ("accept_backlog", True)),
         ("site.drain", 5.0),
-        ("backstop.stop",),
-        ("v3 api.stop",),
-        ("metrics ports.close",),
-        ("metrics.drain", 5.0),
+        ("memory_backstop.stop",),
+        ("v3_api.stop",),
+        ("password_threads.stop",),
         ("backup.stop", ("is_graceful", True)),
         ("node.stop",),
-        ("peers.close",),
+        ("listen-peer-urls.close",),
         ("transport.stop",),
-        ("threads.stop",),
         ("storage.close",),
+        ("listen-metrics-urls.close",),
+        ("metrics.drain", 5.0),
+        ("listen-client-urls.close",),
     ]
     text = (
         "transferred leadership to 7"
@@ -1270,7 +1262,6 @@ def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, 
         else "leadership transfer to 7 timed out"
     )
     harness.line(level="info", text=text)
-    parts.node.stop()
 
 
 def test_member_and_cluster_ids_match_etcd():

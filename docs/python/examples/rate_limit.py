@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import math
+import sys
 
 from twisted.application.service import MultiService
 from twisted.internet import reactor
@@ -114,8 +115,8 @@ def member_of(options):
             advertise_client_urls=(options.client,),
             initial_cluster=tuple((name, (url,)) for name, url in cluster.items()),
         ),
-        # Stop the application if the member fails.
-        process=Embedded(lambda _status: reactor.callWhenRunning(reactor.stop)),
+        # If the member fails, shut down and exit with its status.
+        process=Embedded(on_exit=sys.exit),
     )
 
 

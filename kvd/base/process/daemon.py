@@ -2,18 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
 import os
-from collections.abc import MutableMapping
+import sys
 from contextlib import suppress
-from typing import Any, cast
-
-from twisted.logger import (
-    ILogObserver,
-    LogEvent,
-    LogLevel,
-    formatEvent,
-    globalLogPublisher,
-)
+from inspect import currentframe
+from traceback import walk_stack
 
 
 class DaemonLauncher:
@@ -21,36 +15,61 @@ class DaemonLauncher:
     The foreground ``twistd`` process, which waits for its daemon on a status pipe.
 
     ``twistd`` reports success as soon as ``startService`` returns, which is before a
-    member has opened its data directory. This class takes that report over. Create it
-    before ``twistd`` forks, because it keeps the terminal's standard error.
+    member has opened its data directory. This class takes that report over.
 
-    :param twistd_options: the options of ``twistd``, which later receive the pipe.
+    :param stderr: a descriptor for the terminal, which must be duplicated before
+        ``twistd`` forks. Without it, the launcher shows only the start of an error.
     """
 
-    # The values are typed as Any, because options have many types.
-    def __init__(self, twistd_options: MutableMapping[str, Any]) -> None:
-        self._options = twistd_options
-        self._stderr = os.dup(2)
+    def __init__(self, stderr: int | None = None) -> None:
+        self._stderr = stderr
         self._pipe: int | None = None
+        self._reason = ""
 
     def take_over(self) -> None:
-        """Keep the launcher waiting, and show it any critical log message."""
-        self._pipe = self._options.pop("statusPipe", None)
-        globalLogPublisher.addObserver(cast(ILogObserver, self._show_if_critical))
+        """
+        Keep the launcher waiting, if ``twistd`` is now starting a daemon's services.
 
-    def _show_if_critical(self, event: LogEvent) -> None:
-        if event.get("log_level") is LogLevel.critical:
-            line = f"kvd: {formatEvent(event)}\n"
+        The launcher fails if the process exits before :meth:`report_started`.
+        """
+        # twistd gives a .tac file no access to its options, but it is our caller.
+        for frame, _ in walk_stack(currentframe()):
+            if frame.f_code.co_name == "postApplication" and self._pipe is None:
+                options = getattr(frame.f_locals.get("self"), "config", {})
+                self._pipe = options.pop("statusPipe", None)
+        if self._pipe is not None:
+            atexit.register(self._report_exit)
+
+    def show_error(self, reason: str) -> None:
+        """Show why the daemon is about to exit. It can no longer report a start."""
+        if self._pipe is None:
+            return
+        self._reason = reason
+        if self._stderr is not None:
+            self._reason = "kvd did not start"
             with suppress(OSError):
-                os.write(self._stderr, line.encode(errors="backslashreplace"))
+                os.write(self._stderr, _encode(f"kvd: {reason}\n"))
 
-    def release(self, *, has_started: bool) -> None:
-        """Let the launcher exit, with status 0 or 1. Only the first call counts."""
+    def report_started(self) -> None:
+        """Let the launcher exit with status 0."""
+        if not self._reason:
+            self._report("0")
+
+    def _report_exit(self) -> None:
+        # last_value is the exception with which another service failed to start.
+        reason = self._reason or getattr(sys, "last_value", "kvd did not start")
+        self._report(f"1 {reason}")
+
+    def _report(self, message: str) -> None:
         pipe, self._pipe = self._pipe, None
         if pipe is None:
             return
-        globalLogPublisher.removeObserver(cast(ILogObserver, self._show_if_critical))
         with suppress(OSError):  # The launcher may have been interrupted.
-            os.write(pipe, b"0" if has_started else b"1 kvd did not start")
+            os.write(pipe, _encode(message))
         os.close(pipe)
-        os.close(self._stderr)
+        if self._stderr is not None:
+            os.close(self._stderr)
+
+
+def _encode(text: str) -> bytes:
+    return text.encode(errors="backslashreplace")

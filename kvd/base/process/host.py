@@ -7,20 +7,16 @@ which leaves these settings unchanged.
 
 from __future__ import annotations
 
-import atexit
 import gc
-import os
 import signal
 import sys
 import warnings
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from types import FrameType
 from typing import ClassVar, Final, Protocol
 
 import attrs
-from twisted.internet.error import ReactorNotRunning
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.histogram import Histogram, Peak, exponential_bounds
@@ -35,9 +31,9 @@ from kvd.base.process.descriptors import (
     divide_descriptors,
     raise_descriptor_limit,
 )
+from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown, stop_reactor
 from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauseMonitor
 from kvd.base.process.logs import Logs
-from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.process.watchdog import Watchdog
 from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers, align_timers
@@ -57,9 +53,12 @@ _LAG_SECONDS: Final = exponential_bounds(0.001, 12)
 class Process(Protocol):
     """The interface through which a service controls the process that hosts it."""
 
+    def starting(self) -> None:
+        """Report a call of ``startService``. The reactor may not be running yet."""
+
     def prepare(self, *, sockets_per_client: int = 1) -> ConnectionLimits | None:
         """
-        Configure the process at startup, before any timers are scheduled.
+        Configure the process once the reactor runs, before the service uses it.
 
         :param sockets_per_client: the number of sockets per client. A proxy needs two,
             because it also connects to a member.
@@ -86,11 +85,14 @@ class Process(Protocol):
     def serving(self) -> None:
         """Report that the member is now serving clients."""
 
-    def end(self, status: int) -> None:
-        """
-        Exit the process with this status, because the member has stopped.
+    def stopped(self) -> None:
+        """Report that the member has stopped."""
 
-        :param status: ``EXIT_NO_RESTART`` if a supervisor must not restart the member.
+    def end(self, status: ExitStatus) -> None:
+        """
+        Report that the member cannot continue, which ends a process that it owns.
+
+        :raises SystemExit: an embedding application wants to exit.
         """
 
     def set_log_level(self, level: str) -> bool:
@@ -119,9 +121,9 @@ class Embedded:
     The service then leaves signals, resource limits, the garbage collector and the
     reactor's clock unchanged.
 
-    :param on_exit: called with an exit status if the member has to stop, which it then
-        does by itself. The status is 78 if the member was removed and must not be
-        restarted, and 1 otherwise.
+    :param on_exit: called once with an :class:`ExitStatus` if the member has to stop,
+        which it then does by itself. Pass ``sys.exit`` to shut the application down
+        cleanly, and exit with that status.
     :param set_log_level: called with the new level when a client requests a change of
         log level. If omitted, such requests are rejected.
     """
@@ -129,8 +131,27 @@ class Embedded:
     gc_pauses: ClassVar[Sequence[Histogram]] = ()
     iteration_times: ClassVar[Histogram | None] = None
 
-    end: Callable[[int], None] = attrs.field(default=lambda _: None, alias="on_exit")
+    _on_exit: Callable[[ExitStatus], object] = lambda _: None
     _set_log_level: Callable[[str], None] | None = None
+    _launcher: DaemonLauncher = attrs.field(factory=DaemonLauncher, init=False)
+
+    def starting(self) -> None:
+        """
+        Make a daemon's launcher wait for the member, if the daemon exits with it.
+
+        :meta private:
+        """
+        if self._on_exit is sys.exit:
+            self._launcher.take_over()
+
+    def end(self, status: ExitStatus) -> None:
+        """
+        Call ``on_exit``.
+
+        :meta private:
+        """
+        self._launcher.show_error(status.reason)
+        self._on_exit(status)
 
     def set_log_level(self, level: str) -> bool:
         """
@@ -175,21 +196,29 @@ class Embedded:
         :meta private:
         """
 
-    def waiting(self, what: str) -> None:
+    def waiting(self, what: str) -> None:  # noqa: ARG002 -- only systemd shows it
         """
-        Do nothing, because an embedded member sends no status to systemd.
+        Release a daemon's launcher, because the other members may be launched later.
 
         :meta private:
         """
+        self._launcher.report_started()
 
     def serving(self) -> None:
         """
-        Do nothing, because an embedded member does not report readiness to systemd.
-
-        The application can wait for the service's ``serving`` Deferred instead.
+        Release a daemon's launcher. An embedded member sends no status to systemd.
 
         :meta private:
         """
+        self._launcher.report_started()
+
+    def stopped(self) -> None:
+        """
+        Release the launcher of a daemon that has stopped its member, and continues.
+
+        :meta private:
+        """
+        self._launcher.report_started()
 
 
 @attrs.define(eq=False, slots=False)
@@ -216,15 +245,26 @@ class Standalone:
     _limits: ResourceLimits = attrs.field(factory=ResourceLimits)
     _notify: Callable[[str], None] | None = None
     _hang_seconds: float = 0
-    _launcher: DaemonLauncher | None = None
+    _launcher: DaemonLauncher = attrs.field(factory=DaemonLauncher)
 
     def __attrs_post_init__(self) -> None:
         self._pauses = GcPauseMonitor()
         self._trimmer = HeapTrimmer()
-        self._status = 0
         self._prepared = False
         self._hangups: list[Callable[[], None]] = [self._logs.reopen]
         self.iteration_times: Histogram | None = None
+
+    def starting(self) -> None:
+        """
+        Handle signals, and make a daemon's launcher wait for the member.
+
+        :meta private:
+        """
+        self._launcher.take_over()
+        self._install_signal_handlers()
+        # Install the signal handlers again once the reactor runs, because Twisted
+        # installs its own when the reactor starts.
+        self._reactor.callWhenRunning(self._install_signal_handlers)
 
     def prepare(self, *, sockets_per_client: int = 1) -> ConnectionLimits | None:
         # prepare() is called a second time if a member falls back to proxy mode. Only
@@ -237,21 +277,14 @@ class Standalone:
             self._logs.begin()
         except ConfigError as error:
             problems = error.problems
-        if self._launcher is not None:
-            self._launcher.take_over()
         connection_limits = self._reserve_descriptors(sockets_per_client)
         # cryptography warns about minor defects in the certificates that it parses,
         # which would let any client write to the server log.
         warnings.filterwarnings("ignore", module=r"kvd\.net\.|OpenSSL\.")
         use_monotonic_clock(self._reactor)
         align_timers(self._reactor)
-        self._install_signal_handlers()
-        # Install the signal handlers again once the reactor runs, because Twisted
-        # installs its own when the reactor starts.
-        self._reactor.callWhenRunning(self._install_signal_handlers)
         if self._hang_seconds:
             Watchdog(self._reactor, seconds=self._hang_seconds).start()
-        atexit.register(self._set_exit_status)
         # Limit how long a thread returning from fsync waits for the GIL while the
         # reactor is busy. The default of 5 ms is longer than the fsync itself.
         sys.setswitchinterval(_SWITCH_SECONDS)
@@ -300,8 +333,7 @@ class Standalone:
 
     def _notify_supervisor(self, message: str) -> None:
         # A member that waits for others has started: they may be launched after it.
-        if self._launcher is not None and not self._status:
-            self._launcher.release(has_started=True)
+        self._launcher.report_started()
         if self._notify is None:
             return
         try:
@@ -320,16 +352,17 @@ class Standalone:
     def gc_pauses(self) -> Sequence[Histogram]:
         return self._pauses.seconds
 
-    def end(self, status: int) -> None:
-        if status == EXIT_NO_RESTART and self._notify is None:
-            status = 1
-        self._status = self._status or status
-        self._reactor.callWhenRunning(self._stop_reactor)
+    def stopped(self) -> None:
+        """
+        Do nothing, because the process either exits or becomes a proxy.
 
-    def _stop_reactor(self) -> None:
-        # ReactorNotRunning means that the reactor is already stopping.
-        with suppress(ReactorNotRunning):
-            self._reactor.stop()
+        :meta private:
+        """
+
+    def end(self, status: ExitStatus) -> None:
+        self._launcher.show_error(status.reason)
+        # Only systemd knows the status that prevents a restart.
+        exit_after_shutdown(self._reactor, status if self._notify else 1)
 
     def _install_signal_handlers(self) -> None:
         """
@@ -367,25 +400,11 @@ class Standalone:
         return connection_limits
 
     def _signal_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- signal handler signature
-        self._reactor.callFromThread(self._stop_reactor)
+        self._reactor.callFromThread(partial(stop_reactor, self._reactor))
 
     def _sighup_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- signal handler signature
         for callback in self._hangups:
             self._reactor.callFromThread(callback)
-
-    def _set_exit_status(self) -> None:
-        """
-        Exit with the recorded status, because ``twistd`` itself always exits with 0.
-
-        This runs at interpreter exit, so ``os._exit`` skips nothing important once the
-        output is flushed.
-        """
-        if self._launcher is not None:
-            self._launcher.release(has_started=False)
-        if self._status:
-            sys.stdout.flush()
-            sys.stderr.flush()
-            os._exit(self._status)
 
 
 @attrs.define(eq=False, kw_only=True, slots=False)

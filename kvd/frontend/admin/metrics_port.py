@@ -7,12 +7,14 @@ from collections.abc import Callable
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.services import FunctionService
 from kvd.config import Config
 from kvd.net.http.common_responses import go_style_text_response, plain_error
 from kvd.net.http.exchange import Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock
-from kvd.net.http.port import HttpPort, not_found
+from kvd.net.http.port import DRAIN_SECONDS, HttpPort, not_found
 from kvd.net.http.request_line import RequestLine
+from kvd.net.listeners.listeners import ListenerGroup
 
 PATHS = frozenset(("/metrics", "/health", "/livez", "/readyz"))
 _CHECKS = ("/livez/", "/readyz/")
@@ -27,16 +29,18 @@ def metrics_settings(config: Config) -> Config:
     return attrs.evolve(config, cors=(), host_whitelist=(), connections_max=limit)
 
 
-def handle_while_starting(request: Request) -> Response:
+def handle_without_raft(request: Request, state: str) -> Response:
     """
-    Handle a request to a member that is still reading its WAL or waiting to join.
+    Handle a request to a member that is reading its WAL, waiting to join, or stopping.
 
     Such a member passes the liveness probe, because a restart would only repeat the
     wait.
+
+    :param state: "starting" or "stopping".
     """
     if f"{request.path}/".startswith("/livez/"):
         return go_style_text_response(b"ok\n")
-    return plain_error(503, "this member is starting; its log says what it waits for")
+    return plain_error(503, f"this member is {state}; its log says what it waits for")
 
 
 class MetricsPort(HttpPort):
@@ -58,6 +62,19 @@ class MetricsPort(HttpPort):
     ) -> None:
         super().__init__(config=config, clock=clock, wall_time_ns=wall_time_ns)
         self._handler = handler
+
+    def service(self, ports: ListenerGroup) -> FunctionService:
+        """Return a service that runs this server on ports that are already bound."""
+
+        def start() -> None:
+            self.start_serving()
+            ports.accept(self)
+
+        async def stop() -> None:
+            await ports.close()
+            await self.drain(DRAIN_SECONDS)
+
+        return FunctionService("metrics port", start, stop)
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:  # noqa: ARG002 -- no header counts
         """Return the request's path, its handler, and a body size limit of 0."""

@@ -38,9 +38,12 @@ class CallQueue:
         """
         Reject all queued and future requests. Those already submitted continue.
 
-        :param reason: the error message for their clients.
+        :param reason: the error message for their clients. Only the default one is
+            replaced by a later call.
         """
-        self._close_reason = reason
+        if self._close_reason in {"", STOPPING}:
+            self._close_reason = reason
+        self._port = None  # Clients that outlive the member must not keep its data.
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
             call.reject(self._close_reason)

@@ -21,6 +21,9 @@ from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, OriginPolicy
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import CONNECT, RequestLine, redirect
 
+DRAIN_SECONDS: Final = 5.0
+"""How long a shutdown waits for in-flight responses."""
+
 LAST_REQUEST_SECONDS: Final = 0.5
 """How long a shutdown waits for one more request on an idle HTTP/1 connection."""
 

@@ -6,21 +6,31 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 import attrs
-from twisted.application.service import MultiService
-from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.application.service import IService, MultiService, Service
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    fail,
+    maybeDeferred,
+    succeed,
+)
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.completion import completion_of
 from kvd.base.process.descriptors import ConnectionLimits
+from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown
 from kvd.base.process.host import Embedded, Process, StallWatchdog
 from kvd.base.process.key_files import read_before_dropping_privileges
 from kvd.base.process.logs import log_startup_banner
 from kvd.base.reactor import Reactor
+from kvd.base.services import FunctionService, ServiceStack
 from kvd.config import Config
 from kvd.errors import ConfigError, KvdError
 from kvd.net.listeners.listeners import ListenerGroup
@@ -29,6 +39,8 @@ from kvd.net.listeners.tls import TlsManager
 # How often to check whether the reactor has stalled. This matches the interval of the
 # other periodic timers, so the check causes no extra wakeups.
 _WATCH_INTERVAL_SECONDS: Final = 0.1
+CHILD_STOP_SECONDS: Final = 15.0
+"""How long each of an application's services may take to stop, by default."""
 
 
 class PortService(MultiService):
@@ -39,15 +51,20 @@ class PortService(MultiService):
 
         created -> starting -> serving -> stopping -> stopped
 
-    Subclasses start and stop their components in :meth:`_start` and :meth:`_stop`.
+    A subclass lists the services that it consists of in :meth:`_create_services`. An
+    application's own children start after those, once clients are served, and stop
+    before them.
 
     :param process: configures the process, and exits it if the service fails.
     :param warnings: configuration warnings to log at startup.
     :param source: where the configuration came from, for the log. Empty means the
         command line and the environment.
+    :param child_stop_seconds: how long to wait for each child to stop.
+    :raises ValueError: ``child_stop_seconds`` is not positive.
     """
 
     _log: Logger
+    _sockets_per_client = 1
 
     def __init__(
         self,
@@ -56,7 +73,12 @@ class PortService(MultiService):
         process: Process | None,
         warnings: Sequence[str],
         source: str,
+        child_stop_seconds: float,
     ) -> None:
+        if not child_stop_seconds > 0:
+            raise ValueError(
+                f"child_stop_seconds must be positive, got {child_stop_seconds!r}"
+            )
         super().__init__()
         # Copy it as a plain value, which can be changed without loading it again.
         self.config = config = Config(**attrs.asdict(config, recurse=False))
@@ -64,8 +86,9 @@ class PortService(MultiService):
         self._process = process or Embedded()
         self._listeners: Sequence[ListenerGroup] = ()
         self._has_served = False
-        self._start_error: KvdError | None = None
-        self._awaiting_start: list[Deferred[None]] = []
+        self._start_error = ""
+        # None once the start has succeeded or failed.
+        self._awaiting_start: list[Deferred[None]] | None = []
         self._warnings = tuple(warnings)
         self._source = source
         self._tls = TlsManager(config, reactor)
@@ -75,7 +98,10 @@ class PortService(MultiService):
             interval_seconds=min(_WATCH_INTERVAL_SECONDS, stall_seconds),
             limit_seconds=stall_seconds,
         )
-        self._starting: Deferred[None] | None = None
+        self._own_services = ServiceStack(reactor)
+        self._children = ServiceStack(reactor, child_stop_seconds)
+        self._connection_limits: ConnectionLimits | None = None
+        self._exit_status: ExitStatus | None = None
         self._stopping = False
         self._stop_finished: Deferred[None] | None = None
 
@@ -88,18 +114,18 @@ class PortService(MultiService):
 
         It fails with :class:`KvdError` if the service stops or fails before that.
         """
-        if self._has_served:
+        if self._start_error:
+            return fail(KvdError(self._start_error))
+        if self._has_served or self._awaiting_start is None:
             return succeed(None)
-        if self._start_error is not None:
-            return fail(self._start_error)
         self._awaiting_start.append(Deferred())
         return self._awaiting_start[-1]
 
-    def _finish_starting(self, error: KvdError | None = None) -> None:
+    def _finish_starting(self, error: str = "") -> None:
         """Resolve ``serving``. Only the first call counts."""
-        if not self._has_served and self._start_error is None:
-            self._has_served, self._start_error = error is None, error
-            waiting, self._awaiting_start = self._awaiting_start, []
+        waiting, self._awaiting_start = self._awaiting_start, None
+        if waiting is not None:
+            self._start_error = error
             for waiter in waiting:
                 self.serving.chainDeferred(waiter)
 
@@ -111,53 +137,71 @@ class PortService(MultiService):
         for listeners in self._listeners:
             listeners.open_privileged()
 
-    def _open_listeners(self) -> list[str]:
-        """Bind all ports, and return an error message for each that cannot be bound."""
-        return [problem for group in self._listeners for problem in group.open()]
-
     def startService(self) -> None:
         """
-        Begin starting the service. Wait for ``serving`` to know when it is ready.
+        Schedule the start, which begins once the reactor runs. See ``serving``.
 
-        :raises RuntimeError: the service has been started before.
+        :raises RuntimeError: the service has been started or stopped before.
         """
-        if self._starting is not None:
+        if self.running or self._stopping:
             raise RuntimeError(
                 "a kvd service can be started only once; create a new one with the "
                 "same configuration"
             )
-        super().startService()
-        self._starting = Deferred.fromCoroutine(self._start())
-        self._starting.addErrback(self._start_failed)
+        Service.startService(self)
+        self._process.starting()
+        Deferred.fromCoroutine(self._start()).addErrback(self._start_failed)
 
     async def _start(self) -> None:
-        """Start all components. Implementations must call :meth:`_prepare` first."""
-        raise NotImplementedError
+        await deferLater(self.reactor, 0)
+        services = self._create_services()
+        while not self._stopping and (service := next(services, None)) is not None:
+            await maybeDeferred(self._own_services.start, service)
 
-    def _prepare(self, *, sockets_per_client: int = 1) -> ConnectionLimits | None:
+    def _create_services(self) -> Iterator[IService]:
         """
-        Set up the process, logging and TLS. See :meth:`Process.prepare`.
+        Yield the services that this one consists of, starting with those of this class.
 
-        :raises ConfigError: the configuration cannot be applied.
+        Each has finished starting before the next is created. A service whose start
+        waits must abandon it when it is stopped.
         """
-        limits = self._process.prepare(sockets_per_client=sockets_per_client)
+        yield FunctionService("process", self._prepare_process, self._watchdog.stop)
+        yield FunctionService("TLS", self._start_tls, self._tls.stop)
+        yield FunctionService("ports", self._bind_ports)
+
+    def _prepare_process(self) -> None:
+        self._connection_limits = self._process.prepare(
+            sockets_per_client=self._sockets_per_client
+        )
         self._watchdog.start()
         log_startup_banner(self._log, self._source, self._warnings)
         self._log_configuration()
-        if limits is not None:
-            self._tls.limit_handshakes(limits.handshakes)
-        self._tls.start()
-        self._process.on_hangup(self.reload)
-        return limits
 
     def _log_configuration(self) -> None:
         """Log the data directory and the listen URLs."""
         raise NotImplementedError
 
+    def _start_tls(self) -> None:
+        if self._connection_limits is not None:
+            self._tls.limit_handshakes(self._connection_limits.handshakes)
+        self._tls.start()
+        self._process.on_hangup(self.reload)
+
+    def _bind_ports(self) -> None:
+        if problems := [line for group in self._listeners for line in group.open()]:
+            raise ConfigError(problems)
+
     def _announce_ready(self) -> None:
-        """Announce to the log and any embedding application that clients are served."""
+        """Log that clients are served, start the children, and fire ``serving``."""
         self._process.on_recovered()
         self._log.info("ready to serve client requests")
+        self._has_served = True
+        try:
+            for child in list(self):
+                if child in self.services:  # An earlier child may have removed it.
+                    self._start_child(child)
+        except (Exception, SystemExit):  # noqa: BLE001 -- the application's code
+            self._start_failed(Failure())
         self._finish_starting()
 
     def _start_failed(self, failure: Failure) -> None:
@@ -169,29 +213,84 @@ class PortService(MultiService):
             self._log.critical("cannot start: {line}", line=line)
         if not lines:
             self._log.failure("cannot start because of an unexpected error", failure)
-        self._finish_starting(KvdError(f"cannot start: {'; '.join(lines) or error}"))
-        self._exit_process()
+        self._fail(ExitStatus(1, f"cannot start: {'; '.join(lines) or repr(error)}"))
 
     def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
         """Return messages that explain a startup error, or none if it is unexpected."""
         return error.problems if isinstance(error, ConfigError) else ()
 
-    def _exit_process(self, status: int = 1) -> None:
-        """Exit the process, because the service cannot continue."""
-        # An embedding application keeps running, so release the ports and files.
-        self.reactor.callLater(0, self.stopService)
-        with self._log.failuresHandled("the on_exit function failed"):
-            self._process.end(status)
-
     def reload(self) -> None:
         """Reload certificates, keys and revocation lists, as on SIGHUP."""
         self._tls.reload()
 
+    # -- The application's children ----------------------------------------------------
+
+    def addService(self, service: IService) -> None:
+        """
+        Add a child, which runs only while clients are served.
+
+        :meta private:
+        """
+        with self._not_running():
+            super().addService(service)
+        if self.running:
+            service.privilegedStartService()
+        self._start_child(service)
+
+    def removeService(self, service: IService) -> object:
+        """
+        Remove a child, and stop it if it was started.
+
+        :meta private:
+        """
+        with self._not_running():
+            super().removeService(service)
+        if service not in self._children.services:
+            return None
+        self._children.services.remove(service)
+        return service.stopService()
+
+    @contextmanager
+    def _not_running(self) -> Iterator[None]:
+        """Keep ``MultiService`` from starting or stopping a child by itself."""
+        running, self.running = self.running, 0
+        try:
+            yield
+        finally:
+            self.running = running
+
+    def _start_child(self, child: IService) -> None:
+        if self._has_served and not self._stopping:
+            self._children.start(child)
+
     # -- Stopping ----------------------------------------------------------------------
+
+    def _has_failed(self) -> bool:
+        return self._exit_status is not None
+
+    def _fail(self, status: ExitStatus) -> None:
+        """Stop, and report why the service cannot continue. Only one call counts."""
+        if self._has_failed():
+            return
+        self._exit_status, self._stopping = status, True
+        self._reject_requests(status.reason)
+        # An embedding application may keep running, so release the ports and files.
+        self.reactor.callLater(0, self.stopService)
+        self._finish_starting(status.reason)
+        with self._log.failuresHandled("the on_exit function failed"):
+            try:
+                self._process.end(status)
+            except SystemExit as request:  # The reactor would only log it.
+                reactor, code = self.reactor, request.code or 0
+                reactor.addSystemEventTrigger("before", "shutdown", self.stopService)
+                exit_after_shutdown(reactor, code if isinstance(code, int) else 1)
+
+    def _reject_requests(self, reason: str) -> None:
+        """Stop serving at once after a failure, without waiting for the children."""
 
     def stopService(self) -> Deferred[None]:
         """
-        Finish in-flight requests, and close all ports and files.
+        Stop the children, finish in-flight requests, and close all ports and files.
 
         The Deferred fires when the service has stopped. It is safe to call this more
         than once.
@@ -200,19 +299,17 @@ class PortService(MultiService):
             self._stopping = True
             self._log.info("stopping")
             self._stop_finished = Deferred()
-            self._finish_starting(KvdError("stopped before it could serve clients"))
-            stopping = Deferred.fromCoroutine(self._stop())
-            stopping.addErrback(lambda failure: self._log.failure("stopping", failure))
-            stopping.addCallback(lambda _: self._on_stopped())
-            stopping.addBoth(self._stop_finished.callback)
+            self._finish_starting("stopped before it could serve clients")
+            Deferred.fromCoroutine(self._stop()).chainDeferred(self._stop_finished)
         return completion_of(self._stop_finished)
 
     async def _stop(self) -> None:
-        """Stop all components, including any that have only partly started."""
-        raise NotImplementedError
-
-    def _on_stopped(self) -> None:
-        self._watchdog.stop()
-        self._tls.stop()
-        super().stopService()
+        await self._children.stop()
+        # Let the application's other shutdown triggers send their last requests.
+        await deferLater(self.reactor, 0)
+        await self._own_services.stop()
+        for listeners in self._listeners:  # Some are bound before any service starts.
+            await listeners.close()
+        Service.stopService(self)
+        self._process.stopped()
         self._log.info("stopped")

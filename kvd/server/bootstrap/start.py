@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import attrs
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.reactor import Reactor
@@ -88,6 +88,7 @@ class Bootstrap:
     _on_waiting: Callable[[str], None] = lambda _: None
     # The bootstrap step in progress, kept so that it can be canceled.
     _pending_step: Deferred[Any] | None = attrs.field(default=None, init=False)
+    _is_canceled: bool = attrs.field(default=False, init=False)
     _bootstrap_transport: BootstrapTransport | None = attrs.field(
         default=None, init=False
     )
@@ -132,6 +133,7 @@ class Bootstrap:
 
     def cancel(self) -> None:
         """Stop waiting for other members. :meth:`run` then raises CancelledError."""
+        self._is_canceled = True
         if self._pending_step is not None:
             self._pending_step.cancel()
 
@@ -332,6 +334,9 @@ class Bootstrap:
 
     async def _run_cancellable(self, step: Coroutine[Any, Any, T]) -> T:
         """Run a bootstrap step that :meth:`cancel` can interrupt."""
+        if self._is_canceled:
+            step.close()
+            raise CancelledError
         self._pending_step = waiting = Deferred.fromCoroutine(step)
         return await waiting
 

@@ -7,26 +7,28 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial
 from random import SystemRandom
-from typing import Any, Final
+from typing import Any
 
+from twisted.application.service import IService
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
 
 from kvd.base.class_logger import ClassLogger
-from kvd.base.completion import completion_of
 from kvd.base.process.host import Process
 from kvd.base.process.logs import EMBEDDING
 from kvd.base.reactor import Reactor
+from kvd.base.services import FunctionService
 from kvd.config import Config
 from kvd.config.values import Urls
 from kvd.errors import ConfigError, StorageError
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
+from kvd.net.http.port import DRAIN_SECONDS
 from kvd.net.listeners.listeners import ListenerGroup, endpoint
-from kvd.net.listeners.service import PortService
+from kvd.net.listeners.service import CHILD_STOP_SECONDS, PortService
 from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.server.options.checks import proxy_problems
@@ -35,8 +37,6 @@ from kvd.server.proxy.endpoints import EndpointRefresher, Upstreams
 from kvd.server.proxy.member_query import MemberQuery
 from kvd.server.proxy.metrics import ProxyCollector, handle_probe
 from kvd.server.proxy.tunnels import TunnelFactory
-
-_DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 
 
 class ProxyService(PortService):
@@ -59,10 +59,12 @@ class ProxyService(PortService):
     :param warnings: configuration warnings to log at startup.
     :param source: the name of the configuration file, for the log. Empty if there is
         none.
+    :param child_stop_seconds: as for :class:`KvdService`.
     :raises ConfigError: a peer URL is invalid.
     """
 
     _log = ClassLogger()
+    _sockets_per_client = 2  # One to the client, and one to a member.
 
     def __init__(
         self,
@@ -77,8 +79,9 @@ class ProxyService(PortService):
         source: str = EMBEDDING,
         disk: Disk | None = None,
         worker: Worker | None = None,
+        child_stop_seconds: float = CHILD_STOP_SECONDS,
     ) -> None:
-        super().__init__(reactor, config, process, warnings, source)
+        super().__init__(reactor, config, process, warnings, source, child_stop_seconds)
         config = self.config
         try:
             text = peer_urls if isinstance(peer_urls, str) else ",".join(peer_urls)
@@ -90,7 +93,8 @@ class ProxyService(PortService):
         )
         self._find = find
         self._discovery: Deferred[tuple[str, ...]] | None = None
-        self._worker = worker
+        self._worker = worker or ThreadWorker(reactor)
+        self._saved_peer_urls: tuple[str, ...] = ()
         self._data_dir = ProxyDataDir(
             disk or RealDisk(), os.path.abspath(config.data_dir)
         )
@@ -137,23 +141,28 @@ class ProxyService(PortService):
         seconds = self.config.proxy_dial_timeout / 1000
         return endpoint(self.reactor, plain, seconds=seconds)
 
-    # -- start ----------------------------------------------------------------------
+    def _create_services(self) -> Iterator[IService]:
+        yield from super()._create_services()
+        yield self._probes.service(self._metrics_ports)
+        yield FunctionService("data directory", self._open_data, self._close_data)
+        yield FunctionService("member list", self._find_members, self._forget_members)
+        yield FunctionService("tunnels", self._serve, self._drain)
 
-    async def _start(self) -> None:
-        # Each tunnel needs two sockets: one to the client, one to a member.
-        capacity = self._prepare(sockets_per_client=2)
-        if capacity is not None:
-            self._tunnels.connections_max = min(
-                self.config.connections_max, capacity.clients
-            )
+    def _bind_ports(self) -> None:
         # Check again here, for an embedded proxy or a member that falls back to one.
-        problems = [*proxy_problems(self.config, {})] or self._open_listeners()
-        if problems:
+        if problems := [*proxy_problems(self.config, {})]:
             raise ConfigError(problems)
-        self._probes.start_serving()
-        self._metrics_ports.accept(self._probes)
-        self._worker = worker = self._worker or ThreadWorker(self.reactor)
-        saved = await worker.call(self._data_dir.open)
+        super()._bind_ports()
+
+    async def _open_data(self) -> None:
+        self._saved_peer_urls = await self._worker.call(self._data_dir.open)
+
+    async def _close_data(self) -> None:
+        await self._worker.call(self._data_dir.release)
+        await self._worker.stop()
+
+    async def _find_members(self) -> None:
+        saved = self._saved_peer_urls
         peer_urls = saved or self._peer_urls
         if not peer_urls and self._find is not None:
             self._process.waiting("the members to be discovered")
@@ -165,11 +174,26 @@ class ProxyService(PortService):
             origin=" (read from the data directory)" if saved else "",
         )
         await self._endpoint_refresh.start(peer_urls, saved=saved)
-        if self._stopping:
-            return
+
+    def _forget_members(self) -> Deferred[None]:
+        if self._discovery is not None:
+            self._discovery.cancel()
+        return self._endpoint_refresh.stop()
+
+    def _serve(self) -> None:
+        if self._connection_limits is not None:
+            self._tunnels.connections_max = min(
+                self.config.connections_max, self._connection_limits.clients
+            )
         self._ports.accept(self._tunnels)
         self._announce_ready()
-        self._process.serving()
+        if not self._stopping:
+            self._process.serving()
+
+    async def _drain(self) -> None:
+        """Finish in-flight requests, and close watches."""
+        await self._ports.close()
+        await self._tunnels.drain(DRAIN_SECONDS)
 
     def _log_configuration(self) -> None:
         if "*" not in (self.config.host_whitelist or "*"):
@@ -180,27 +204,9 @@ class ProxyService(PortService):
         )
 
     async def _write_peer_urls(self, peer_urls: tuple[str, ...]) -> None:
-        if self._worker is not None:
-            await self._worker.call(partial(self._data_dir.write, peer_urls))
+        await self._worker.call(partial(self._data_dir.write, peer_urls))
 
     def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
         if isinstance(error, StorageError):
             return [f"data-dir: {error}"]
         return super()._describe_start_error(error)
-
-    # -- stop -----------------------------------------------------------------------
-
-    async def _stop(self) -> None:
-        """Finish in-flight requests, close watches, and unlock the data directory."""
-        if self._discovery is not None:
-            self._discovery.cancel()
-        await self._endpoint_refresh.stop()
-        if self._starting is not None:
-            await completion_of(self._starting)
-        await self._ports.close()
-        await self._tunnels.drain(_DRAIN_SECONDS)
-        await self._metrics_ports.close()
-        await self._probes.drain(_DRAIN_SECONDS)
-        if self._worker is not None:
-            await self._worker.call(self._data_dir.release)
-            await self._worker.stop()

@@ -14,6 +14,7 @@ from twisted.internet.task import Clock
 from twisted.logger import Logger, LogLevel, LogPublisher, globalLogPublisher
 
 from kvd.base.process.descriptors import ConnectionLimits, ResourceLimits
+from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown
 from kvd.base.process.host import Embedded, StallWatchdog, Standalone
 from kvd.base.process.logs import Logs, Outputs
 from kvd.base.process.systemd import EXIT_NO_RESTART
@@ -96,6 +97,14 @@ class FakeReactor(Clock):
 
 
 @pytest.fixture
+def exit_statuses(monkeypatch):
+    """The statuses that the process was told to exit with."""
+    statuses = []
+    monkeypatch.setattr(atexit, "register", lambda _, status: statuses.append(status))
+    return statuses
+
+
+@pytest.fixture
 def restore_process():
     """Restore the process-wide settings that ``Standalone`` changes."""
     switch, thresholds = sys.getswitchinterval(), gc.get_threshold()
@@ -117,15 +126,15 @@ def restore_process():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_sigterm_stops_the_reactor_with_exit_status_0():
+def test_sigterm_stops_the_reactor_with_exit_status_0(exit_statuses):
     reactor = FakeReactor()
     process = Standalone(reactor)
+    process.starting()
     process.prepare()
-    atexit.unregister(process._set_exit_status)
     os.kill(os.getpid(), signal.SIGTERM)
     os.kill(os.getpid(), signal.SIGTERM)
     assert reactor.stops == 2
-    assert process._status == 0
+    assert exit_statuses == []
     assert gc.get_threshold() == (5_000, 1, 30_000)
     assert sys.getswitchinterval() < 0.001
     gc.collect()
@@ -140,11 +149,13 @@ def test_sigterm_stops_the_reactor_with_exit_status_0():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_signal_received_before_the_reactor_starts_stops_it_once_it_is_running():
+def test_signal_received_before_the_reactor_starts_stops_it_once_it_is_running(
+    exit_statuses,
+):
     reactor = FakeReactor(running=False)
     process = Standalone(reactor)
+    process.starting()
     process.prepare()
-    atexit.unregister(process._set_exit_status)
     os.kill(os.getpid(), signal.SIGTERM)
     # as when Twisted replaces the handler
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -152,7 +163,7 @@ def test_signal_received_before_the_reactor_starts_stops_it_once_it_is_running()
         call()
     assert reactor.stops == 1
     os.kill(os.getpid(), signal.SIGTERM)
-    assert process._status == 0
+    assert exit_statuses == []
 
 
 @pytest.mark.usefixtures("restore_process")
@@ -160,8 +171,7 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
     logs, looked = Logs(publisher=LogPublisher()), []
     logs.reopen = lambda: looked.append("log")
     process = Standalone(FakeReactor(), logs=logs)
-    process.prepare()
-    atexit.unregister(process._set_exit_status)
+    process.starting()
     process.on_hangup(lambda: looked.append("certificates"))
     os.kill(os.getpid(), signal.SIGHUP)
     assert looked == ["log", "certificates"]
@@ -175,10 +185,10 @@ def test_preparing_the_process_again_for_proxy_mode_only_raises_the_descriptor_l
         get=lambda _: (10, 5000), set=lambda _, both: soft.append(both[0])
     )
     process = Standalone(reactor, connections_max=1000, limits=limits)
+    process.starting()
     assert process.prepare() is None
     observers = list(globalLogPublisher._observers)
     assert process.prepare(sockets_per_client=2) is None
-    atexit.unregister(process._set_exit_status)
     assert soft == [1500, 2500]
     assert globalLogPublisher._observers == observers
     os.kill(os.getpid(), signal.SIGTERM)
@@ -198,45 +208,34 @@ def test_process_setup_completes_before_an_unwritable_log_file_is_reported():
     process = Standalone(FakeReactor(), logs=logs)
     with pytest.raises(ConfigError, match="cannot write to /var/log/kvd: Permission"):
         process.prepare()
-    atexit.unregister(process._set_exit_status)
     assert gc.get_threshold() == (5_000, 1, 30_000)
 
 
 @pytest.mark.usefixtures("restore_process")
 def test_exit_requested_before_the_reactor_starts_stops_it_once_it_is_running(
-    monkeypatch,
+    exit_statuses,
 ):
     reactor = FakeReactor(running=False)
-    process = Standalone(reactor)
-    process.end(1)
-    process.end(0)
+    exit_after_shutdown(reactor, 1)
+    exit_after_shutdown(reactor, 0)
     assert reactor.stops == 0
     for call in reactor.when_running:
         call()
     assert reactor.stops == 2
-    left = []
-    monkeypatch.setattr(os, "_exit", left.append)
-    process._set_exit_status()
-    assert left == [1]
+    assert exit_statuses == [1]
 
 
 @pytest.mark.parametrize(("supervisor", "status"), [(None, 1), (print, 78)])
 def test_no_restart_exit_status_78_is_replaced_by_1_without_systemd(
-    monkeypatch, supervisor, status
+    exit_statuses, supervisor, status
 ):
-    left = []
-    monkeypatch.setattr(os, "_exit", left.append)
-    process = Standalone(FakeReactor(), notify=supervisor)
-    process.end(EXIT_NO_RESTART)
-    process._set_exit_status()
-    assert left == [status]
+    Standalone(FakeReactor(), notify=supervisor).end(ExitStatus(EXIT_NO_RESTART))
+    assert exit_statuses == [status]
 
 
-def test_clean_exit_does_not_bypass_interpreter_shutdown_with_os_exit(monkeypatch):
-    process = Standalone(FakeReactor())
-    monkeypatch.setattr(os, "_exit", pytest.fail)
-    process.end(0)
-    process._set_exit_status()
+def test_clean_exit_does_not_bypass_interpreter_shutdown_with_os_exit(exit_statuses):
+    exit_after_shutdown(FakeReactor(), 0)
+    assert exit_statuses == []
 
 
 @pytest.mark.usefixtures("restore_process")
@@ -271,7 +270,6 @@ def test_insufficient_descriptors_log_one_warning(descriptors, expected_limits, 
         limits=descriptors.limits,
     )
     assert process.prepare() == expected_limits
-    atexit.unregister(process._set_exit_status)
     warned = [event for event in events if event["log_level"] is LogLevel.warn]
     assert [event["log_format"].format(**event) for event in warned] == (
         [line] if line else []
@@ -285,7 +283,7 @@ def test_embedded_member_does_not_change_process_settings():
     before = (sys.getswitchinterval(), gc.get_threshold())
     process.prepare()
     process.on_recovered()
-    process.end(1)
+    process.end(ExitStatus(1))
     assert ended == [1]
     assert (sys.getswitchinterval(), gc.get_threshold()) == before
 

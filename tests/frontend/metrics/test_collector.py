@@ -48,7 +48,7 @@ def test_certificate_and_gc_metrics_are_exported_only_if_available():
                 watches=parts.v3_api.watches,
                 checks=[],
                 transport=parts.transport,
-                storage=service._storage,
+                storage=parts.storage,
                 site=parts.site,
                 runtime=surroundings,
             )

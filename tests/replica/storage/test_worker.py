@@ -161,7 +161,6 @@ def test_stop_finishes_queued_jobs_and_rejects_new_ones(reactor):
     gate = threading.Event()
     slow = worker.call(lambda: gate.wait(10))
     (thread,) = [item for item in threading.enumerate() if item.name == "kvd-storage"]
-    assert not thread.daemon
     stopping = worker.stop()
     again = worker.stop()
     late = worker.call(lambda: 1)

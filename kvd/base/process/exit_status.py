@@ -1,0 +1,60 @@
+"""The status with which a failed service ends, and how the process exits with it."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+from contextlib import suppress
+
+from twisted.internet.error import ReactorNotRunning
+
+from kvd.base.reactor import Reactor
+
+
+class ExitStatus(int):
+    """
+    Why a member or proxy had to stop, as an ``int`` that suits ``sys.exit``.
+
+    The value is 78 if the member was removed and must not be restarted, and 1
+    otherwise.
+
+    :ivar reason: the cause, as in the server log.
+
+    .. versionadded:: 27.1
+    """
+
+    reason: str
+
+    def __new__(cls, status: int, reason: str = "") -> ExitStatus:  # noqa: PYI034 -- final
+        created = super().__new__(cls, status)
+        created.reason = reason
+        return created
+
+
+def stop_reactor(reactor: Reactor) -> None:
+    """Stop a running reactor, unless it is already stopping."""
+    with suppress(ReactorNotRunning):
+        reactor.stop()
+
+
+def exit_after_shutdown(reactor: Reactor, status: int) -> None:
+    """
+    Stop the reactor, and then exit with a status, whichever program runs the reactor.
+
+    ``twistd``, ``twist`` and ``task.react`` would exit with 0.
+    """
+    if status:
+        atexit.register(_exit, status)
+    reactor.callWhenRunning(lambda: stop_reactor(reactor))
+
+
+def _exit(status: int) -> None:
+    # Only os._exit can change the status this late. It would skip the exit functions
+    # that were registered earlier, and Python has no public way to run them.
+    atexit.unregister(_exit)
+    atexit._run_exitfuncs()  # noqa: SLF001
+    for stream in (sys.stdout, sys.stderr, sys.__stdout__):
+        with suppress(AttributeError, OSError, ValueError):  # It is missing or closed.
+            stream.flush()  # type: ignore[union-attr]  # see above
+    os._exit(status)
