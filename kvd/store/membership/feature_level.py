@@ -14,6 +14,7 @@ level  features added
        claims on a backup archive; forwarded proposals that are bound to a term
 6      append receipts; forwarded proposals that are resent in the same term;
        the revision ceiling
+7      watches that resume before an automatic compaction
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -55,5 +56,7 @@ RESENT_PROPOSALS: Final = 6
 
 REVISION_CEILING: Final = 6
 
-NEWEST: Final = 6
+RESUMABLE_WATCHES: Final = 7
+
+NEWEST: Final = 7
 """The highest feature level that this release supports."""

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from kvd.errors import StorageError
-from kvd.store.membership.feature_level import LEASE_OWNERS, V3_USERS
+from kvd.store.membership.feature_level import LEASE_OWNERS, RESUMABLE_WATCHES, V3_USERS
 from kvd.store.mvcc import checksums, rpc_errors, snapshot
 from kvd.store.mvcc.accounts import Accounts, V3Identity
 from kvd.store.mvcc.alarms import Alarms
@@ -48,7 +48,6 @@ from kvd.store.mvcc.watchers import (
 from kvd.store.protobuf.messages import (
     ENTRY_TRAITS,
     AuthRoleDeleteRequest,
-    CompactionRequest,
     DecodeError,
     DeleteRangeRequest,
     IssueTokenRequest,
@@ -97,6 +96,7 @@ class V3:
         its user and the proposer's time.
     :ivar lease_expired: an optional callback, called with each expired lease's ID, the
         proposer's time, and the revision that deleted its keys (0 if it had none).
+    :ivar auto_compacted: an optional callback for compactions that no client requested.
     """
 
     name = "v3"
@@ -117,6 +117,7 @@ class V3:
         self.accounts = Accounts()
         self.token_issued: Callable[[str, V3Identity, int], object] | None = None
         self.lease_expired: Callable[[int, int, int], object] | None = None
+        self.auto_compacted: Callable[[], object] | None = None
         self.reader: Final = Reader(self._store, self.counts)
         self.watchers: Final = WatchHub(
             self._store,
@@ -180,7 +181,7 @@ class V3:
             keys = count_keys(self._store, deletion.key, deletion.range_end)
             return self._apply_now_or_in_steps(self._apply_delete(deletion), keys)
         if kind == "compaction":
-            return self._apply_compaction(request.compaction)
+            return self._apply_compaction(request)
         if kind == "lease_grant":
             return self._grant_lease(request.lease_grant, request.requester.user)
         if kind == "lease_revoke":
@@ -287,14 +288,21 @@ class V3:
         self.counts.deletes += 1
         return ApplyResult(self._store.revision, deleted)
 
-    def _apply_compaction(self, request: CompactionRequest) -> ApplyResult | Rejection:
-        store, revision = self._store, request.revision
+    def _apply_compaction(self, request: Request) -> ApplyResult | Rejection:
+        store, revision = self._store, request.compaction.revision
         if revision > store.revision:
             return rpc_errors.FUTURE_REV
         compacted = store.compacted_revision
         if revision < 0 or (compacted and revision <= compacted):
             return rpc_errors.COMPACTED
+        is_automatic = request.requester.is_member
+        if not is_automatic or self.feature_level < RESUMABLE_WATCHES:
+            store.auto_compacted_from = 0
+        elif not store.auto_compacted_from:
+            store.auto_compacted_from = self.watchers.oldest_watchable_revision or 1
         store.compacted_revision = revision
+        if is_automatic and self.auto_compacted is not None:
+            self.auto_compacted()
         return ApplyResult(store.revision)
 
     def _apply_import(self, kvs: list[KeyValue]) -> Generator[None, None, object]:

@@ -16,9 +16,10 @@ Integers are big-endian. The section is a sequence of items, each of which is
     10 role            a role, or one permission of the preceding role
     11 owned lease     id:8 ttl:8 remaining:8 created:8 user
     12 empty revision  a revision bump, which changes no key
+    13 auto-compacted  revision:8; see Store.auto_compacted_from
 
 Kinds 8 to 10 are absent if auth was never configured. Kinds 11 and 12 require feature
-level 5.
+level 5, and kind 13 requires level 7.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ CHUNK_BYTES: Final = 60 << 10
 _ITEM: Final = struct.Struct(">BI")
 _ITEM_BYTES: Final = 5
 _HEADER: Final = struct.Struct(">QQQ")
+_REVISION: Final = struct.Struct(">Q")
 _LEASE: Final = struct.Struct(">qqq")
 _OWNED_LEASE: Final = struct.Struct(">qqqQ")
 _ALARM: Final = struct.Struct(">QI")
@@ -70,6 +72,7 @@ _USER_KIND: Final = 9
 _ROLE_KIND: Final = 10
 _OWNED_LEASE_KIND: Final = 11
 _EMPTY_REVISION_KIND: Final = 12
+_AUTO_COMPACTED_KIND: Final = 13
 _NO_OP_ITEM: Final = _ITEM.pack(_CHANGE_COUNT_KIND, _COUNT.size) + _COUNT.pack(0)
 # Precomputed snapshot item headers for changes under 1 KiB, indexed by their length.
 _CHANGE_HEADERS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
@@ -109,6 +112,9 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
             _HEADER.pack(store.revision, store.compacted_revision, store.log.first),
         )
     ]
+    if store.auto_compacted_from:
+        content = _REVISION.pack(store.auto_compacted_from)
+        header.append(_encode_item(_AUTO_COMPACTED_KIND, content))
     # Copy the lease table, because leases may be granted or revoked while the snapshot
     # is encoded. A shallow copy is fast even for many leases.
     leases = state.leases.copy()
@@ -314,6 +320,8 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
         elif kind == _ALARM_KIND:
             member_id, alarm = _ALARM.unpack(content)
             state.alarms.active[member_id, alarm] = None
+        elif kind == _AUTO_COMPACTED_KIND:
+            (state.store.auto_compacted_from,) = _REVISION.unpack(content)
         elif kind == _ACCOUNTS_KIND:
             state.accounts.restore_auth_state(content)
         elif kind == _USER_KIND:

@@ -105,6 +105,8 @@ class Store:
 
     :ivar revision: the revision of the newest change.
     :ivar compacted_revision: the oldest readable revision, or 0 if never compacted.
+    :ivar auto_compacted_from: the oldest revision that could be watched if members
+        had not compacted by themselves, or 0 if the last compaction was not theirs.
     :ivar size: the size of all retained records in bytes, including overhead.
     :ivar live_size: the part of ``size`` that would remain after a full compaction.
     :ivar observer: an optional callback for each new revision.
@@ -115,6 +117,7 @@ class Store:
     ) -> None:
         self.revision = revision
         self.compacted_revision = compacted_revision
+        self.auto_compacted_from = 0
         self.live: SortedMap[bytes, bytes] = SortedMap()
         self.histories: SortedMap[bytes, KeyHistory] = SortedMap()
         self.log = ChangeLog(revision + 1)

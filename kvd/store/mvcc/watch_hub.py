@@ -117,6 +117,29 @@ class WatchHub:
             return 0
         return max(compacted, self._store.log.first)
 
+    def record_unchanged_since(
+        self, key_range: Interval, position: int
+    ) -> bytes | None:
+        """
+        Return the record which shows that a watcher has lost nothing to compaction.
+
+        That is the version of its only key at the compacted revision, if it was written
+        at or before ``position``. A range has no such proof, because compaction leaves
+        no trace of a deleted key.
+
+        :returns: None also if a client's compaction, a restore or an import discarded
+            ``position``. Clients rely on being told about those.
+        """
+        store, (key, end) = self._store, key_range
+        compacted = store.compacted_revision
+        if (
+            end != key + b"\0"
+            or not 0 < store.auto_compacted_from <= position < compacted
+        ):
+            return None
+        record = store.record_at(key, compacted)
+        return None if record is None or mod_revision_of(record) > position else record
+
     def watch(
         self,
         key_range: Interval,
@@ -128,7 +151,8 @@ class WatchHub:
         """
         Register a watcher for a key interval.
 
-        :param position: the start revision, at least :attr:`oldest_watchable_revision`.
+        :param position: the start revision. If it has been freed, the watcher is
+            canceled when it tries to catch up.
         :param callback: see :data:`kvd.store.mvcc.watchers.Callback`.
         :param owner: see :class:`~kvd.store.mvcc.watchers.Watcher`.
         """

@@ -277,6 +277,7 @@ class WatcherGroup:
             return
         for watcher in self.all():
             if watcher.position < first:
+                watcher.position = max(watcher.position, self.position)
                 self._queued[watcher.key_range] = _Delivery()
         self.position = self._first_queued = first
 

@@ -37,6 +37,8 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
             raise usage_error("RANGE_END cannot be combined with --prefix")
         key, end = key or b"\0", prefix_range_end(key)
     request = {"key": key, "range_end": end, "start_revision": context.int_flag("rev")}
+    # Progress keeps the revision to resume from ahead of automatic compactions.
+    request["progress_notify"] = True
     gateway = connect_gateway(context)
     has_started = False
     while True:
@@ -57,8 +59,9 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
                     events = response.get("events")
                     if events:
                         request["start_revision"] = events[-1]["kv"]["mod_revision"] + 1
-                    elif not request["start_revision"]:
-                        request["start_revision"] = response["header"]["revision"] + 1
+                    elif not (request["start_revision"] and response.get("created")):
+                        known = response["header"]["revision"] + 1
+                        request["start_revision"] = max(known, context.int_flag("rev"))
         pause(1)
 
 

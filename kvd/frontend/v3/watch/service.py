@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import Final
+from typing import Final, cast
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -36,7 +36,7 @@ from kvd.net.admission.principals import Flow, Principal
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
-from kvd.store.mvcc.records import is_deletion
+from kvd.store.mvcc.records import is_deletion, mod_revision_of
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.mvcc.watchers import FAILED, Watcher
@@ -142,6 +142,10 @@ class Watches:
         # oldest first.
         self._last_sent: dict[_OpenWatcher, float] = {}
         self._notify_timer: IDelayedCall | None = None
+        # An automatic compaction that reaches this revision makes them all due.
+        self._notify_at_revision = 0
+        self._due_count = 0  # how many, from the oldest, are due for that reason
+        self.store.auto_compacted = self._on_auto_compacted
         # The most recently encoded events, cached because the next watcher often needs
         # the same ones. There is one entry without ``prev_kv`` and one with it.
         self._last_encoded = _EncodedEvents()
@@ -264,17 +268,32 @@ class Watches:
         if self._progress_requests:
             self._schedule_progress_check()
 
-    def enable_progress_notify(self, watcher: _OpenWatcher) -> None:
+    def enable_progress_notify(self, watcher: _OpenWatcher, position: int) -> None:
         """
         Send a watcher progress notifications whenever it has been idle for the
-        interval.
+        interval, or automatic compaction approaches its ``position``.
         """
+        self._notify_at_revision = min(self._notify_at_revision, position)
         self._last_sent[watcher] = self.clock.seconds()
         if self._notify_timer is None:
             pause = self._progress_seconds / 10
             self._notify_timer = self._schedule_when_synced(
                 pause, self._notify_progress
             )
+
+    def _on_auto_compacted(self) -> None:
+        """
+        Send progress early, so that idle watchers can resume in the retained history.
+
+        Near the quota, compactions are frequent. One notification for each half of the
+        history is enough.
+        """
+        store, timer = self.store, self._notify_timer
+        if store.compacted_revision >= self._notify_at_revision:
+            self._notify_at_revision = (store.compacted_revision + store.revision) // 2
+            self._due_count = len(self._last_sent)
+            if timer is not None and timer.active():
+                timer.reset(0)
 
     def reset_idle_time(self, watcher: _OpenWatcher) -> None:
         """Restart a watcher's idle time, because it was just sent a response."""
@@ -291,7 +310,9 @@ class Watches:
         for watcher, sent_at in list(
             islice(self._last_sent.items(), WATCHER_BATCH_MAX)
         ):
-            if sent_at > before:
+            if self._due_count:
+                self._due_count -= 1
+            elif sent_at > before:
                 break
             watcher.send_progress()
             self.reset_idle_time(watcher)
@@ -435,7 +456,10 @@ class WatchCall:
         self._memory.resize(self._memory.size + _estimate_watcher_bytes(key_range))
         if self._unconfirmed:
             self._unconfirmed.append(watcher)
-        if position < store.watchers.oldest_watchable_revision:
+        if (
+            position < store.watchers.oldest_watchable_revision
+            and store.watchers.record_unchanged_since(key_range, position) is None
+        ):
             watcher.cancel_as_compacted()
         else:
             watcher.start(position)
@@ -588,7 +612,7 @@ class _OpenWatcher:
             self.key_range, position=position, callback=self._on_changes, owner=owner
         )
         if self._wants_progress:
-            service.enable_progress_notify(self)
+            service.enable_progress_notify(self, position)
         service.schedule_catch_up(owner, self._call.flow)
 
     def resume(self) -> None:
@@ -623,6 +647,18 @@ class _OpenWatcher:
             watch_id=self.watch_id, canceled=True, compact_revision=first
         )
         self._call.send(response, revision=0)
+
+    def _skip_compacted_history(self) -> None:
+        """Continue at the compacted revision if that loses no event, or else cancel."""
+        watcher, store = cast(Watcher, self._watcher), self._service.store
+        position = watcher.position
+        record = store.watchers.record_unchanged_since(self.key_range, position)
+        if record is None:
+            self.cancel_as_compacted()
+        # A watcher that cannot send the record is paused, and comes here again.
+        elif mod_revision_of(record) < position or self._on_changes([record], position):
+            watcher.position = store.compacted_revision
+            self.resume()
 
     def _cancel_if_denied(self) -> bool:
         """
@@ -686,7 +722,7 @@ class _OpenWatcher:
                 self._call.fail()
                 return True
             if not changes:
-                self.cancel_as_compacted()
+                self._skip_compacted_history()
                 return True
             if (
                 self._permissions_stamp is not self._service.store.accounts.stamp

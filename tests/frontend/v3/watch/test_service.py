@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tracemalloc
+from itertools import product
 
 import pytest
 
@@ -13,6 +14,7 @@ from kvd.frontend.v3.watch import responses as watch_responses
 from kvd.frontend.v3.watch import service as watches
 from kvd.frontend.v3.watch.service import PROGRESS_SECONDS, Watches
 from kvd.net.http.exchange import ClientIdentity
+from kvd.store.membership.feature_level import NEWEST, RESUMABLE_WATCHES
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.records import is_deletion
@@ -856,3 +858,98 @@ def test_progress_notifications_are_sent_in_batches(harness, checks, monkeypatch
     monkeypatch.setattr(harness.clock, "callLater", count)
     harness.clock.advance(60)
     assert notified == [2, 4, 5]
+
+
+# -- Compactions that no client requested ----------------------------------------------
+
+
+def compact_automatically(harness, feature_level=NEWEST):
+    """Write two other revisions, and compact up to the second as a member does."""
+    harness.v3.set_feature_level(feature_level)
+    harness.put(b"other")
+    harness.put(b"other")
+    compaction = pb.CompactionRequest(revision=harness.v3.revision)
+    harness.apply(compaction=compaction, requester=pb.Requester(is_member=True))
+    harness.iterate()
+
+
+def install_snapshot(harness, source):
+    section = source.v3.snapshot()
+    steps = harness.v3.prepare_restore(version=section.version, chunks=section.chunks)
+    run_to_completion(steps)()
+
+
+@pytest.mark.parametrize("history", [*map("".join, product("pdo", repeat=3))])
+def test_watch_before_an_automatic_compaction_gets_every_event_or_is_canceled(history):
+    """The history puts the key, deletes it, or writes another one."""
+    source, events = WatchHarness(), {}
+    for step in "p" + history:
+        before = source.v3.revision
+        (source.delete if step == "d" else source.put)(b"o" if step == "o" else b"a")
+        if step != "o" and source.v3.revision > before:
+            events[before + 1] = f"{'-' if step == 'd' else '+'}a{before + 1}"
+    compact_automatically(source)
+    compact_automatically(source)
+    compacted, last = source.v3.revision, max(events)
+    for start in range(2, compacted):
+        restarted = WatchHarness()
+        install_snapshot(restarted, source)
+        restarted.watch(start_revision=start)
+        restarted.put(b"a")
+        expected = [f"canceled {compacted}"]
+        if start >= last and events[last].startswith("+"):
+            expected = [events[last]] * (start == last) + [f"+a{compacted + 1}"]
+        assert [text for _, text in restarted.take_responses()][1:] == expected
+
+
+@pytest.mark.parametrize("cause", ["client", "later client", "restore", "old member"])
+def test_watch_of_an_unchanged_key_is_canceled_by_any_other_compaction(harness, cause):
+    harness.put(b"a")
+    compact_automatically(harness, RESUMABLE_WATCHES - (cause == "old member"))
+    harness.put(b"other")
+    if cause == "restore":
+        run_to_completion(harness.v3.bump_revision(100))
+    elif cause != "old member":
+        harness.compact(5)
+    if cause != "later client":
+        compact_automatically(harness)
+    harness.watch(start_revision=3)
+    canceled = f"canceled {harness.v3.revision}"
+    assert harness.take_responses() == [(0, "created"), (0, canceled)]
+
+
+def test_only_watchers_of_unchanged_keys_survive_a_compacted_snapshot(harness):
+    leader = WatchHarness()
+    harness.watch(b"a")
+    harness.watch(b"b")
+    harness.watch(b"a", b"c")
+    for member in (leader, harness) * 2:
+        member.put(b"a", b"b")
+    harness.take_responses()
+    leader.delete(b"b")
+    compact_automatically(leader)
+    install_snapshot(harness, leader)
+    harness.put(b"a")
+    expected = [(0, "+a7"), (1, "canceled 6"), (2, "canceled 6")]
+    assert sorted(harness.take_responses()) == expected
+
+
+def test_compacted_event_waits_for_a_client_that_is_not_reading(harness):
+    harness.put(b"a")
+    compact_automatically(harness)
+    harness.outlet.is_blocked = True
+    harness.watch(start_revision=2)
+    assert harness.take_responses() == [(0, "created")]
+    harness.outlet.is_blocked = False
+    harness.call.resume()
+    assert harness.take_responses() == [(0, "+a2")]
+
+
+def test_automatic_compaction_sends_progress_to_the_watchers_that_want_it(harness):
+    harness.watch(b"a", b"b", progress_notify=True)
+    harness.watch(b"a", b"b")
+    harness.put(b"other")
+    harness.compact(2)
+    assert harness.take_responses() == [(0, "created"), (1, "created")]
+    compact_automatically(harness)
+    assert harness.take_responses() == [(0, "progress 4")]
