@@ -183,8 +183,8 @@ max-txn-ops: 128
 quota-backend-bytes: 0
 
 # compact the oldest v3 history when the store nears quota-backend-bytes,
-# whatever auto-compaction-retention says; if false, history can fill the
-# store and stop writes, as in etcd
+# whatever auto-compaction-retention says; if false, only that option
+# compacts, and history can fill the store and stop writes, as in etcd
 compact-near-quota: true
 
 # memory in bytes that this member may use, which lowers the default quota and
@@ -197,8 +197,9 @@ auto-compaction-mode: periodic
 
 # how much v3 history automatic compaction keeps: hours or a duration in
 # periodic mode, a number of revisions in revision mode; 0 keeps as much as
-# fits in the quota
-auto-compaction-retention: 0
+# fits in the quota; if unset, history is compacted once it is both older than
+# an hour and larger than 64 MiB and the live data
+auto-compaction-retention: ""
 
 # interval of progress notifications to idle v3 watchers that request them; at
 # least 100ms

@@ -403,8 +403,8 @@ class Config:
         True,
         Boolean(),
         "compact the oldest v3 history when the store nears quota-backend-bytes, "
-        "whatever auto-compaction-retention says; if false, history can fill the store "
-        "and stop writes, as in etcd",
+        "whatever auto-compaction-retention says; if false, only that option compacts, "
+        "and history can fill the store and stop writes, as in etcd",
     )
     memory_limit_bytes: int = kvd_option(
         0,
@@ -419,11 +419,12 @@ class Config:
         "revision for a number of revisions",
     )
     auto_compaction_retention: str = etcd_option(
-        "0",
+        "",
         CompactionRetention(),
         "how much v3 history automatic compaction keeps: hours or a duration in "
         "periodic mode, a number of revisions in revision mode; 0 keeps as much as "
-        "fits in the quota",
+        "fits in the quota; if unset, history is compacted once it is both older than "
+        "an hour and larger than 64 MiB and the live data",
     )
     watch_progress_notify_interval: int = etcd_option(
         600_000,
@@ -964,7 +965,7 @@ class Config:
     @property
     def compaction_period_seconds(self) -> float:
         """The age at which revisions are compacted automatically, or 0 if disabled."""
-        text = self.auto_compaction_retention
+        text = self.auto_compaction_retention or "0"
         if self.auto_compaction_mode != "periodic":
             return 0.0
         return 3600.0 * int(text) if text.isdecimal() else parse_duration_seconds(text)

@@ -565,6 +565,7 @@ class Components:
                 node=self.node,
                 lease_clock=self.v3_api.leases.clock,
                 watches=self.v3_api.watches,
+                compaction=self.v3_api.auto_compaction,
                 checks=self.password_checks,
                 transport=self.transport,
                 storage=self.storage,

@@ -96,7 +96,8 @@ class V3Api:
         return Availability(self.context, partial(self.cluster.stays_learner, own_id))
 
     @cached_property
-    def _auto_compaction(self) -> AutoCompaction:
+    def auto_compaction(self) -> AutoCompaction:
+        """The task that compacts old history."""
         return AutoCompaction(self.context)
 
     @cached_property
@@ -177,13 +178,13 @@ class V3Api:
         """Start the background tasks, such as lease expiry and automatic compaction."""
         self.leases.start()
         self._availability.start()
-        self._auto_compaction.start()
+        self.auto_compaction.start()
         self.context.quota.start()
 
     def stop(self) -> None:
         """Stop the background tasks of the v3 API, such as lease expiry."""
         self.context.quota.stop()
-        self._auto_compaction.stop()
+        self.auto_compaction.stop()
         self.watches.stop()
         self._availability.stop()
         self.leases.stop()

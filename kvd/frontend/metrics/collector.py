@@ -25,6 +25,7 @@ from kvd.frontend.metrics.exposition import (
 from kvd.frontend.metrics.table import ETCD, OWN
 from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.v3.call_counts import CallCounts
+from kvd.frontend.v3.kv.auto_compaction import AutoCompaction
 from kvd.frontend.v3.lease.clock import LeaseClock
 from kvd.frontend.v3.watch.service import Watches
 from kvd.net.admission.control import EVENTS
@@ -92,6 +93,7 @@ class MemberCollector(Collector):
     node: Node
     lease_clock: LeaseClock
     watches: Watches
+    compaction: AutoCompaction
     checks: PasswordChecks
     transport: AmpTransport
     storage: Storage
@@ -221,6 +223,7 @@ class MemberCollector(Collector):
             kvd_mvcc_live_bytes=v3.live_size,
             etcd_server_quota_backend_bytes=quota.bytes_max,
             kvd_quota_live_bytes=quota.live_bytes,
+            kvd_mvcc_history_seconds=self.compaction.history_seconds,
             kvd_quota_compactions_total=quota.compactions,
             etcd_debugging_mvcc_watcher_total=watches.watcher_count,
             etcd_debugging_mvcc_slow_watcher_total=max(

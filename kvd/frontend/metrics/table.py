@@ -143,6 +143,7 @@ gauge     kvd_snapshot_out_of_space                           1 while there is n
 gauge     kvd_disk_free_bytes                                 Free disk space for the data or WAL directory, whichever has less
 gauge     kvd_quota_live_bytes                                Size of the data of both APIs that only clients can free; the store is full when this reaches the quota
 counter   kvd_quota_compactions_total                         Number of compactions that this member made to stay within the quota
+gauge     kvd_mvcc_history_seconds                            Age of the oldest readable v3 revision, at most the member's uptime
 gauge     kvd_mvcc_live_bytes                                 Size that the v3 store would have after a full compaction
 gauge     kvd_disk_reserve_bytes                              Free disk space below which writes are rejected (disk-reserve-bytes)
 gauge     kvd_out_of_space                                    1 while writes are rejected because disk space is low

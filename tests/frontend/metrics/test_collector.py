@@ -44,6 +44,7 @@ def test_certificate_and_gc_metrics_are_exported_only_if_available():
         exposition.add(
             MemberCollector(
                 node=parts.node,
+                compaction=parts.v3_api.auto_compaction,
                 lease_clock=parts.v3_api.leases.clock,
                 watches=parts.v3_api.watches,
                 checks=[],

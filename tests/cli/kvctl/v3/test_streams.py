@@ -108,3 +108,11 @@ def test_streaming_commands_fail_if_first_request_fails(gateway):
         ended = kvctl(gateway, *words)
         assert (ended.status, ended.out) == (1, "")
         assert "HTTP status 503" in ended.err
+
+
+@pytest.mark.parametrize(("start", "resumed"), [(2, 8), (20, 20)])
+def test_watch_resumes_after_a_progress_notification(gateway, start, resumed):
+    gateway.lines = [[{"created": True}, {}], [{"canceled": True}]]
+    assert kvctl(gateway, "watch", "--prefix", f"--rev={start}", "a")[1] == ""
+    assert gateway.sent[0]["create_request"]["progress_notify"]
+    assert gateway.sent[1]["create_request"]["start_revision"] == resumed

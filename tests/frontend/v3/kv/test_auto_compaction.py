@@ -5,11 +5,14 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import fail, succeed
 from twisted.internet.task import Clock
+from twisted.logger import capturedLogs
 
 from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.kv.auto_compaction import AutoCompaction
-from kvd.store.protobuf.messages import Request
+from kvd.store.membership.feature_level import NEWEST, RESUMABLE_WATCHES
+from kvd.store.mvcc.machine import V3
+from kvd.store.protobuf.messages import CompactionRequest, PutRequest, Request
 from tests.service_context import service_context
 
 
@@ -91,11 +94,76 @@ def test_only_the_leader_compacts_and_it_retries_after_a_failure(make):
     assert member.compactions == [90]
 
 
-def test_auto_compaction_is_off_by_default(make):
-    clock, member, store = make()
-    store.revision = 10**6
-    clock.advance(10**6)
-    assert member.compactions == []
+class BusyStore:
+    """A real store that gets a put of 1 MiB at a time, and that is compacted."""
+
+    def __init__(self, feature_level=NEWEST, **options):
+        self.clock, self.member, self.v3 = Clock(), Member(), V3()
+        self.v3.set_feature_level(feature_level)
+        self.member.propose = lambda _, body: succeed(self.apply(body))
+        self.context = service_context(self.member, self.v3, self.clock, **options)
+        self.compaction = AutoCompaction(self.context)
+        self.compaction.start()
+
+    def apply(self, body):
+        return self.v3.apply(index=1, time_ns=0, body=body)
+
+    def write(self, mebibytes, keys=1):
+        for number in range(mebibytes):
+            put = PutRequest(key=b"%d" % (number % keys), value=bytes(1 << 20))
+            self.apply(Request(put=put).SerializeToString())
+
+    def history_mib_after(self, minutes):
+        self.clock.pump([60] * minutes)
+        return (self.v3.readable_size - self.v3.live_size) >> 20
+
+
+def test_default_compacts_only_history_that_is_both_old_and_large():
+    store = BusyStore()
+    store.write(101)
+    assert store.history_mib_after(60) == 100
+    assert store.compaction.history_seconds == 3600
+    store.write(80)
+    assert store.history_mib_after(2) == 80
+    assert store.history_mib_after(60) == store.history_mib_after(600) == 63
+
+
+def test_default_keeps_as_much_history_as_live_data():
+    store = BusyStore()
+    store.write(180, keys=80)
+    assert store.history_mib_after(120) in {79, 80}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"auto_compaction_retention": "0"},
+        {"auto_compaction_retention": "24h"},
+        {"compact_near_quota": False},
+        {"feature_level": RESUMABLE_WATCHES - 1},
+    ],
+)
+def test_default_history_limit_yields_to_options_and_older_members(options):
+    store = BusyStore(**options)
+    store.write(81)
+    assert store.history_mib_after(180) == 80
+
+
+@pytest.mark.parametrize(
+    ("minutes", "by_quota", "warns"), [(5, 1, True), (15, 1, False), (5, 0, False)]
+)
+def test_warning_if_the_quota_leaves_under_ten_minutes(minutes, by_quota, warns):
+    store = BusyStore()
+    for _ in range(20):
+        store.write(1)
+        store.clock.advance(60)
+    compaction = CompactionRequest(revision=store.v3.revision - minutes)
+    store.apply(Request(compaction=compaction).SerializeToString())
+    store.context.quota.compactions += by_quota
+    assert store.compaction.history_seconds == 60 * minutes
+    with capturedLogs() as events:
+        store.clock.advance(60)
+    assert bool(events) is warns
 
 
 @pytest.mark.parametrize(
