@@ -138,17 +138,17 @@ class Bench:
         self._secure_calls()
         self._failovers()
 
-    def run_sizing(self, sizes: Sequence[float]) -> None:
-        """Measure stores of these sizes in gigabytes, on one server at a time."""
+    def run_sizing(self, loads: Sequence[sizing.Load]) -> None:
+        """Measure a store for each load, on one server at a time."""
         names = [*self._etcds, "kvd"]
-        for gigabytes in sizes:
+        for load in loads:
             rows: dict[str, list[str]] = {}
             for who in names:
                 with self._cluster(who, 2) as (first, second):
-                    for name, value in sizing.measure(first, second, gigabytes):
+                    for name, value in sizing.measure(first, second, load):
                         rows.setdefault(name, [name]).append(f"{value:.2f}")
                         _log(f"{who}: {name}: {value:.2f}")
-            self.tables.append([[f"{gigabytes:g} GB", *names], *rows.values()])
+            self.tables.append([[f"{load.gigabytes:g} GB", *names], *rows.values()])
 
     def run_large(self, scale: large.Scale) -> None:
         """Run the large-store benchmark on one server at a time."""
@@ -511,6 +511,12 @@ def _arguments() -> argparse.Namespace:
         help="only measure memory, disk and recovery time for stores of these sizes",
     )
     parser.add_argument(
+        "--value-bytes", type=int, default=4096, help="value size for --sizing"
+    )
+    parser.add_argument(
+        "--shuffle", action="store_true", help="random key order for --sizing"
+    )
+    parser.add_argument(
         "--etcd",
         action="append",
         default=[],
@@ -579,7 +585,8 @@ def main() -> int:
             if arguments.large:
                 bench.run_large(LARGE_QUICK if arguments.quick else LARGE)
             elif arguments.sizing:
-                bench.run_sizing(arguments.sizing)
+                shape = arguments.value_bytes, arguments.shuffle
+                bench.run_sizing([sizing.Load(gb, *shape) for gb in arguments.sizing])
             else:
                 bench.run()
         except (BenchFailed, ServerFailed) as failed:

@@ -1,17 +1,19 @@
 """
 Measures the memory, disk space and time that one member needs for a store of some size.
 
-The member is loaded with 4 KiB values, killed and restarted. Then a second one joins.
+The member is loaded, killed and restarted. Then a second one joins.
 """
 
 from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from random import Random
 
+import attrs
 import grpc
 
 from bench.table import BenchFailed
@@ -19,17 +21,26 @@ from bench.v3_loads import V3Client, key_of
 from kvd.store.protobuf import messages as pb
 from tests.servers import Implementation, Server
 
-VALUE_BYTES = 4096
 PUTS_IN_TXN = 16
 TIMEOUT_SECONDS = 1800
 _GIGABYTE = 1e9
 
 
-def measure(
-    first: Server, second: Server, gigabytes: float
-) -> Iterator[tuple[str, float]]:
+@attrs.frozen
+class Load:
+    """The total size of the values, the size of each, and the order of their keys."""
+
+    gigabytes: float
+    value_bytes: int
+    is_shuffled: bool
+
+
+def measure(first: Server, second: Server, load: Load) -> Iterator[tuple[str, float]]:
     """Run the members of a new two-member cluster, and yield each named result."""
-    keys = round(gigabytes * _GIGABYTE / VALUE_BYTES)
+    gigabytes = load.gigabytes
+    numbers = list(range(round(gigabytes * _GIGABYTE / load.value_bytes)))
+    if load.is_shuffled:
+        Random(0).shuffle(numbers)
     for member in (first, second):
         member.options["quota-backend-bytes"] = round((1 + 4 * gigabytes) * _GIGABYTE)
         if member.implementation is Implementation.ETCD:
@@ -43,7 +54,7 @@ def measure(
     first.start()
     first.wait_ready(index=-1)
     with V3Client(first.port) as client:
-        client.call_each("KV/Txn", _transactions(keys))
+        client.call_each("KV/Txn", _transactions(numbers, load.value_bytes))
     yield from _costs("load", first, started)
     yield "load, GB written", _counter(first, "io", "wchar") / _GIGABYTE
     first.kill()
@@ -52,28 +63,29 @@ def measure(
 
     started = time.monotonic()
     first.start()
-    _wait_for_key(first, pb.RangeRequest(key=key_of(keys - 1)))
+    _wait_for_key(first, pb.RangeRequest(key=key_of(numbers[-1])))
     yield from _costs("restart", first, started)
 
     with V3Client(first.port) as client:
         add = pb.MemberAddRequest(peerURLs=[_peer_url(second)], isLearner=True)
         client.call("Cluster/MemberAdd")(add)
-    started = time.monotonic()
+    started, leader_seconds = time.monotonic(), first.cpu_seconds()
     second.start()
-    _wait_for_key(second, pb.RangeRequest(key=key_of(keys - 1), serializable=True))
+    _wait_for_key(second, pb.RangeRequest(key=key_of(numbers[-1]), serializable=True))
     yield from _costs("new member", second, started)
+    yield "new member, leader's CPU seconds", first.cpu_seconds() - leader_seconds
 
 
 def _peer_url(member: Server) -> str:
     return str(member.options["listen-peer-urls"])
 
 
-def _transactions(keys: int) -> Iterator[pb.TxnRequest]:
-    value = b"v" * VALUE_BYTES
-    for first in range(0, keys, PUTS_IN_TXN):
+def _transactions(numbers: Sequence[int], value_bytes: int) -> Iterator[pb.TxnRequest]:
+    value = b"v" * value_bytes
+    for first in range(0, len(numbers), PUTS_IN_TXN):
         puts = (
             pb.PutRequest(key=key_of(number), value=value)
-            for number in range(first, min(first + PUTS_IN_TXN, keys))
+            for number in numbers[first : first + PUTS_IN_TXN]
         )
         yield pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts])
 
