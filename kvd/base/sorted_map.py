@@ -161,6 +161,10 @@ class SortedMap(Generic[K, V]):
         """Return the smallest key, or None if the map is empty."""
         return self._keys[0][0] if self._keys else None
 
+    def last(self) -> K | None:
+        """Return the greatest key, or None if the map is empty."""
+        return self._lasts[-1] if self._lasts else None
+
     def iter_from(self, start: K) -> Iterator[K]:
         """Yield the keys from ``start`` upward. The map must not change meanwhile."""
         at = bisect_left(self._lasts, start)
@@ -272,6 +276,14 @@ class SortedMap(Generic[K, V]):
         self._lasts.append(keys[-1])
         self._size += len(keys)
         self._before = None
+
+    def extend(self, keys: list[K], values: list[V]) -> None:
+        """Append 1 to 1,024 sorted keys that are greater than all existing keys."""
+        if self._keys and len(self._keys[-1]) + len(keys) <= _RUN_MAX:
+            self._lasts.pop()
+            self._size -= len(self._keys[-1])
+            keys, values = self._keys.pop() + keys, self._values.pop() + values
+        self.add_run(keys, values)
 
     def _remove_from_run(self, at: int, offset: int, end: K | None) -> int:
         """

@@ -39,11 +39,11 @@ from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.leases import Lease, LeaseOwner, lease_checksum
 from kvd.store.mvcc.ranges import iter_record_batches
 from kvd.store.mvcc.records import (
+    identify_record,
     is_deletion,
     key_of,
     lease_of,
     mod_revision_of,
-    revisions_and_version,
 )
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import KEY_BYTES, Store
@@ -60,6 +60,7 @@ _LEASE: Final = struct.Struct(">qqq")
 _OWNED_LEASE: Final = struct.Struct(">qqqQ")
 _ALARM: Final = struct.Struct(">QI")
 _COUNT: Final = struct.Struct(">I")
+_COUNT_BYTES: Final = 4
 _HEADER_KIND: Final = 1
 _LEASE_KIND: Final = 2
 _ALARM_KIND: Final = 3
@@ -267,14 +268,69 @@ def _sub_revision_of(store: Store, record: bytes) -> int:
 
 
 class _ItemReader(ChunkReader):
-    """Reads (kind, content) items from a v3 snapshot section."""
+    """Reads the items of a v3 snapshot section."""
 
-    def read_item(self) -> tuple[int, bytes]:
-        header = self.take(_ITEM_BYTES)
-        # Decode the big-endian length without struct, which is faster for millions of
-        # items.
-        size = header[1] << 24 | header[2] << 16 | header[3] << 8 | header[4]
-        return header[0], self.take(size)
+    def read_block(self) -> tuple[int, list[bytes]]:
+        """
+        Read adjacent items of one kind, and return the kind and their contents.
+
+        The block has at least one item, and ends with the buffered data at the latest.
+        """
+        header: tuple[int, int] = _ITEM.unpack(self.take(_ITEM_BYTES))
+        kind, size = header
+        contents = [self.take(size)]
+        data, at = self.data, self.at
+        length = len(data)
+        for _ in range(_STEP_ITEMS - 1):
+            start = at + _ITEM_BYTES
+            if start > length or data[at] != kind:
+                break
+            size = _COUNT.unpack_from(data, at + 1)[0]
+            if start + size > length:
+                break
+            at = start + size
+            contents.append(data[start:at])
+        self.at = at
+        return kind, contents
+
+
+class _HistoryLoader:
+    """Rebuilds a store's change log, and the keys that it changes."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        # The revision that is being read, if it has several changes.
+        self.change_count = 0
+        self.changes = ChangeMap()
+        self._key_set_changed = False
+
+    def add_changes(self, changes: list[bytes]) -> None:
+        """Apply puts and deletions, and finish each revision that they complete."""
+        store = self._store
+        for change in changes:
+            if is_deletion(change):
+                key, modified = key_of(change), mod_revision_of(change)
+                _restore_deletion(store, key, change)
+                changes_keys = True
+            else:
+                key, modified, changes_keys = identify_record(change)
+                store.put(key, change, None if changes_keys else store.live.get(key))
+            if modified != store.revision + 1:
+                raise StorageError(
+                    "corrupt v3 snapshot: a change has the wrong revision"
+                )
+            if self.change_count <= 1:
+                store.finish_revision(change, key_set_changed=changes_keys)
+                continue
+            self.changes[key] = change
+            self._key_set_changed |= changes_keys
+            if len(self.changes) == self.change_count:
+                store.finish_revision(
+                    self.changes, key_set_changed=self._key_set_changed
+                )
+                self.change_count = 0
+                self.changes = ChangeMap()
+                self._key_set_changed = False
 
 
 def decode_snapshot(chunks: Iterable[bytes]) -> Generator[None, None, SnapshotState]:
@@ -298,10 +354,10 @@ def decode_snapshot(chunks: Iterable[bytes]) -> Generator[None, None, SnapshotSt
 
 
 def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
-    kind, content = source.read_item()
+    kind, contents = source.read_block()
     if kind != _HEADER_KIND:
         raise StorageError("corrupt v3 snapshot: the header is missing")
-    revision, compacted, first = _HEADER.unpack(content)
+    revision, compacted, first = _HEADER.unpack(b"".join(contents))
     if not 2 <= first <= revision + 1 or compacted > revision:
         raise StorageError(
             "corrupt v3 snapshot: the revisions in the header are inconsistent"
@@ -309,60 +365,54 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
     store = Store(first - 1, compacted)
     store.log = ChangeLog(first)
     state = SnapshotState(store, {}, Alarms(), Accounts())
-    change_count = 0
-    changes = ChangeMap()
-    key_set_changed = False
+    history = _HistoryLoader(store)
     budget = _STEP_BYTES
     while True:
-        kind, content = source.read_item()
-        if kind in (_LEASE_KIND, _OWNED_LEASE_KIND):
-            _restore_lease(state, kind, content)
-        elif kind == _ALARM_KIND:
-            member_id, alarm = _ALARM.unpack(content)
-            state.alarms.active[member_id, alarm] = None
-        elif kind == _AUTO_COMPACTED_KIND:
-            (state.store.auto_compacted_from,) = _REVISION.unpack(content)
-        elif kind == _ACCOUNTS_KIND:
-            state.accounts.restore_auth_state(content)
-        elif kind == _USER_KIND:
-            state.accounts.restore_user(content)
-        elif kind == _ROLE_KIND:
-            state.accounts.restore_role(content)
-        elif kind == _RECORD_KIND:
-            (sub_revision,) = _COUNT.unpack_from(content)
-            _restore_record(store, content[_COUNT.size :], sub_revision)
+        kind, contents = source.read_block()
+        if kind == _CHANGE_KIND:
+            history.add_changes(contents)
         elif kind == _CHANGE_COUNT_KIND:
-            (change_count,) = _COUNT.unpack(content)
-        elif kind == _EMPTY_REVISION_KIND:
-            store.finish_revision(ChangeMap(), key_set_changed=False)
-        elif kind == _CHANGE_KIND:
-            key = key_of(content)
-            key_set_changed = _restore_change(store, key, content) or key_set_changed
-            if change_count <= 1:
-                store.finish_revision(content, key_set_changed=key_set_changed)
-                key_set_changed = False
-            else:
-                changes[key] = content
-                if len(changes) == change_count:
-                    store.finish_revision(changes, key_set_changed=key_set_changed)
-                    change_count = 0
-                    changes = ChangeMap()
-                    key_set_changed = False
+            (history.change_count,) = _COUNT.unpack(contents[-1])
+        elif kind == _RECORD_KIND:
+            _restore_records(store, contents)
         elif kind == _END_KIND:
             break
         else:
-            raise StorageError("corrupt v3 snapshot: an item has an unknown type")
-        budget -= len(content) + (_STEP_BYTES // _STEP_ITEMS)
+            for content in contents:
+                _restore_item(state, kind, content)
+        budget -= sum(map(len, contents)) + len(contents) * (_STEP_BYTES // _STEP_ITEMS)
         if budget < 0:
             budget = _STEP_BYTES
             yield
-    if changes or store.revision != revision or source.has_remaining():
+    has_trailing_data = len(contents) > 1 or source.has_remaining()
+    if history.changes or store.revision != revision or has_trailing_data:
         raise StorageError(
             "corrupt v3 snapshot: the data is incomplete or has trailing bytes"
         )
     if state.leases:
         yield from _attach_keys_to_leases(state)
     return state
+
+
+def _restore_item(state: SnapshotState, kind: int, content: bytes) -> None:
+    """Restore an item that holds no key."""
+    if kind in (_LEASE_KIND, _OWNED_LEASE_KIND):
+        _restore_lease(state, kind, content)
+    elif kind == _ALARM_KIND:
+        member_id, alarm = _ALARM.unpack(content)
+        state.alarms.active[member_id, alarm] = None
+    elif kind == _AUTO_COMPACTED_KIND:
+        (state.store.auto_compacted_from,) = _REVISION.unpack(content)
+    elif kind == _ACCOUNTS_KIND:
+        state.accounts.restore_auth_state(content)
+    elif kind == _USER_KIND:
+        state.accounts.restore_user(content)
+    elif kind == _ROLE_KIND:
+        state.accounts.restore_role(content)
+    elif kind == _EMPTY_REVISION_KIND:
+        state.store.finish_revision(ChangeMap(), key_set_changed=False)
+    else:
+        raise StorageError("corrupt v3 snapshot: an item has an unknown type")
 
 
 def _restore_lease(state: SnapshotState, kind: int, content: bytes) -> None:
@@ -376,38 +426,32 @@ def _restore_lease(state: SnapshotState, kind: int, content: bytes) -> None:
     state.lease_sum += lease_checksum(lease_id, lease)
 
 
-def _restore_record(store: Store, record: bytes, sub_revision: int) -> None:
-    if mod_revision_of(record) >= store.log.first:
-        raise StorageError(
-            "corrupt v3 snapshot: a key has a revision outside the expected range"
-        )
-    key = key_of(record)
-    store.put(key, record, None)
-    if sub_revision:
-        store.sub_revisions.put(key, sub_revision)
+def _restore_records(store: Store, contents: list[bytes]) -> None:
+    """Append a block of the records that predate the change log, in key order."""
+    records = [content[_COUNT_BYTES:] for content in contents]
+    keys = []
+    first, previous = store.log.first, store.live.last()
+    for content, record in zip(contents, records, strict=True):
+        key, modified, _ = identify_record(record)
+        if modified >= first:
+            raise StorageError(
+                "corrupt v3 snapshot: a key has a revision outside the expected range"
+            )
+        if previous is not None and key <= previous:
+            raise StorageError("corrupt v3 snapshot: the keys are out of order")
+        previous = key
+        keys.append(key)
+        if sub_revision := _COUNT.unpack_from(content)[0]:
+            store.sub_revisions.put(key, sub_revision)
+    store.append_records(keys, records)
 
 
-def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
-    """
-    Apply one put or deletion from a snapshot's history to the store being restored.
-
-    :returns: True if the change created or deleted its key.
-    """
-    revision = store.revision + 1
-    if is_deletion(change):
-        modified, version = mod_revision_of(change), 0
-    else:
-        _, modified, version = revisions_and_version(change)
-    if modified != revision:
-        raise StorageError("corrupt v3 snapshot: a change has the wrong revision")
-    if version:
-        store.put(key, change, None if version == 1 else store.live.get(key))
-        return version == 1
+def _restore_deletion(store: Store, key: bytes, change: bytes) -> None:
     before = store.live.get(key)
     if before is not None:
         store.record_deletion(key, before, change)
         store.live.pop(key)
-    elif revision == store.log.first <= store.compacted_revision:
+    elif store.revision + 1 == store.log.first <= store.compacted_revision:
         # The snapshot deletes a key that it does not contain. That is valid at the
         # compacted revision, where the deleted version may already have been freed.
         store.size += len(change) + KEY_BYTES
@@ -415,7 +459,6 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
         raise StorageError(
             "corrupt v3 snapshot: the history deletes a key that does not exist"
         )
-    return True
 
 
 def _attach_keys_to_leases(state: SnapshotState) -> Generator[None, None, None]:

@@ -205,6 +205,13 @@ class Store:
         self.live_size += cost
         self.size += cost
 
+    def append_records(self, keys: list[bytes], records: list[bytes]) -> None:
+        """Store a block of new keys, as ``SortedMap.extend`` requires them."""
+        self.live.extend(keys, records)
+        cost = sum(map(len, records)) + len(records) * KEY_BYTES
+        self.live_size += cost
+        self.size += cost
+
     def add_to_key_history(self, key: bytes, record: bytes) -> KeyHistory:
         """
         Add a key's current version to its history, before it is replaced or deleted.

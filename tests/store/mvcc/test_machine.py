@@ -157,6 +157,13 @@ END = _item(7)
         (_header(3, 0, 4) + _record(b"a", 4), "revision outside the expected range"),
         (_header(3, 0, 3) + _change(b"a", 4), "change has the wrong revision"),
         (_header(3, 0, 3) + _deletion(b"a", 3), "deletes a key that does not exist"),
+        (_header(3, 0, 4) + _record(b"a", 2) * 2, "out of order"),
+        (
+            _header(3, 0, 4) + _record(b"b", 2) + _item(5, bytes(4)) + _record(b"a", 3),
+            "out of order",
+        ),
+        (_header(3, 0, 4) * 2 + END, "corrupt v3 snapshot"),
+        (_header(3, 0, 4) + END * 2, "trailing bytes"),
         (_header(3, 0, 4) + _item(99), "unknown type"),
         (_header(3, 0, 3) + END, "incomplete or has trailing bytes"),
         (_header(3, 0, 4) + END + b"more", "incomplete or has trailing bytes"),
@@ -169,6 +176,52 @@ END = _item(7)
 def test_corrupt_snapshot_is_rejected(subject, data, reason):
     with pytest.raises(StorageError, match=reason):
         run_to_completion(subject.v3.prepare_restore(version=1, chunks=[data]))()
+
+
+def snapshot_with_history(subject, keys):
+    for number in range(keys):
+        subject.put(b"%d" % number)
+    subject.compact(subject.v3.revision)
+    subject.v3.publish()
+    subject.collect_all_garbage()
+    puts = [pb.PutRequest(key=key) for key in (b"1", b"new")]
+    subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])
+    subject.delete(b"2")
+    return b"".join(subject.v3.snapshot().chunks)
+
+
+@pytest.mark.parametrize("size", [1, 37, 1 << 20])
+def test_snapshot_loads_the_same_wherever_its_blocks_end(subject, size):
+    data = snapshot_with_history(subject, 1300)
+    chunks = [data[at : at + size] for at in range(0, len(data), size)]
+    saved = subject.v3.reader.store
+    loaded = run_to_completion(snapshot.decode_snapshot(chunks)).store
+    assert loaded.log.first > 1300
+    assert (loaded.size, loaded.live_size) == (saved.size, saved.live_size)
+    assert len(loaded.live) == 1300
+    for key in saved.live.iter_from(b""):
+        assert loaded.live.get(key) == saved.live.get(key)
+    assert max(map(len, loaded.live.runs())) <= 1024
+
+
+def test_snapshot_loads_while_a_compacted_revision_is_partly_freed(subject):
+    puts = [pb.RequestOp(request_put={"key": b"%d" % n}) for n in range(1000)]
+    for _ in range(2):
+        subject.put(b"other")
+        subject.txn(success=puts)
+    subject.compact(subject.v3.revision)
+    subject.v3.publish()
+    subject.v3.collect_garbage(10)
+    assert subject.v3.reader.store.log.first == 3
+    restored = subject.restored()
+    assert restored.v3.reader.store.live_size == subject.v3.reader.store.live_size
+
+
+def test_snapshot_that_is_truncated_anywhere_is_rejected(subject):
+    data = snapshot_with_history(subject, 5)
+    for size in range(len(data)):
+        with pytest.raises(StorageError, match="truncated"):
+            run_to_completion(snapshot.decode_snapshot([data[:size]]))
 
 
 def test_store_replaced_by_a_snapshot_restore_is_freed_incrementally(subject):

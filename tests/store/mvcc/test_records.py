@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvd.store.mvcc.records import (
     encode_deletion,
     encode_record,
+    identify_record,
     is_deletion,
     key_of,
     lease_of,
@@ -27,6 +28,7 @@ leases = st.one_of(st.just(0), st.integers(-(1 << 63), (1 << 63) - 1))
 
 
 @given(keys, values, numbers, numbers, numbers, leases)
+@example(b"k" * 128, b"", 128, 128, 129, 0)
 def test_stored_record_is_a_canonical_key_value_protobuf_message(
     key, value, created, modified, version, lease
 ):
@@ -48,6 +50,7 @@ def test_stored_record_is_a_canonical_key_value_protobuf_message(
     )
     assert record == message.SerializeToString()
     assert not is_deletion(record)
+    assert identify_record(record) == (key, modified, version == 1)
     assert key_of(record) == key
     assert revisions_and_version(record) == (created, modified, version)
     assert mod_revision_of(record) == modified
