@@ -150,3 +150,4 @@ def test_entries_before_a_leaders_snapshot_are_never_read_from_the_wal():
     log.compact(5)
     log.reset(20, 7)
     assert (log.wal_offset, log.remembered_term(4)) == (20, UNKNOWN_TERM)
+    assert log.find_conflict_by_term(4, 1) == 4

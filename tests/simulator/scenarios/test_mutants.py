@@ -65,6 +65,7 @@ from tests.simulator.scenarios.mutants_helpers import (
     NO_SNAPSHOTS,
     SEEDS_MAX,
     expect,
+    expect_in_ordinary_seeds,
 )
 from tests.simulator.scenarios.named_members_helpers import (
     everybody_else_is_replaced,
@@ -126,6 +127,20 @@ class PersistenceWrapper:
 
     def __getattr__(self, name):
         return getattr(self._real, name)
+
+
+def test_ordinary_seeds_find_wrong_entries_that_are_read_from_the_wal():
+    class Shifted(PersistenceWrapper):
+        def read_entries(self, first, last):
+            return self._real.read_entries(first, last).addCallback(
+                lambda found: [entry._replace(data=found[0].data) for entry in found]
+            )
+
+    expect_in_ordinary_seeds(
+        "Violated",
+        lambda plan: plan.has_short_log and plan.members > 2,
+        factories=Factories(persistence=Shifted),
+    )
 
 
 def test_simulator_finds_vote_that_is_not_persisted():  # R02
