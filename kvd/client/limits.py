@@ -32,7 +32,8 @@ class Limits:
     :ivar idle_seconds: how long an idle connection is kept open.
     :ivar endpoints_max: the maximum number of endpoints, configured or discovered.
     :ivar release_seconds: the timeout for releasing a lock, lease, claim or
-        registration, and for closing the client, while the cluster is unreachable.
+        registration, and for closing the client, while the cluster is unreachable. A
+        release allows each member a third of it, and logs a warning if it times out.
 
     .. versionadded:: 1.0
     """

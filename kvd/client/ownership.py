@@ -197,7 +197,8 @@ class Ownership:
         If no member responds, the Deferred fires after the client's
         ``release_seconds``, and the release is retried in the background until the TTL
         expires or the client is closed. It fires immediately if the client is closed or
-        permission is denied. Canceling the Deferred does not stop the release.
+        permission is denied. Each of these cases logs a warning. Canceling the Deferred
+        does not stop the release.
         """
         self._renewal.check_deadline()
         self.end("released by this client")

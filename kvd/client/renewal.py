@@ -6,12 +6,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Any, ClassVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
 
 from kvd.client.errors import (
     ClientError,
@@ -23,6 +23,9 @@ from kvd.client.errors import (
 from kvd.client.retries import RETRY_DELAY_SECONDS, Retries
 
 _NOT_RENEWED = "the TTL could not be renewed in time"
+# A release has time for this many attempts, so that it gets past a hung member.
+_RELEASE_ATTEMPTS = 3
+_log = Logger()
 
 
 def renewal_options(ttl: int, queue: str = "renewal") -> dict[str, Any]:
@@ -94,6 +97,7 @@ class Renewal:
     _deadline: IDelayedCall | None = attrs.field(default=None, init=False)
     _next_renewal: IDelayedCall | None = attrs.field(default=None, init=False)
     _renewing: Deferred[None] | None = attrs.field(default=None, init=False)
+    _is_removed: bool = attrs.field(default=False, init=False)
 
     def start(self, start_seconds: float) -> None:
         """
@@ -136,20 +140,38 @@ class Renewal:
     async def stop_and_remove(self) -> None:
         """
         Stop renewing and remove the key or lease, waiting up to ``release_seconds``.
+
+        Logs a warning if the cluster has not confirmed the removal by then.
         """
         self._stop_renewing()
-        removing = Deferred.fromCoroutine(self._remove_with_retries())
-        await self._retries.with_release_deadline(removing)
+        ttl = self._ttl_settings.ttl
+        reason = "no member responded within Limits.release_seconds"
 
-    async def _remove_with_retries(self) -> None:
-        await remove_with_retries(self._retries, self._ttl_settings.ttl, self._remove)
+        async def remove() -> None:
+            nonlocal reason
+            try:
+                await remove_with_retries(self._retries, ttl, self._remove)
+            except ClientError as problem:
+                reason = str(problem)
+            else:
+                self._is_removed = True
+
+        await self._retries.with_release_deadline(Deferred.fromCoroutine(remove()))
+        if not self._is_removed:
+            _log.warn(
+                "could not release {subject}, so it may remain until its TTL of "
+                "{ttl} s expires: {reason}",
+                subject=self.subject,
+                ttl=ttl,
+                reason=reason,
+            )
 
     async def _renew(self) -> bool:
         """Renew the key or lease once. Return False if it no longer exists."""
         raise NotImplementedError
 
-    async def _remove(self) -> object:
-        """Remove the key or lease. Must be idempotent."""
+    async def _remove(self, options: dict[str, Any]) -> object:
+        """Remove the key or lease, with these request attributes. Safe to repeat."""
         raise NotImplementedError
 
     def _renew_at(self, due_seconds: float) -> None:
@@ -206,22 +228,29 @@ class Renewal:
 
 
 async def remove_with_retries(
-    retries: Retries, ttl: int, request: Callable[[], Awaitable[object]]
+    retries: Retries, ttl: int, request: Callable[[dict[str, Any]], Awaitable[object]]
 ) -> None:
     """
     Remove a key or lease, retrying until its TTL would have expired anyway.
 
-    Gives up silently if permission is denied or the client is closed.
-
-    :param request: sends the removal request.
+    :param request: sends the removal request, with the given request attributes.
+    :raises ClientError: the TTL has passed, or the error cannot be retried.
     """
+    start_seconds = retries.clock.seconds()
+
+    def attempt() -> Awaitable[object]:
+        options = renewal_options(ttl, queue="lease")
+        # Once the caller has stopped waiting, a slow cluster may take its time.
+        if retries.clock.seconds() - start_seconds < retries.release_seconds:
+            options["response_seconds"] = retries.release_seconds / _RELEASE_ATTEMPTS
+        return request(options)
+
     transient = NoResponse | OutcomeUnknown | LimitExceeded
-    with suppress(ClientError):
-        await retries.until_response(
-            request,
-            retry_if=lambda problem: isinstance(problem, transient),
-            deadline_seconds=retries.clock.seconds() + ttl,
-        )
+    await retries.until_response(
+        attempt,
+        retry_if=lambda problem: isinstance(problem, transient),
+        deadline_seconds=start_seconds + ttl,
+    )
 
 
 @attrs.define(eq=False, repr=False)
@@ -236,4 +265,6 @@ class KeyRenewal(Renewal):
 
     @property
     def subject(self) -> str:
-        return f"the key {self.key!r}"
+        return (
+            f"the key {self.key!r}" if self.key else "a key that may have been written"
+        )

@@ -50,7 +50,7 @@ class Retries:
     def __init__(self, clock: IReactorTime, release_seconds: float) -> None:
         self.clock = clock
         self.is_closed = False
-        self._release_seconds = release_seconds
+        self.release_seconds = release_seconds
         # One Deferred for each pending release of a lock or lease. It fires when the
         # release completes or misses its deadline.
         self._releases: set[Deferred[None]] = set()
@@ -149,7 +149,7 @@ class Retries:
             is_cancelled = result is not None and result.type is CancelledError
             return None if is_cancelled else result
 
-        seconds = 0.0 if self._is_unreachable else self._release_seconds
+        seconds = 0.0 if self._is_unreachable else self.release_seconds
         deadline = self.clock.callLater(seconds, on_release_deadline)
         releasing.addBoth(on_release_completed)
         return waiter

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -109,11 +109,11 @@ class LeasedKey(KeyRenewal):
         found = await self._client.for_renewal(self._ttl).get(self.key)
         return found is not None and found.lease == self.lease_id
 
-    async def _remove(self) -> None:
+    async def _remove(self, options: dict[str, Any]) -> None:
         if not self.key:
             self.recycle_lease()
         elif self.lease_id and self._is_recyclable:
-            client = self._client.for_renewal(self._ttl, queue="lease")
+            client = self._client.with_options(**options)
             with suppress(RequestRejected):
                 # The condition keeps a delayed request from deleting a later key that
                 # has the same lease, and therefore the same name.
@@ -125,7 +125,7 @@ class LeasedKey(KeyRenewal):
                     self.recycle_lease()
         if self.lease_id:
             self._is_recyclable = False
-            await self._client.leases.revoke(self.lease_id)
+            await self._client.leases.revoke(self.lease_id, options)
 
 
 async def attempt_with_key(

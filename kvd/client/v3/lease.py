@@ -1,12 +1,16 @@
 """Leases that the client keeps alive automatically."""
 
+# Relax mypy, because Twisted has no type annotations for Failure.
+# mypy: allow-untyped-calls
+
 from __future__ import annotations
 
 import secrets
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import attrs
 from twisted.internet.defer import CancelledError
@@ -21,6 +25,7 @@ from kvd.client.renewal import (
     renewal_options,
 )
 from kvd.client.retries import Retries
+from kvd.client.v3.errors import LeaseNotFound
 from kvd.client.v3.gateway import GatewayClient
 from kvd.net.client_core import ErrorKind, error_kind
 
@@ -41,8 +46,8 @@ class _LeaseRenewal(Renewal):
     async def _renew(self) -> bool:
         return await keep_alive(self._gateway, self._lease_id, self._ttl_settings.ttl)
 
-    async def _remove(self) -> None:
-        await revoke(self._gateway, self._lease_id)
+    async def _remove(self, options: dict[str, Any]) -> None:
+        await revoke(self._gateway, self._lease_id, options)
 
 
 @attrs.define(eq=False, repr=False)
@@ -110,9 +115,9 @@ class LeasePool:
         """Renew a lease once. Return False if it has expired or was revoked."""
         return await keep_alive(self._gateway, lease_id, ttl)
 
-    async def revoke(self, lease_id: int) -> None:
+    async def revoke(self, lease_id: int, options: dict[str, Any]) -> None:
         """Revoke a lease, which deletes its key."""
-        await revoke(self._gateway, lease_id)
+        await revoke(self._gateway, lease_id, options)
 
 
 async def grant_lease(gateway: GatewayClient, retries: Retries, ttl: int) -> Lease:
@@ -127,9 +132,10 @@ async def grant_lease(gateway: GatewayClient, retries: Retries, ttl: int) -> Lea
     try:
         granted = await grant(gateway, lease_id, ttl)
     except CancelledError:
+        # A failure needs no warning, because the lease has no keys.
         run_shielded(
-            remove_with_retries(retries, ttl, lambda: revoke(gateway, lease_id))
-        )
+            remove_with_retries(retries, ttl, partial(revoke, gateway, lease_id))
+        ).addErrback(lambda failure: failure.trap(ClientError))
         raise
     renewal = _LeaseRenewal(retries, TtlSettings.from_ttl(granted), gateway, lease_id)
     renewal.start(start_seconds)
@@ -151,7 +157,7 @@ async def put_with_ttl(
     except (CompareFailed, RequestRejected):
         # A caller that polls with a condition must not accumulate leases.
         with suppress(ClientError):
-            await revoke(gateway, lease_id)
+            await revoke(gateway, lease_id, {"queue": "lease"})
         raise
 
 
@@ -197,13 +203,16 @@ async def keep_alive(gateway: GatewayClient, lease_id: int, ttl: int) -> bool:
     )
 
 
-async def revoke(gateway: GatewayClient, lease_id: int) -> None:
+async def revoke(
+    gateway: GatewayClient, lease_id: int, options: dict[str, Any]
+) -> None:
     """
-    Revoke a lease, which deletes its keys.
+    Revoke a lease if it still exists, which deletes its keys.
 
-    :raises LeaseNotFound: the lease has already expired or was revoked.
+    :param options: the attributes of the request.
+    :raises ClientError: the request failed.
     """
-    message = {"ID": lease_id}
-    await gateway.call(
-        "lease/revoke", message, lambda _: None, idempotent=True, queue="lease"
-    )
+    with suppress(LeaseNotFound):
+        await gateway.call(
+            "lease/revoke", {"ID": lease_id}, lambda _: None, idempotent=True, **options
+        )

@@ -5,6 +5,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.client import Limits
 from kvd.client.recipes import DoubleBarrier, Election, Lock, Queue, ServiceRegistry
+from kvd.client.v3 import prefix
 from kvd.testing import InMemoryCluster
 
 DEADLINE = Limits().release_seconds
@@ -114,3 +115,86 @@ def test_lock_release_that_timed_out_completes_once_the_cluster_is_back(
     for member in cluster.members:
         member.restart()
     assert seconds_for(cluster, Lock(client, "/other").acquire()) < 30
+
+
+async def hold(client, kind):
+    """Create a leased key under ``/held``, and return the function that releases it."""
+    if kind == "lock":
+        return (await Lock(client, "/held", ttl=600).acquire()).release
+    if kind == "registration":
+        return (await ServiceRegistry(client, "/held").register("a", "1", "h:1")).stop
+    lease = await client.lease(600)
+    await client.put("/held", "", lease=lease)
+    return lease.release
+
+
+def release_warnings(log_lines):
+    return [line for line in log_lines if line.startswith("warn could not release")]
+
+
+@pytest.mark.parametrize("fault", ["pause", "isolate"])
+@pytest.mark.parametrize(
+    ("kind", "leader", "bad"),
+    [("lease", 0, 0), ("lock", 1, 0), ("registration", 1, 1), ("lock", 2, 2)],
+)
+def test_release_before_close_survives_one_bad_member(
+    cluster, kind, fault, leader, bad, log_lines
+):
+    members = sorted(cluster.members, key=lambda member: member.is_leader)
+    members.insert(leader, members.pop())
+    client = cluster.v3_client(*members)
+    release = cluster.result_of(hold(client, kind))
+    getattr(members.pop(bad), fault)()
+    cluster.result_of(release())
+    cluster.result_of(client.close())
+    assert not cluster.result_of(cluster.v3_client(*members).range(prefix("/held")))
+    assert not release_warnings(log_lines)
+
+
+def test_release_takes_effect_if_all_members_are_slower_than_an_attempt(
+    cluster, client
+):
+    release = cluster.result_of(hold(client, "lock"))
+    for member in cluster.members:
+        member.slow_disk(DEADLINE / 2)
+    cluster.result_of(release())
+    cluster.result_of(client.close())
+    assert not cluster.result_of(cluster.v3_client().range(prefix("/held")))
+
+
+@pytest.mark.parametrize("kind", ["lock", "registration", "lease"])
+@pytest.mark.parametrize("was_released", [False, True])
+def test_release_after_close_warns_if_the_key_remains(
+    run, other, kind, was_released, log_lines
+):
+    release = run(hold(other, kind))
+    if was_released:
+        run(release())
+    run(other.close())
+    run(release())
+    reasons = [line.rpartition(": ")[2] for line in release_warnings(log_lines)]
+    assert reasons == ([] if was_released else ["the client is closed"])
+
+
+def test_release_that_times_out_warns(cluster, client, cut_off, log_lines):
+    release = cluster.result_of(hold(client, "lock"))
+    cut_off()
+    cluster.result_of(release())
+    (warning,) = release_warnings(log_lines)
+    assert "'/held/" in warning
+
+
+def test_release_that_is_denied_warns(member, run, wire, log_lines):
+    release = run(hold(member.v3_client(http=wire), "lock"))
+    wire.outage = "deny"
+    run(release())
+    (warning,) = release_warnings(log_lines)
+    assert warning.endswith("permission denied")
+
+
+@pytest.mark.parametrize("kind", ["lock", "lease"])
+def test_release_of_a_revoked_lease_does_not_warn(run, other, store, kind, log_lines):
+    release = run(hold(other, kind))
+    store.revoke(*store.leases())
+    run(release())
+    assert not release_warnings(log_lines)
