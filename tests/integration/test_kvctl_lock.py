@@ -202,12 +202,20 @@ def test_lock_does_not_wait_for_a_wrong_endpoint(lock):
     assert (status, out, "connection refused" in err) == (1, "", True)
 
 
-def test_put_with_a_ttl_attaches_a_new_lease(kvctl):
+def test_put_with_a_ttl_attaches_a_lease(kvctl):
     assert kvctl("put", "/ttl", "x", "--ttl", "2m") == (0, "OK\n", "")
     (key,) = keys(kvctl, "/ttl")
-    assert "TTL(120s)" in kvctl("lease", "timetolive", f"{key['lease']:x}").out
+    described = kvctl("lease", "timetolive", f"{key['lease']:x}").out
+    assert "TTL(120s)" in described or "TTL(121s)" in described
     kvctl("put", "/ttl", "--from-revision", str(key["mod_revision"]), "--ttl", "60")
     assert keys(kvctl, "/ttl")[0]["lease"] != key["lease"]
+
+
+def test_puts_with_similar_ttls_share_leases(kvctl):
+    for number in range(3):
+        kvctl("put", f"/shared/{number}", "x", "--ttl", str(86400 + number))
+    leases = [key["lease"] for key in keys(kvctl, "/shared")]
+    assert len(set(leases)) < len(leases) == 3
 
 
 @pytest.mark.parametrize("flags", ["0", "-1", "1.5s", "soon", "5 --lease 7"])

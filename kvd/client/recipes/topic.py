@@ -145,7 +145,7 @@ class Topic:
         name = unique_id()
         key, value = f"{self._path}/{name}", encode_message(text, name)
         try:
-            offset = await self._client.put(key, value, ttl=self._retention.seconds)
+            offset = await self._put_message(key, value)
         except Unacknowledged:
             if (found := await self._find_offset(key)) is None:
                 raise
@@ -157,6 +157,16 @@ class Topic:
                 async with self._trimming:
                     await self._trim_if_due(self._retention.count)
         return offset
+
+    async def _put_message(self, key: str, value: str) -> int:
+        if (ttl := self._retention.seconds) is None:
+            return await self._client.put(key, value)
+        # Subscribers look for a gap only before the oldest message. With the shared
+        # leases of ``put(ttl=)``, a newer message could expire first.
+        client = self._client.with_options(queue="lease")
+        return await client.leases.put_with_exact_ttl(
+            ttl, lambda lease: client.put(key, value, lease=lease)
+        )
 
     async def _find_offset(self, key: str) -> int | None:
         """Return a message's offset if it is known. A failed read proves nothing."""

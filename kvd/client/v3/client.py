@@ -182,7 +182,8 @@ class Client(ClusterClient):
 
         :param lease: a lease or lease ID to attach the key to.
         :param ttl: the whole seconds after which the key expires; see :meth:`lease`.
-            The key gets a lease of its own, which is not renewed. Without ``lease`` and
+            It can last up to 2% plus 3 seconds longer, because it shares a lease with
+            other keys. Do not renew or revoke that lease. Without ``lease`` and
             ``ttl``, the key does not expire.
         :param when: conditions that must all be true.
         :raises kvd.client.CompareFailed: a condition is false. Nothing was changed.
@@ -196,7 +197,11 @@ class Client(ClusterClient):
         # The TTL is running by the time of the write, so it must not queue again.
         put = partial(self.with_options(queue="lease").put, key, value, when=when)
         start = partial(
-            put_with_ttl, self._gateway, ttl, lambda lease: put(lease=lease)
+            put_with_ttl,
+            self._gateway,
+            ttl,
+            lambda lease: put(lease=lease),
+            may_share=True,
         )
         return self.timeouts.limit_request(start, timeout, writes=True)
 

@@ -111,6 +111,12 @@ class LeasePool:
         """Forget the idle leases."""
         self._idle.clear()
 
+    async def put_with_exact_ttl(
+        self, ttl: int, put: Callable[[int], Awaitable[int]]
+    ) -> int:
+        """Call ``put`` with a new lease that is neither shared nor renewed."""
+        return await put_with_ttl(self._gateway, ttl, put, may_share=False)
+
     async def keep_alive(self, lease_id: int, ttl: int) -> bool:
         """Renew a lease once. Return False if it has expired or was revoked."""
         return await keep_alive(self._gateway, lease_id, ttl)
@@ -143,21 +149,26 @@ async def grant_lease(gateway: GatewayClient, retries: Retries, ttl: int) -> Lea
 
 
 async def put_with_ttl(
-    gateway: GatewayClient, ttl: int, put: Callable[[int], Awaitable[int]]
+    gateway: GatewayClient,
+    ttl: int,
+    put: Callable[[int], Awaitable[int]],
+    *,
+    may_share: bool,
 ) -> int:
-    """Grant a lease that is never renewed, and call ``put`` with its ID."""
-    lease_id = await gateway.call(
+    """Obtain a lease that is never renewed, and call ``put`` with its ID."""
+    lease_id, is_shared = await gateway.call(
         "lease/grant",
-        {"TTL": ttl},
-        lambda response: int(response["ID"]),
+        {"TTL": ttl, "shared": may_share},
+        lambda response: (int(response["ID"]), response.get("shared")),
         idempotent=True,
     )
     try:
         return await put(lease_id)
     except (CompareFailed, RequestRejected):
-        # A caller that polls with a condition must not accumulate leases.
-        with suppress(ClientError):
-            await revoke(gateway, lease_id, {"queue": "lease"})
+        # etcd shares no leases, so polling with a condition would accumulate them.
+        if not is_shared:
+            with suppress(ClientError):
+                await revoke(gateway, lease_id, {"queue": "lease"})
         raise
 
 

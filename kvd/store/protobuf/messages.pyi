@@ -425,13 +425,17 @@ class WatchResponse(Message):
 class LeaseGrantRequest(Message):
     TTL: int
     ID: int
-    def __init__(self, *, TTL: int = ..., ID: int = ...) -> None: ...
+    shared: bool
+    def __init__(
+        self, *, TTL: int = ..., ID: int = ..., shared: bool = ...
+    ) -> None: ...
 
 class LeaseGrantResponse(Message):
     header: ResponseHeader
     ID: int
     TTL: int
     error: str
+    shared: bool
     def __init__(
         self,
         *,
@@ -439,6 +443,7 @@ class LeaseGrantResponse(Message):
         ID: int = ...,
         TTL: int = ...,
         error: str = ...,
+        shared: bool = ...,
     ) -> None: ...
 
 class LeaseRevokeRequest(Message):

@@ -242,3 +242,11 @@ def test_every_step_of_a_lock_renewal_fails_over_within_the_ttl(gateway):
     gateway.respond(TTL=str(TTL))
     gateway.clock.advance(TTL / 6)
     assert gateway.methods[-3:] == ["lease/keepalive", "kv/range", "kv/range"]
+
+
+@pytest.mark.parametrize("fields", [{}, {"shared": True}], ids=["etcd", "kvd"])
+def test_rejected_put_with_a_ttl_revokes_only_a_lease_of_its_own(gateway, fields):
+    gateway.client().put("/k", "v", ttl=600).addErrback(lambda _: None)
+    gateway.respond(ID="7", TTL="600", **fields)
+    gateway.refuse(403, 7, "etcdserver: permission denied")
+    assert gateway.methods[2:] == ([] if fields else ["lease/revoke"])

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from base64 import b64decode
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
@@ -21,28 +22,38 @@ from kvd.cli.kvctl.other_api import missing_key_hint
 
 def put(context: Context) -> None:
     """Write a key."""
-    lease = context.int_flag("lease")
-    if lease and context.int_flag("ttl"):
+    if context.int_flag("lease") and context.int_flag("ttl"):
         raise usage_error("--ttl creates a lease, so it cannot be used with --lease")
     if revision := context.int_flag("from-revision"):
-        _put_from_revision(context, revision, lease)
+        _put_from_revision(context, revision)
         return
     value = as_bytes(value_argument(context, V3_BAD_ARGUMENTS))
     gateway = connect_gateway(context)
-    lease = lease or _grant_lease_for_ttl(context, gateway)
-    message = {"key": as_bytes(context.args[0]), "value": value, "lease": lease}
-    print_response(context, gateway.call("kv/put", message), ["OK"])
+    with _lease_for_put(context, gateway) as lease:
+        message = {"key": as_bytes(context.args[0]), "value": value, "lease": lease}
+        response = gateway.call("kv/put", message)
+    print_response(context, response, ["OK"])
 
 
-def _grant_lease_for_ttl(context: Context, gateway: BlockingGatewayClient) -> int:
-    """Return the ID of a new lease for ``--ttl``, or 0 without that flag."""
-    if ttl := context.int_flag("ttl"):
-        # The request may be repeated, because a lease without keys just expires.
-        return int(gateway.call("lease/grant", {"TTL": ttl}, reads=True)["ID"])
-    return 0
+@contextmanager
+def _lease_for_put(context: Context, gateway: BlockingGatewayClient) -> Iterator[int]:
+    """Provide the lease ID for ``--lease`` or ``--ttl``, or 0 without these flags."""
+    if not (ttl := context.int_flag("ttl")):
+        yield context.int_flag("lease")
+        return
+    # The request may be repeated, because a lease without keys just expires.
+    granted = gateway.call("lease/grant", {"TTL": ttl, "shared": True}, reads=True)
+    try:
+        yield granted["ID"]
+    except CommandError as error:
+        # etcd shares no leases. A write that got no response may be using this one.
+        if not granted.get("shared") and error.__cause__ is None:
+            with suppress(CommandError):
+                gateway.call("lease/revoke", {"ID": granted["ID"]}, reads=True)
+        raise
 
 
-def _put_from_revision(context: Context, revision: int, lease: int) -> None:
+def _put_from_revision(context: Context, revision: int) -> None:
     """
     Restore a key's value from an earlier revision, unless it is modified concurrently.
     """
@@ -56,13 +67,13 @@ def _put_from_revision(context: Context, revision: int, lease: int) -> None:
     newest = old["header"]["revision"]
     same = {**key, "target": "MOD", "result": "LESS", "mod_revision": newest + 1}
     value = b64decode(old["kvs"][0].get("value", ""))
-    lease = lease or _grant_lease_for_ttl(context, gateway)
-    put = {"request_put": {**key, "value": value, "lease": lease}}
-    response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
-    if not response.get("succeeded"):
-        raise CommandError(
-            "the key was modified concurrently, so it was not overwritten"
-        )
+    with _lease_for_put(context, gateway) as lease:
+        put = {"request_put": {**key, "value": value, "lease": lease}}
+        response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
+        if not response.get("succeeded"):
+            raise CommandError(
+                "the key was modified concurrently, so it was not overwritten"
+            )
     print_response(context, response, ["OK"])
 
 

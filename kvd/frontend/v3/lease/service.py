@@ -26,6 +26,7 @@ from kvd.frontend.v3.kv.responses import repeated_field_response
 from kvd.frontend.v3.lease.batcher import LeaseRequestBatcher
 from kvd.frontend.v3.lease.clock import RETRY_LATER, UNKNOWN, LeaseClock
 from kvd.frontend.v3.lease.deadlines import lease_id_of
+from kvd.frontend.v3.lease.sharing import Grant, SharedLeases
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.leases import Lease
@@ -84,6 +85,7 @@ class Leases:
         self.clock = LeaseClock(context)
         self.renewals = LeaseRequestBatcher(context, "lease-renew")
         self._ttl_queries = LeaseRequestBatcher(context, "lease-remaining")
+        self._shared = SharedLeases(context.store, context.clock, self.seconds_left)
 
     def start(self) -> None:
         """
@@ -110,22 +112,33 @@ class Leases:
     async def lease_grant(
         self, caller: Caller, request: pb.LeaseGrantRequest
     ) -> Encoded:
-        if (admitted := self._quota.admit_lease()) is not None:
-            await admitted
         if request.TTL > TTL_MAX:
             raise RequestRejected(rpc_errors.LEASE_TTL_TOO_LARGE)
-        lease_id = request.ID
+        ttl = max(request.TTL, self._ttl_min)
+        grant = partial(self._grant, caller, request.ID)
+        if is_shared := request.shared and not request.ID:
+            user = "" if caller.principal is None else caller.principal.user
+            granted = await self._shared.get(user, ttl, grant)
+        else:
+            granted = await grant(ttl)
+        response = pb.LeaseGrantResponse(
+            ID=granted.lease_id, TTL=granted.ttl, shared=is_shared
+        )
+        return self.headers.encode(granted.revision, response)
+
+    async def _grant(self, caller: Caller, requested_id: int, ttl: int) -> Grant:
+        if (admitted := self._quota.admit_lease()) is not None:
+            await admitted
+        lease_id = requested_id
         while not lease_id or (
-            not request.ID and lease_id in self.machine.lessor.leases
+            not requested_id and lease_id in self.machine.lessor.leases
         ):
             lease_id = 1 + self._randbelow(_IDS)
-        ttl = max(request.TTL, self._ttl_min)
-        grant = pb.LeaseGrantRequest(TTL=ttl, ID=lease_id)
+        grant = pb.LeaseGrantRequest(TTL=min(ttl, TTL_MAX), ID=lease_id)
         if caller.audit_record is not None:
             caller.audit_record.set_request(grant)
         done = await propose(self._member, caller, grant)
-        response = pb.LeaseGrantResponse(ID=lease_id, TTL=ttl)
-        return self.headers.encode(done.revision, response)
+        return Grant(lease_id, grant.TTL, done.revision)
 
     async def lease_revoke(
         self, caller: Caller, request: pb.LeaseRevokeRequest

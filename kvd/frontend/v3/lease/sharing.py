@@ -1,0 +1,101 @@
+"""Lets keys that expire together share a lease (``docs/design/leases.rst``)."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from math import ceil
+from typing import Final, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.store.mvcc.machine import V3
+
+SLOTS_MAX: Final = 10_000
+"""The number of leases that a member remembers. Forgetting one costs a new lease."""
+
+_STEPS_PER_TTL_MIN: Final = 64
+
+
+class Grant(NamedTuple):
+    """A lease, its remaining TTL in seconds, and a revision at which it existed."""
+
+    lease_id: int
+    ttl: int
+    revision: int
+
+
+class _Slot(NamedTuple):
+    user: str
+    deadline_seconds: int
+
+
+class SharedLeases:
+    """
+    Rounds deadlines up, and grants one lease for each user and deadline.
+
+    The table is only a hint. The leader confirms that a lease has the right TTL left,
+    so no key's lifetime depends on this member's clock.
+
+    :param seconds_left: queries a lease's remaining TTL, which is negative if the lease
+        does not exist.
+    """
+
+    def __init__(
+        self,
+        store: V3,
+        clock: IReactorTime,
+        seconds_left: Callable[[int], Deferred[int]],
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._seconds_left = seconds_left
+        self._grants: OrderedDict[_Slot, Grant] = OrderedDict()
+        # The requests that wait for each grant in flight.
+        self._waiting: dict[_Slot, list[Deferred[None]]] = {}
+
+    async def get(
+        self, user: str, ttl: int, grant: Callable[[int], Awaitable[Grant]]
+    ) -> Grant:
+        """
+        Return a lease that lasts ``ttl`` seconds, and at most 2% plus 3 seconds longer.
+
+        :param user: the caller's name, or empty without authentication.
+        :param grant: grants the caller a new lease with the given TTL.
+        """
+        now = self._clock.seconds()
+        # Steps are powers of two, so that different TTLs arrive at the same deadlines.
+        step = 1 << max(0, (ttl // _STEPS_PER_TTL_MIN).bit_length() - 1)
+        slot = _Slot(user, ceil((now + ttl) / step) * step)
+        rounded = ceil(slot.deadline_seconds - now)
+        if (known := self._grants.get(slot)) is not None:
+            left = await self._seconds_left(known.lease_id)
+            # An election or a keep-alive can have extended the lease.
+            fits = ttl <= left <= rounded + ceil(step / 4)
+            if fits and not self._has_other_owner(known.lease_id, user):
+                return Grant(known.lease_id, left, self._store.revision)
+        if slot in self._waiting:
+            self._waiting[slot].append(Deferred())
+            await self._waiting[slot][-1]
+        if (latest := self._grants.get(slot)) is not None and latest is not known:
+            return latest
+        self._waiting.setdefault(slot, [])
+        try:
+            self._grants[slot] = granted = await grant(rounded)
+            if len(self._grants) > SLOTS_MAX:
+                self._grants.popitem(last=False)
+        finally:
+            for waiter in self._waiting.pop(slot, ()):
+                waiter.callback(None)
+        return granted
+
+    def _has_other_owner(self, lease_id: int, user: str) -> bool:
+        """
+        Detect a lease ID that was revoked and granted again, or a recreated user.
+
+        The owner of a lease can delete its keys without permission for them.
+        """
+        lease = self._store.lessor.leases.get(lease_id)
+        own = self._store.accounts.lease_owner_for_user(user)
+        return lease is None or lease.owner not in (None, own)

@@ -1,0 +1,129 @@
+"""Keys that are written with a TTL share leases, and never expire early."""
+
+from functools import partial
+from random import Random
+
+import pytest
+from twisted.internet.defer import gatherResults
+
+from kvd.client import CompareFailed, v3
+from kvd.frontend.v3.lease import sharing
+from kvd.testing import InMemoryCluster, InMemoryMember
+
+DAY = 86400
+
+
+@pytest.fixture
+def member():
+    with InMemoryMember() as member:
+        yield member
+
+
+def call(member, method, auth=None, **message):
+    return member.result_of(member.v3_client(auth=auth).call(method, message))
+
+
+def lease_count(member):
+    return len(call(member, "lease/leases").get("leases", ()))
+
+
+def put(member, key, ttl, auth=None):
+    """Write a key with a new client, as a script would, and return its lease."""
+    client = member.v3_client(auth=auth)
+    member.result_of(client.put(key, "", ttl=ttl))
+    return member.result_of(client.get(key)).lease
+
+
+def seconds_left(member, lease):
+    return int(call(member, "lease/timetolive", ID=lease)["TTL"])
+
+
+@pytest.mark.parametrize(("ttl", "change"), [(30, 0), (DAY, 0), (DAY, 7), (DAY, -7)])
+def test_short_lived_clients_do_not_accumulate_leases(member, ttl, change):
+    for number in range(12):
+        put(member, f"/{number % 3}", ttl + change * number)
+    assert lease_count(member) <= 2
+
+
+def test_concurrent_puts_share_one_grant(member):
+    client = member.v3_client()
+    member.result_of(gatherResults([client.put(k, "", ttl=DAY) for k in "abcdefgh"]))
+    assert lease_count(member) == 1
+
+
+def test_key_lasts_at_least_its_ttl_and_not_much_longer(member):
+    random = Random(1)
+    for _ in range(40):
+        ttl = random.choice([2, 60, 300, DAY, 365 * DAY]) + random.randrange(4)
+        left = seconds_left(member, put(member, "/k", ttl))
+        assert ttl - 1 <= left < ttl * 1.02 + 3  # The response is rounded down.
+        member.advance(random.random() / 2)
+
+
+def test_longest_ttl_is_not_rounded_beyond_the_maximum(member):
+    assert seconds_left(member, put(member, "/k", 9 * 10**9)) <= 9 * 10**9
+
+
+def test_failed_write_deletion_and_expiry_leave_other_keys_alone(member):
+    client = member.v3_client()
+    assert len({put(member, key, DAY) for key in "abc"}) == 1
+    with pytest.raises(CompareFailed):
+        member.result_of(client.put("a", "", ttl=DAY, when=[v3.absent("a")]))
+    member.result_of(client.delete("b"))
+    put(member, "c", 2)
+    member.advance(5)
+    assert [kv.name for kv in member.result_of(client.range(v3.prefix("")))] == ["a"]
+
+
+@pytest.mark.parametrize("new_ttl", [None, 60, 2 * DAY])
+def test_lease_that_is_revoked_or_has_another_deadline_is_replaced(member, new_ttl):
+    lease = put(member, "/k", DAY)
+    call(member, "lease/revoke", ID=lease)
+    if new_ttl:
+        call(member, "lease/grant", ID=lease, TTL=new_ttl)
+    assert lease != put(member, "/k", DAY) == put(member, "/k", DAY)
+
+
+def test_plain_grant_and_grant_with_an_id_are_never_shared(member):
+    lease = put(member, "/k", DAY)
+    for fields in {}, {"ID": 7, "shared": True}:
+        granted = call(member, "lease/grant", TTL=DAY, **fields)
+        assert int(granted["ID"]) != lease
+        assert (int(granted["TTL"]), granted.get("shared")) == (DAY, None)
+
+
+def test_user_never_gets_a_lease_that_another_user_can_revoke(member):
+    root, eve = ("root", "secret"), ("eve", "secret")
+    for name, password in root, eve:
+        call(member, "auth/user/add", name=name, password=password)
+    call(member, "auth/user/grant", user="root", role="root")
+    call(member, "auth/enable")
+    clients = {auth: member.v3_client(auth=auth) for auth in (root, eve)}
+
+    def request(auth, method, **message):
+        return member.result_of(clients[auth].call(f"lease/{method}", message))
+
+    grant = partial(request, method="grant", TTL=DAY, shared=True)
+    first = grant(root)
+    assert grant(eve)["ID"] != first["ID"] == grant(root)["ID"]
+    request(eve, "revoke", ID=first["ID"])
+    request(eve, "grant", ID=first["ID"], TTL=first["TTL"])
+    assert grant(root)["ID"] != first["ID"]
+
+
+def test_follower_keeps_sharing_after_an_election():
+    with InMemoryCluster() as cluster:
+        follower = next(it for it in cluster.members if not it.is_leader)
+        client = cluster.v3_client(follower)
+        cluster.result_of(client.put("a", "", ttl=DAY))
+        cluster.leader.kill()
+        cluster.wait_for_leader()
+        cluster.result_of(client.put("b", "", ttl=DAY))
+        a, b = cluster.result_of(client.range(v3.prefix("")))
+        assert a.lease == b.lease
+
+
+def test_member_forgets_the_oldest_lease_at_its_limit(member, monkeypatch):
+    monkeypatch.setattr(sharing, "SLOTS_MAX", 1)
+    leases = [put(member, "/k", ttl) for ttl in (DAY, 2 * DAY, DAY)]
+    assert len(set(leases)) == 3
