@@ -148,6 +148,15 @@ groups:
           description: >-
             At quota-backend-bytes, all members reject puts. Delete keys or raise the
             quota. If compact-near-quota is false, compact the history.
+      - alert: KvdLeasesNearLimit
+        expr: kvd_leases / kvd_leases_max > 0.8
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the leases that its quota allows"
+          description: >-
+            At the limit, new locks and keys with a TTL fail. Revoke unused leases, or
+            raise quota-backend-bytes.
       - alert: KvdNearLimit
         expr: kvd_limit_used / kvd_limit > 0.8
         for: 5m

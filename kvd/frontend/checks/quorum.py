@@ -18,6 +18,7 @@ NOT_REACHED: Final = (
 )
 """The advice that is shown to the operator when a member is unreachable."""
 NAME_ENDPOINTS: Final = "list the mount point of every embedded member in --endpoints"
+_LEASES_WARNING_RATIO: Final = 0.8
 
 
 def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
@@ -33,6 +34,7 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
     yield from _check_majority(voters, roles_known=roles_known)
     yield from _check_members(observations)
     yield from _check_quota_alarm(observations)
+    yield from _check_lease_count(observations)
     yield from _check_leader([seen for seen in observations if seen.is_reachable])
     if roles_known:
         yield from check_voter_count(len(voters))
@@ -155,6 +157,23 @@ def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]
             "the v3 API rejects puts: the store has reached quota-backend-bytes",
             "delete keys or raise the quota; with compact-near-quota off, also run "
             "kvctl compaction",
+        )
+
+
+def _check_lease_count(observations: Sequence[Observation]) -> Iterator[Finding]:
+    """Report leases that are near or at their share of the quota."""
+    count = max(
+        (seen.int_metric("kvd_leases") or 0 for seen in observations), default=0
+    )
+    limits = [seen.int_metric("kvd_leases_max") or 0 for seen in observations]
+    limit = min((limit for limit in limits if limit > 0), default=0)
+    if limit and count >= limit * _LEASES_WARNING_RATIO:
+        report = problem if count >= limit else warning
+        yield report(
+            "space",
+            f"{count} of at most {limit} leases exist; at the limit, new locks and "
+            "keys with a TTL fail",
+            "revoke unused leases (see kvctl lease list), or raise quota-backend-bytes",
         )
 
 

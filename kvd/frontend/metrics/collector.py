@@ -224,6 +224,8 @@ class MemberCollector(Collector):
             etcd_server_quota_backend_bytes=quota.bytes_max,
             kvd_quota_live_bytes=quota.live_bytes,
             kvd_mvcc_history_seconds=self.compaction.history_seconds,
+            kvd_leases=len(v3.lessor.leases),
+            kvd_leases_max=quota.leases_max,
             kvd_quota_compactions_total=quota.compactions,
             etcd_debugging_mvcc_watcher_total=watches.watcher_count,
             etcd_debugging_mvcc_slow_watcher_total=max(

@@ -142,6 +142,8 @@ gauge     kvd_state_differs{To}                               1 if the peer's da
 gauge     kvd_snapshot_out_of_space                           1 while there is not enough disk space to save a snapshot or receive one from the leader
 gauge     kvd_disk_free_bytes                                 Free disk space for the data or WAL directory, whichever has less
 gauge     kvd_quota_live_bytes                                Size of the data of both APIs that only clients can free; the store is full when this reaches the quota
+gauge     kvd_leases                                          Number of leases
+gauge     kvd_leases_max                                      Number of leases that the quota allows; a negative value means no limit
 counter   kvd_quota_compactions_total                         Number of compactions that this member made to stay within the quota
 gauge     kvd_mvcc_history_seconds                            Age of the oldest readable v3 revision, at most the member's uptime
 gauge     kvd_mvcc_live_bytes                                 Size that the v3 store would have after a full compaction

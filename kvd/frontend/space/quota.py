@@ -40,8 +40,9 @@ RETRY_SECONDS: Final = 0.01
 """The interval at which writes that wait for space are checked."""
 
 _RETRIES_MAX: Final = 256  # waiting writes that are checked in one reactor iteration
-_LOG_SECONDS: Final = 60.0  # minimum time between log messages about compactions
+_LOG_SECONDS: Final = 60.0  # minimum time between log messages of one kind
 _LEASES_SHARE: Final = 4  # leases may use at most a quarter of the quota
+_LEASES_WARNING_RATIO: Final = 0.8
 _CHECKS_PER_QUOTA: Final = 64  # checks of the history while one quota is written
 # Eighths of the space that the live data leaves. See the diagram above.
 _KEPT, _LEADER_COMPACTS, _FOLLOWER_COMPACTS = 5, 6, 7
@@ -104,6 +105,7 @@ class Quota:
         self._retry: IDelayedCall | None = None
         self._is_compacting = False
         self._log_not_before = 0.0
+        self._lease_warning_not_before = 0.0
         self.compactions = 0
 
     def start(self) -> None:
@@ -148,6 +150,11 @@ class Quota:
         used = self._v2.size + self._v3.size + self._reserved
         return self.limit.enforced_bytes - used
 
+    @property
+    def leases_max(self) -> int:
+        """The number of leases that the quota allows, or -1 if there is no quota."""
+        return self.bytes_max // (_LEASES_SHARE * LEASE_BYTES)
+
     # -- Admitting writes --------------------------------------------------------------
 
     def admit(self, cost: int) -> Deferred[None] | None:
@@ -182,8 +189,18 @@ class Quota:
         Any user may grant leases, so they have their own share of the quota. Exceeding
         that share raises no alarm, which would block everyone's puts.
         """
-        leases = self._v3.lease_size + LEASE_BYTES
-        if leases * _LEASES_SHARE > self.limit.enforced_bytes:
+        count, count_max = len(self._v3.lessor.leases), self.leases_max
+        is_near = 0 <= count_max * _LEASES_WARNING_RATIO <= count
+        if is_near and (now := self._clock.seconds()) >= self._lease_warning_not_before:
+            self._lease_warning_not_before = now + _LOG_SECONDS
+            _log.warn(
+                "{count} of at most {count_max} leases exist; at the limit, new locks "
+                "and keys with a TTL fail; revoke unused leases, or raise "
+                "quota-backend-bytes",
+                count=count,
+                count_max=count_max,
+            )
+        if 0 <= count_max <= count:
             raise Unavailable(UnavailableReason.QUOTA, may_take_effect=False)
         return self.admit(LEASE_BYTES)
 

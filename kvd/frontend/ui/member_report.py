@@ -39,6 +39,8 @@ METRICS: Final = frozenset(
         "kvd_disk_reserve_bytes",
         "kvd_disk_free_bytes",
         "kvd_follower_lag_entries",
+        "kvd_leases",
+        "kvd_leases_max",
         "kvd_out_of_space",
         "kvd_snapshot_out_of_space",
         "kvd_state_differs",

@@ -352,6 +352,16 @@ def test_leases_are_limited_to_a_quarter_of_the_quota_without_an_alarm():
     assert harness.quota.admit_lease() is None
 
 
+@pytest.mark.parametrize(("quota", "expected"), [(16_000, ["warn 8"]), (-1, [])])
+def test_member_warns_once_before_leases_reach_their_limit(quota, expected, log_lines):
+    harness = make_harness(quota)
+    for lease_id in range(1, 11):
+        harness.quota.admit_lease()
+        change(harness, lease_grant=pb.LeaseGrantRequest(ID=lease_id, TTL=60))
+    warnings = [line for line in log_lines if "leases exist" in line]
+    assert [line.partition(" of at most 10 ")[0] for line in warnings] == expected
+
+
 def test_lease_grant_is_rejected_when_keys_fill_the_quota():
     harness = make_harness(3000)
     fill(harness, size=0)
