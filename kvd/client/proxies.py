@@ -9,19 +9,14 @@ A proxy reads that object's immutable values directly, and builds a
 
 from __future__ import annotations
 
-import inspect
 import os
-import re
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import (
     Any,
-    Concatenate,
     Generic,
-    ParamSpec,
-    Protocol,
     Self,
     TypeAlias,
     TypedDict,
@@ -36,33 +31,23 @@ from kvd.client import recipes, v3
 from kvd.client.background import BackgroundCall, ClientSession, reactor_thread
 from kvd.client.errors import ClientError, LockLost
 from kvd.client.limits import Limits
-from kvd.client.ownership import Ownership, Waiters, run_shielded
+from kvd.client.ownership import Ownership, Waiters
 from kvd.client.stream import Stream
 from kvd.client.tls import TLS
 from kvd.client.v3.messages import Keys
-from kvd.client.validation import check_timeout, checked
+from kvd.client.validation import checked
 
-P = ParamSpec("P")
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 X = TypeVar("X")
-F = TypeVar("F", bound=Callable[..., object])
 R = TypeVar("R", bound="Resource[Any]")
 Owned = TypeVar("Owned", bound=Ownership)
 Held = TypeVar("Held", bound=recipes.Held)
 Live = TypeVar("Live", bound=recipes.ConfigWatcher[Any] | recipes.Instances)
-AnyRecipe = TypeVar("AnyRecipe", bound="Recipe[Any]")
 
 Acquisition: TypeAlias = tuple[Callable[[], Deferred[Any]], float | None]
 """A function that acquires a resource in the reactor thread, and its timeout."""
 
 _INHERITED = "it was created before a fork, and belongs to the parent process"
-
-
-class MethodWithTimeout(Protocol[T_co]):
-    """The type of a bound method whose only argument is a timeout."""
-
-    def __call__(self, timeout: float | None = None) -> T_co: ...
 
 
 class WatchOptions(TypedDict, total=False):
@@ -73,46 +58,6 @@ class WatchOptions(TypedDict, total=False):
     puts: bool
     deletes: bool
     relist: bool
-
-
-def copy_signature(
-    wrapper: F, original: Callable[..., object], returns: str | None = None
-) -> F:
-    """
-    Give a wrapper the name and signature of the Twisted method or class that it wraps.
-
-    The wrapper's docstring is the original's summary and fields, with a link to it.
-
-    :param returns: the result type. By default, it is that of the method's Deferred.
-    """
-    package = "v3" if ".v3." in original.__module__ else "recipes"
-    role = "class" if isinstance(original, type) else "meth"
-    wrapper.__name__ = original.__name__
-    summary, *paragraphs = (inspect.getdoc(original) or "").split("\n\n")
-    summary = summary.replace("fire with", "return").replace("Fire with", "Return")
-    summary = summary.replace("Fire as soon as", "Wait until")
-    summary = summary.partition(" Cancel the Deferred")[0]
-    link = f"See :{role}:`kvd.client.{package}.{original.__qualname__}`."
-    fields = [text for text in paragraphs if text.startswith((":param", ":raises"))]
-    # Sphinx would look for the original's short names in the wrapper's module.
-    text = re.sub(r":\w+:`~?(.*?)`", r"``\1``", "\n\n".join([summary, *fields]))
-    text = re.sub(
-        r":raises (?!\w+Error)(\w+):", rf":raises kvd.client.{package}.\1:", text
-    )
-    wrapper.__doc__ = f"{text}\n\n{link}"
-    twisted = inspect.signature(original)
-    parameters = list(inspect.signature(wrapper).parameters.values())
-    if parameters[-1].kind is inspect.Parameter.VAR_KEYWORD:
-        parameters[1:] = list(twisted.parameters.values())[1:]
-    returns = returns or twisted.return_annotation.removeprefix("Deferred[")[:-1]
-    # Qualify the name ``Member`` for the documentation. Sphinx could not resolve it
-    # otherwise, because kvd.testing has a class with the same name.
-    returns = returns.replace("[Member,", "[kvd.client.Member,")
-    signature = inspect.Signature(parameters, return_annotation=returns)
-    vars(wrapper)["__signature__"] = signature
-    # Clear the annotations, or Sphinx would show them instead of the signature.
-    wrapper.__annotations__ = {}
-    return wrapper
 
 
 class Proxy(Generic[X]):
@@ -145,19 +90,10 @@ class Proxy(Generic[X]):
         writes: bool = False,
     ) -> BackgroundCall[T]:
         """Prepare a reactor-thread call that waits for the cluster or other clients."""
-        check_timeout(timeout)
         session, start = self._session, partial(method, self._twisted_object)
         limit = session.client.timeouts.limit_wait
         return BackgroundCall(
             session, lambda: limit(start, timeout, writes=writes), True
-        )
-
-    def _prepare_notification(
-        self, method: Callable[[X], Deferred[T]], timeout: float | None
-    ) -> BackgroundCall[T]:
-        """Prepare a reactor-thread call that waits for an event, such as a loss."""
-        return BackgroundCall(
-            self._session, partial(method, self._twisted_object), True, timeout
         )
 
     def _prepare_acquisition(
@@ -230,10 +166,6 @@ class BaseClient(Proxy[v3.Client]):
         # Keep the existing session if another thread has created one meanwhile.
         return self._sessions.setdefault(pid, session)
 
-    def _prepare_close(self) -> BackgroundCall[None]:
-        session = self._session
-        return BackgroundCall(session, lambda: run_shielded(session.close()))
-
     def _prepare_page_reads(
         self, keys: Keys, page: int, timeout: float | None
     ) -> Iterator[BackgroundCall[v3.Listing | None]]:
@@ -288,21 +220,6 @@ class Recipe(Proxy[X]):
         if session not in self._made:
             self._made[session] = self._make(session.client)
         return self._made[session]
-
-
-def recipe_factory(
-    kind: type[AnyRecipe], original: Callable[Concatenate[Any, P], object]
-) -> Callable[Concatenate[Any, P], AnyRecipe]:
-    """
-    Make a client method that creates a recipe's proxy from the recipe's arguments.
-    """
-
-    def create_proxy(
-        self: BaseClient, /, *args: P.args, **kwargs: P.kwargs
-    ) -> AnyRecipe:
-        return kind(self, lambda client: original(client, *args, **kwargs))
-
-    return copy_signature(create_proxy, original, kind.__name__)
 
 
 class Resource(Proxy[X]):
@@ -438,6 +355,24 @@ class BaseHeldLock(BaseOwnership[Held]):
         if self._is_released_on_purpose or self.is_held:
             return None
         return LockLost(f"{self.key} was lost: {self._loss}")
+
+
+class BaseClaim(BaseHeldLock[Any]):
+    _object: recipes.Claim
+
+    @property
+    def item(self) -> recipes.Item:
+        """The queue item that was claimed."""
+        return self._object.item
+
+
+class BaseEntered(BaseHeldLock[Any]):
+    _object: recipes.Entered
+
+    @property
+    def round(self) -> int:
+        """The number of this barrier round, which is the same for all participants."""
+        return self._object.round
 
 
 class BaseRegistration(Resource[recipes.Registration]):

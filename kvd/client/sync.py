@@ -27,15 +27,12 @@ from typing import (
     Self,
     TypeVar,
     Unpack,
-    cast,
 )
 
-from twisted.internet.defer import Deferred
-
-from kvd.client import acquisitions, proxies, recipes, v3
+from kvd.client import methods, proxies, recipes, v3
 from kvd.client.background import BackgroundCall
 from kvd.client.errors import Closed
-from kvd.client.proxies import MethodWithTimeout, WatchOptions
+from kvd.client.proxies import WatchOptions
 from kvd.client.recipes.lock import check_decorated
 from kvd.client.v3.messages import Keys
 from kvd.client.validation import checked
@@ -81,30 +78,15 @@ def _run_in_reactor_thread(call: BackgroundCall[T]) -> T:
         raise
 
 
-def _wrap_request(
-    method: Callable[Concatenate[Any, P], Deferred[T]],
+def _wrap_call(
+    prepare: Callable[Concatenate[Any, P], BackgroundCall[T]],
 ) -> Callable[Concatenate[Any, P], T]:
-    """Wrap a Twisted client method as a blocking method with the same arguments."""
+    """Make a method that prepares a call, and blocks until it completes."""
 
-    def send_request(
-        self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs
-    ) -> T:
-        return _run_in_reactor_thread(self._prepare_request(method, *args, **kwargs))
+    def call(self: object, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _run_in_reactor_thread(prepare(self, *args, **kwargs))
 
-    return proxies.copy_signature(send_request, method)
-
-
-def _wrap_with_timeout(
-    method: Callable[[Any], Deferred[T]], *, writes: bool = False
-) -> MethodWithTimeout[T]:
-    """Wrap an argumentless Twisted client method as a blocking one with a timeout."""
-
-    def call_with_timeout(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
-        return _run_in_reactor_thread(
-            self._prepare_wait(method, timeout, writes=writes)
-        )
-
-    return cast(MethodWithTimeout[T], proxies.copy_signature(call_with_timeout, method))
+    return methods.as_method(call, prepare)
 
 
 def _wrap_acquisition(
@@ -115,11 +97,11 @@ def _wrap_acquisition(
     def acquire(self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
         acquisition = function(self._twisted_object, *args, **kwargs)
         resource = _run_in_reactor_thread(self._prepare_acquisition(kind, acquisition))
-        if function is acquisitions.lock:
+        if function in methods.LOCKS:
             resource._again = partial(acquire, self, *args, **kwargs)  # noqa: SLF001
         return resource
 
-    return acquisitions.as_method(acquire, function, kind.__name__)
+    return methods.as_method(acquire, function, kind.__name__)
 
 
 def _with_lock(acquire: Callable[[], Held], function: Callable[P, T]) -> Callable[P, T]:
@@ -190,15 +172,8 @@ class Stream(proxies.BaseStream[T], _Resource[Any]):
 class Lease(proxies.BaseLease, _Resource[v3.Lease]):
     """A lease that is renewed in the background. A ``with`` block releases it."""
 
-    def wait_lost(self, timeout: float | None = None) -> str:
-        """Wait until the lease is lost or released, and return the reason."""
-        return _run_in_reactor_thread(
-            self._prepare_notification(v3.Lease.when_lost, timeout)
-        )
-
-    def release(self) -> None:
-        """Revoke the lease, which deletes its keys."""
-        _run_in_reactor_thread(self._prepare_request(v3.Lease.release))
+    wait_lost = _wrap_call(methods.wait_lost)
+    release = _wrap_call(methods.revoke)
 
 
 @checked
@@ -211,6 +186,9 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
     work should check :attr:`is_held`.
     """
 
+    wait_lost = _wrap_call(methods.wait_lost)
+    release = _wrap_call(methods.release)
+
     def acquire(self, *args: Never, **kwargs: Never) -> bool:
         """
         Return True, because the lock is already held. Call :meth:`release` later.
@@ -219,20 +197,6 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
         :raises RuntimeError: this acquisition has already been used.
         """
         return self._confirm_acquired(*args, *kwargs)
-
-    def wait_lost(self, timeout: float | None = None) -> str:
-        """Wait until the lock or leadership is lost or released, and return why."""
-        return _run_in_reactor_thread(
-            self._prepare_notification(recipes.Held.when_lost, timeout)
-        )
-
-    def release(self) -> None:
-        """
-        Release the lock or leadership, waiting at most ``Limits.release_seconds``.
-        """
-        _run_in_reactor_thread(
-            self._prepare_request(self._mark_released_on_purpose(recipes.Held.release))
-        )
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """
@@ -261,55 +225,29 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
             raise lost
 
 
-class Claim(Held):
+class Claim(proxies.BaseClaim, Held):
     """
     A worker's claim on a queue item.
 
     Releasing the claim before :meth:`done` puts the item back in the queue.
     """
 
-    @property
-    def item(self) -> recipes.Item:
-        """The queue item that was claimed."""
-        return cast(recipes.Claim, self._object).item
-
-    def done(self) -> None:
-        """
-        Remove the finished item from the queue.
-
-        See :meth:`kvd.client.recipes.Claim.done`.
-        """
-        _run_in_reactor_thread(
-            self._prepare_request(self._mark_released_on_purpose(recipes.Claim.done))
-        )
+    done = _wrap_call(methods.done)
 
 
 @checked
-class Entered(Held):
+class Entered(proxies.BaseEntered, Held):
     """A client's participation in one round of a double barrier."""
 
-    @property
-    def round(self) -> int:
-        """The number of this barrier round, which is the same for all participants."""
-        return cast(recipes.Entered, self._object).round
-
-    def leave(self, timeout: float | None = None) -> None:
-        """Leave the barrier, and wait until all participants have left or crashed."""
-        _run_in_reactor_thread(
-            self._prepare_wait(
-                self._mark_released_on_purpose(recipes.Entered.leave),
-                timeout,
-                writes=True,
-            )
-        )
+    leave = _wrap_call(methods.leave)
 
 
 @checked
 class Election(proxies.Recipe[recipes.Election]):
     """A leader election. Create one with :meth:`Client.election`."""
 
-    leader = _wrap_with_timeout(recipes.Election.leader)
-    campaign = _wrap_acquisition(Held, acquisitions.campaign)
+    leader = _wrap_call(methods.leader)
+    campaign = _wrap_acquisition(Held, methods.campaign)
 
     def observe(self) -> Stream[recipes.Leader | None]:
         """Return a stream of leaders, starting with the current one."""
@@ -320,48 +258,44 @@ class Election(proxies.Recipe[recipes.Election]):
 class Queue(proxies.Recipe[recipes.Queue]):
     """An at-least-once work queue. Create one with :meth:`Client.queue`."""
 
-    put = _wrap_request(recipes.Queue.put)
-    items = _wrap_with_timeout(recipes.Queue.items)
-    failed = _wrap_with_timeout(recipes.Queue.failed)
-    discard = _wrap_request(recipes.Queue.discard)
-    take = _wrap_acquisition(Claim, acquisitions.take)
+    put = _wrap_call(methods.put_item)
+    items = _wrap_call(methods.items)
+    failed = _wrap_call(methods.failed)
+    discard = _wrap_call(methods.discard)
+    take = _wrap_acquisition(Claim, methods.take)
 
 
 class Counter(proxies.Recipe[recipes.Counter]):
     """An atomic counter. Create one with :meth:`Client.counter`."""
 
-    value = _wrap_request(recipes.Counter.value)
-    add = _wrap_request(recipes.Counter.add)
+    value = _wrap_call(methods.value)
+    add = _wrap_call(methods.add)
 
 
+@checked
 class Barrier(proxies.Recipe[recipes.Barrier]):
     """A barrier that processes wait at. Create one with :meth:`Client.barrier`."""
 
-    block = _wrap_with_timeout(recipes.Barrier.block, writes=True)
-    release = _wrap_with_timeout(recipes.Barrier.release, writes=True)
-    is_blocked = _wrap_with_timeout(recipes.Barrier.is_blocked)
-    wait = _wrap_with_timeout(recipes.Barrier.wait)
+    block = _wrap_call(methods.block)
+    release = _wrap_call(methods.unblock)
+    is_blocked = _wrap_call(methods.is_blocked)
+    wait = _wrap_call(methods.wait)
 
 
 @checked
 class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
     """A reusable double barrier. Create one with :meth:`Client.double_barrier`."""
 
-    enter = _wrap_acquisition(Entered, acquisitions.enter)
+    enter = _wrap_acquisition(Entered, methods.enter)
 
 
 @checked
 class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
     """Keeps a service instance registered. Leaving a ``with`` block unregisters it."""
 
-    wait_registered = _wrap_with_timeout(recipes.Registration.when_registered)
-    stop = _wrap_request(recipes.Registration.stop)
-
-    def wait_lost(self, timeout: float | None = None) -> str:
-        """Wait until the registration is lost or stopped, and return the reason."""
-        return _run_in_reactor_thread(
-            self._prepare_notification(recipes.Registration.when_lost, timeout)
-        )
+    wait_registered = _wrap_call(methods.wait_registered)
+    stop = _wrap_call(methods.stop)
+    wait_lost = _wrap_call(methods.wait_lost)
 
 
 class Instances(proxies.BaseInstances, _Resource[Any]):
@@ -378,8 +312,8 @@ class Instances(proxies.BaseInstances, _Resource[Any]):
 class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
     """A service registry. Create one with :meth:`Client.registry`."""
 
-    register = _wrap_acquisition(Registration, acquisitions.register)
-    instances = _wrap_acquisition(Instances, acquisitions.instances)
+    register = _wrap_acquisition(Registration, methods.register)
+    instances = _wrap_acquisition(Instances, methods.instances)
 
 
 class Config(proxies.BaseConfig[T], _Resource[Any]):
@@ -397,17 +331,17 @@ class Subscription(Stream[recipes.Delivery]):
 class DurableSubscription(Subscription):
     """A subscription with a saved position. Create one with :meth:`Topic.durable`."""
 
-    done = _wrap_request(recipes.DurableSubscription.done)
+    done = _wrap_call(methods.save_position)
 
 
 @checked
 class Topic(proxies.Recipe[recipes.Topic]):
     """A publish/subscribe topic. Create one with :meth:`Client.topic`."""
 
-    publish = _wrap_request(recipes.Topic.publish)
-    forget = _wrap_request(recipes.Topic.forget)
-    subscribe = _wrap_acquisition(Subscription, acquisitions.subscribe)
-    durable = _wrap_acquisition(DurableSubscription, acquisitions.durable)
+    publish = _wrap_call(methods.publish)
+    forget = _wrap_call(methods.forget)
+    subscribe = _wrap_acquisition(Subscription, methods.subscribe)
+    durable = _wrap_acquisition(DurableSubscription, methods.durable)
 
 
 @checked
@@ -419,24 +353,26 @@ class Client(proxies.BaseClient):
     A ``with`` block closes it.
     """
 
-    get = _wrap_request(v3.Client.get)
-    range = _wrap_request(v3.Client.range)
-    put = _wrap_request(v3.Client.put)
-    delete = _wrap_request(v3.Client.delete)
-    txn = _wrap_request(v3.Client.txn)
-    compact = _wrap_request(v3.Client.compact)
-    members = _wrap_request(v3.Client.members)
-    call = _wrap_request(v3.Client.call)
-    lease = _wrap_acquisition(Lease, acquisitions.lease)
-    lock = _wrap_acquisition(Held, acquisitions.lock)
+    get = _wrap_call(methods.get)
+    range = _wrap_call(methods.read_range)
+    put = _wrap_call(methods.put)
+    delete = _wrap_call(methods.delete)
+    txn = _wrap_call(methods.txn)
+    compact = _wrap_call(methods.compact)
+    members = _wrap_call(methods.members)
+    call = _wrap_call(methods.call)
+    sync = _wrap_call(methods.sync)
+    close = _wrap_call(methods.close)
+    lease = _wrap_acquisition(Lease, methods.lease)
+    lock = _wrap_acquisition(Held, methods.lock)
 
-    election = proxies.recipe_factory(Election, recipes.Election)
-    queue = proxies.recipe_factory(Queue, recipes.Queue)
-    counter = proxies.recipe_factory(Counter, recipes.Counter)
-    barrier = proxies.recipe_factory(Barrier, recipes.Barrier)
-    double_barrier = proxies.recipe_factory(DoubleBarrier, recipes.DoubleBarrier)
-    topic = proxies.recipe_factory(Topic, recipes.Topic)
-    registry = proxies.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
+    election = methods.recipe_factory(Election, recipes.Election)
+    queue = methods.recipe_factory(Queue, recipes.Queue)
+    counter = methods.recipe_factory(Counter, recipes.Counter)
+    barrier = methods.recipe_factory(Barrier, recipes.Barrier)
+    double_barrier = methods.recipe_factory(DoubleBarrier, recipes.DoubleBarrier)
+    topic = methods.recipe_factory(Topic, recipes.Topic)
+    registry = methods.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
 
     def locked(
         self,
@@ -506,18 +442,6 @@ class Client(proxies.BaseClient):
         return _run_in_reactor_thread(
             self._prepare_config_watch(Config, path, timeout, **options)
         )
-
-    def sync(self) -> tuple[str, ...]:
-        """Discover the endpoints of all members, and return the updated list."""
-        return _run_in_reactor_thread(self._prepare_request(v3.Client.sync))
-
-    def close(self) -> None:
-        """
-        Close the client. Calls that are waiting raise :class:`~kvd.client.Closed`.
-
-        Locks and leases that are still held expire after their TTL.
-        """
-        _run_in_reactor_thread(self._prepare_close())
 
     def __enter__(self) -> Self:
         return self

@@ -74,12 +74,6 @@ def checked(cls: C) -> C:
     return cls
 
 
-def check_timeout(timeout: float | None) -> None:
-    """Validate a timeout, for a method that has no annotations of its own."""
-    if timeout is not None:
-        _check_argument("timeout", timeout, *_rule(float | None))
-
-
 def _with_checks(cls: type, function: Callable[..., Any]) -> Callable[..., Any]:
     def check(args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         positional, rules = _rules(cls, function)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.web.client import Agent
 
-from kvd.client import TLS, Limits, aio, recipes, sync, v3
+from kvd.client import TLS, Limits, aio, methods, recipes, sync, v3
 from kvd.client.v2 import Client
 from tests.client.cluster import A, FakeCluster
 from tests.client.v3.gateway import FakeGateway, b64
@@ -102,6 +102,13 @@ FACTORIES = (
 )
 
 
+FORWARDERS = {
+    function.__doc__
+    for _, function in inspect.getmembers(methods, inspect.isfunction)
+    if function.__code__.co_name == "prepare"
+}
+
+
 def valid(name):
     return VALID[name if name in VALID else name.rpartition("_")[2]]
 
@@ -128,7 +135,9 @@ def public_methods():
         for name, function in inspect.getmembers(type(owner), inspect.isfunction):
             is_private = name[0] == "_" or ":meta private:" in (function.__doc__ or "")
             # These only forward their arguments to a method that is tested here.
-            forwards = function.__code__.co_name in {"send_request", "create_proxy"}
+            forwards = function.__code__.co_name == "create_proxy" or (
+                function.__doc__ in FORWARDERS
+            )
             if not (is_private or forwards) and function.__module__.startswith("kvd"):
                 yield getattr(owner, name)
 
