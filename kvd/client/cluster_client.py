@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.reactor import Reactor
-from kvd.client.endpoints import Endpoints
+from kvd.client.endpoints import LOCAL_ENDPOINT, Endpoints
 from kvd.client.errors import ClientError
 from kvd.client.failover import Failover
 from kvd.client.http_transport import ClientRequest, HttpClientLike, HttpTransport
@@ -46,7 +46,9 @@ class ClusterClient:
     """True if each request carries the password, as Basic authentication."""
 
     _reactor: Reactor
-    _initial_endpoints: Sequence[str] = attrs.field(alias="endpoints")
+    _initial_endpoints: str | Sequence[str] = attrs.field(
+        default=LOCAL_ENDPOINT, alias="endpoints"
+    )
     _tls: TLS | None = attrs.field(default=None, kw_only=True)
     _auth: tuple[str, str] | None = attrs.field(default=None, kw_only=True)
     _limits: Limits = attrs.field(

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import Final
 
 from kvd.client.limits import Limits
-from kvd.net.client_core import parse_endpoint
+from kvd.net.client_core import CLIENT_PORT, parse_endpoint
+
+LOCAL_ENDPOINT: Final = f"127.0.0.1:{CLIENT_PORT}"
+"""The default endpoint. It has no scheme, so that TLS settings select HTTPS."""
 
 
 def normalize_endpoint(url: str, *, has_tls: bool = False) -> str:
@@ -51,12 +55,10 @@ class Endpoints:
     """
 
     def __init__(
-        self, configured: Sequence[str], limits: Limits, *, has_tls: bool = False
+        self, configured: str | Sequence[str], limits: Limits, *, has_tls: bool = False
     ) -> None:
         if isinstance(configured, str):
-            raise TypeError(
-                f"endpoints must be a list of URLs, such as [{configured!r}]"
-            )
+            configured = configured.split(",")
         urls = (normalize_endpoint(url, has_tls=has_tls) for url in configured)
         self._configured = tuple(dict.fromkeys(urls))
         self._max = limits.endpoints_max

@@ -29,6 +29,7 @@ from twisted.python.failure import Failure
 
 from kvd.client import recipes, v3
 from kvd.client.background import BackgroundCall, ClientSession, reactor_thread
+from kvd.client.endpoints import LOCAL_ENDPOINT
 from kvd.client.errors import ClientError, LockLost
 from kvd.client.limits import Limits
 from kvd.client.ownership import Ownership, Waiters
@@ -125,7 +126,7 @@ class BaseClient(Proxy[v3.Client]):
 
     def __init__(
         self,
-        endpoints: Sequence[str],
+        endpoints: str | Sequence[str] = LOCAL_ENDPOINT,
         *,
         tls: TLS | None = None,
         auth: tuple[str, str] | None = None,
@@ -135,7 +136,7 @@ class BaseClient(Proxy[v3.Client]):
     ) -> None:
         self._make_client = partial(
             v3.Client,
-            endpoints=tuple(endpoints),
+            endpoints=endpoints if isinstance(endpoints, str) else tuple(endpoints),
             tls=tls,
             auth=auth,
             namespace=namespace,

@@ -166,6 +166,8 @@ def mistakes(name, text, number):
     if isinstance(example, str):
         misformatted = Enum("Name", {"A": "a"}, type=str).A
         return [*wrong, number] + ([] if name in BINARY else [b"a", misformatted])
+    if name == "endpoints":
+        return [*wrong, number, A.encode()]
     if example is str and name not in {"work", "callback"}:
         wrong.append(never_awaited)
     return [*wrong, text, number]
@@ -234,3 +236,15 @@ def test_ambiguous_value_is_rejected(call):
 def test_object_without_an_integer_id_is_not_taken_for_a_lease(lease_id):
     with pytest.raises(TypeError, match="lease"):
         v3.Put("key", "value", lease=SimpleNamespace(id=lease_id))
+
+
+@pytest.mark.parametrize("kind", [Client, v3.Client, sync.Client, aio.Client])
+def test_endpoints_default_to_the_local_member_and_may_be_a_string(kind):
+    reactor = [Clock()] if kind in {Client, v3.Client} else []
+    assert kind(*reactor).endpoints == ("http://127.0.0.1:2379",)
+    assert kind(*reactor, tls=TLS()).endpoints == ("https://127.0.0.1:2379",)
+    assert kind(*reactor, A).endpoints == (A,)
+    assert kind(*reactor, f"{A}, b:1").endpoints == (A, "http://b:1")
+    for empty in "", []:
+        with pytest.raises(ValueError, match="endpoint"):
+            kind(*reactor, empty)

@@ -58,8 +58,6 @@ def test_endpoint_list_must_be_nonempty_and_not_exceed_the_maximum_length():
         Endpoints([], Limits())
     with pytest.raises(ValueError, match="more than 2"):
         Endpoints([A, B, C], Limits(endpoints_max=2))
-    with pytest.raises(TypeError, match="a list of URLs"):
-        Endpoints(A, Limits())
 
 
 def members(*urls):

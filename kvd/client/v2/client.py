@@ -57,8 +57,8 @@ class Client(ClusterClient):
     client never sends such a write twice.
 
     :param reactor: the reactor to use for connections and timers.
-    :param endpoints: the members' client URLs. The one that responded last is tried
-        first.
+    :param endpoints: the members' client URLs, as a list or a comma-separated string.
+        The default is the local member. The one that responded last is tried first.
     :param tls: certificates for HTTPS. By default, the system's CAs are trusted. With
         ``tls``, an endpoint without a scheme uses HTTPS, and ``http://`` is rejected.
     :param auth: a user name and password.
