@@ -28,7 +28,7 @@ from typing import Any, Concatenate, Never, ParamSpec, Self, TypeVar, Unpack, ca
 
 from kvd.client import methods, proxies, recipes, v3
 from kvd.client.background import BackgroundCall
-from kvd.client.errors import Closed, LockLost
+from kvd.client.errors import Closed
 from kvd.client.proxies import WatchOptions
 from kvd.client.recipes.lock import check_decorated
 from kvd.client.v3.messages import Keys
@@ -259,7 +259,6 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
     release = _wrap_call(methods.release)
 
     _scope: asyncio.Timeout | None = None
-    _interruption: LockLost | None = None
 
     async def acquire(self, *args: Never, **kwargs: Never) -> bool:
         """
@@ -281,7 +280,7 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *rest: Any) -> None:
-        lost = self._interruption or self._error_if_lock_lost()
+        lost = self._error_if_lock_lost()
         scope, self._scope = cast(asyncio.Timeout, self._scope), None
         try:
             await scope.__aexit__(kind, *rest)
@@ -294,8 +293,7 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
             raise lost
 
     def _cancel_block_if_lost(self) -> None:
-        if self._scope is not None and (lost := self._error_if_lock_lost()) is not None:
-            self._interruption = lost
+        if self._scope is not None and self._error_if_lock_lost() is not None:
             self._scope.reschedule(0)
 
 
@@ -322,6 +320,25 @@ class Election(proxies.Recipe[recipes.Election]):
 
     leader = _wrap_call(methods.leader)
     campaign = _wrap_acquisition(Held, methods.campaign)
+
+    async def lead(
+        self, name: str, work: Callable[[Held], Coroutine[Any, Any, T]]
+    ) -> T:
+        """
+        Await ``work(held)`` while this candidate is the leader, and return its result.
+
+        If leadership is lost, the work is canceled. It restarts from the beginning when
+        the candidate is elected again. The candidacy ends when the work returns or
+        raises an exception, or when you cancel the task.
+
+        :param name: the candidate's name, which observers see.
+        """
+        check_decorated(work)
+        while True:
+            held = await self.campaign(name)
+            with proxies.suppress_loss(held):
+                async with held:
+                    return await work(held)
 
     def observe(self) -> Stream[recipes.Leader | None]:
         """Return a stream of leaders, starting with the current one."""

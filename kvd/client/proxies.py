@@ -13,6 +13,7 @@ import os
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import (
     Any,
@@ -309,6 +310,7 @@ class BaseLease(BaseOwnership[v3.Lease]):
 class BaseHeldLock(BaseOwnership[Held]):
     _is_entered = False
     _is_released_on_purpose = False
+    _lost_error: LockLost | None = None
 
     @property
     def token(self) -> int:
@@ -353,9 +355,19 @@ class BaseHeldLock(BaseOwnership[Held]):
             raise lost
 
     def _error_if_lock_lost(self) -> LockLost | None:
-        if self._is_released_on_purpose or self.is_held:
-            return None
-        return LockLost(f"{self.key} was lost: {self._loss}")
+        if not (self._lost_error or self._is_released_on_purpose or self.is_held):
+            self._lost_error = LockLost(f"{self.key} was lost: {self._loss}")
+        return self._lost_error
+
+
+@contextmanager
+def suppress_loss(held: BaseHeldLock[Any]) -> Iterator[None]:
+    """Suppress the :class:`LockLost` of one lock, but not that of any other."""
+    try:
+        yield
+    except LockLost as error:
+        if error is not held._lost_error:  # noqa: SLF001
+            raise
 
 
 class BaseClaim(BaseHeldLock[Any]):

@@ -249,6 +249,24 @@ class Election(proxies.Recipe[recipes.Election]):
     leader = _wrap_call(methods.leader)
     campaign = _wrap_acquisition(Held, methods.campaign)
 
+    def lead(self, name: str, work: Callable[[Held], T]) -> T:
+        """
+        Call ``work(held)`` when this candidate is the leader, and return its result.
+
+        Nothing can interrupt a blocking function, so it may overlap with the next
+        leader's. It should check ``held.is_held`` between steps, and return once that
+        is false. Its result is then discarded, and it is called again when the
+        candidate is elected again. An exception ends the candidacy.
+
+        :param name: the candidate's name, which observers see.
+        :raises TypeError: the function is async or a generator.
+        """
+        check_decorated(work)
+        while True:
+            held = self.campaign(name)
+            with proxies.suppress_loss(held), held:
+                return work(held)
+
     def observe(self) -> Stream[recipes.Leader | None]:
         """Return a stream of leaders, starting with the current one."""
         return Stream(self._session, self._twisted_object.observe())

@@ -801,3 +801,47 @@ def test_losing_a_lock_interrupts_the_async_with_block_but_not_the_whole_task(
         await other.put("k", "the task continues")
 
     run(main)
+
+
+def test_blocking_lead_repeats_work_that_returns_after_a_loss(client):
+    tokens = []
+
+    def work(held):
+        tokens.append(held.token)
+        if len(tokens) == 1:
+            revoke(client, held)
+            held.wait_lost(WAIT)
+        return held.token
+
+    assert client.election("lock", ttl=3).lead("ann", work) == tokens[-1] > tokens[0]
+    assert contenders(client) == 0
+
+
+def test_asyncio_lead_restarts_work_after_a_loss_and_resigns_if_canceled(client, run):
+    async def main(other):
+        terms = asyncio.Queue()
+
+        async def work(held):
+            terms.put_nowait(held)
+            await asyncio.Future()
+
+        task = asyncio.create_task(other.election("lock", ttl=3).lead("ann", work))
+        revoke(client, first := await terms.get())
+        assert (await terms.get()).token > first.token
+        task.cancel()
+        await asyncio.wait([task])
+        assert (task.cancelled(), contenders(client)) == (True, 0)
+
+    run(main)
+
+
+@pytest.mark.parametrize("error", [TimeoutError, LockLost])
+def test_lead_resigns_and_passes_on_an_error_of_its_work(client, run, error):
+    def work(_):
+        raise error
+
+    with pytest.raises(error):
+        client.election("lock", ttl=FOREVER).lead("ann", work)
+    with pytest.raises(error):
+        run(lambda other: other.election("lock", ttl=FOREVER).lead("ann", work))
+    assert contenders(client) == 0
