@@ -233,8 +233,8 @@ bad-network: $(TESTS) tools ## run every recipe behind one address while members
 	@unshare --net --mount --pid --fork --kill-child --mount-proc \
 		$(PYTEST) -s tests/integration/bad_network.py
 
-lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and etcd, while leaders are killed
-	@$(PYTEST) tests/integration/contention/mixed_clients.py
+lock-contention: $(TESTS) tools ## all clients contend for locks and semaphores on kvd and etcd, under faults
+	@$(PYTEST) tests/integration/contention/mixed_clients.py tests/integration/contention/shared_locks.py
 
 # Not part of make test-all, because Debian has no S3 server. conda-forge has seaweedfs.
 s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH

@@ -225,6 +225,19 @@ def leader(
     return proxy._prepare_wait(recipes.Election.leader, timeout)
 
 
+def contenders(
+    client: BaseClient, path: str, *, timeout: float | None = None
+) -> BackgroundCall[tuple[recipes.Contender, ...]]:
+    """List the holders and then the waiters of any lock, semaphore or election."""
+    recipe = recipes.Lock(client._twisted_object, path)
+    return client._prepare_wait(lambda _: recipe.contenders(), timeout)
+
+
+def size(proxy: Proxy[Any], timeout: float | None = None) -> BackgroundCall[int]:
+    """Count the unfinished items, claimed or not. Failed items do not count."""
+    return proxy._prepare_wait(recipes.Queue.size, timeout)
+
+
 def items(
     proxy: Proxy[Any], timeout: float | None = None
 ) -> BackgroundCall[tuple[recipes.Item, ...]]:
@@ -376,7 +389,54 @@ def lock(
     return recipe.acquire, timeout
 
 
-LOCKS: Final[frozenset[object]] = frozenset({lock})
+def read_lock(
+    client: v3.Client,
+    path: str,
+    *,
+    timeout: float | None = None,
+    ttl: int = 30,
+    margin_seconds: float | None = None,
+) -> Acquisition:
+    """Acquire a :class:`~kvd.client.recipes.ReadLock`, like :meth:`lock`."""
+    recipe = recipes.ReadLock(client, path, ttl=ttl, margin_seconds=margin_seconds)
+    return recipe.acquire, timeout
+
+
+def write_lock(
+    client: v3.Client,
+    path: str,
+    *,
+    timeout: float | None = None,
+    ttl: int = 30,
+    margin_seconds: float | None = None,
+) -> Acquisition:
+    """Acquire a :class:`~kvd.client.recipes.WriteLock`, like :meth:`lock`."""
+    recipe = recipes.WriteLock(client, path, ttl=ttl, margin_seconds=margin_seconds)
+    return recipe.acquire, timeout
+
+
+def semaphore(
+    client: v3.Client,
+    path: str,
+    limit: int,
+    *,
+    timeout: float | None = None,
+    ttl: int = 30,
+    margin_seconds: float | None = None,
+) -> Acquisition:
+    """
+    Acquire a slot of a :class:`~kvd.client.recipes.Semaphore`, like :meth:`lock`.
+
+    :param limit: the maximum number of holders, at least 1.
+    :raises kvd.client.recipes.LimitMismatch: a holder or waiter uses another limit.
+    """
+    recipe = recipes.Semaphore(
+        client, path, limit, ttl=ttl, margin_seconds=margin_seconds
+    )
+    return recipe.acquire, timeout
+
+
+LOCKS: Final[frozenset[object]] = frozenset({lock, read_lock, write_lock, semaphore})
 """The acquisitions whose result can decorate a function."""
 
 

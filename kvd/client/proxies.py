@@ -314,7 +314,7 @@ class BaseHeldLock(BaseOwnership[Held]):
 
     @property
     def token(self) -> int:
-        """The fencing token, which is greater than that of every previous holder."""
+        """The fencing token; see :class:`kvd.client.recipes.Held`."""
         return self._object.token
 
     @property

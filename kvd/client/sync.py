@@ -277,6 +277,7 @@ class Queue(proxies.Recipe[recipes.Queue]):
     """An at-least-once work queue. Create one with :meth:`Client.queue`."""
 
     put = _wrap_call(methods.put_item)
+    size = _wrap_call(methods.size)
     items = _wrap_call(methods.items)
     failed = _wrap_call(methods.failed)
     discard = _wrap_call(methods.discard)
@@ -383,6 +384,10 @@ class Client(proxies.BaseClient):
     close = _wrap_call(methods.close)
     lease = _wrap_acquisition(Lease, methods.lease)
     lock = _wrap_acquisition(Held, methods.lock)
+    read_lock = _wrap_acquisition(Held, methods.read_lock)
+    write_lock = _wrap_acquisition(Held, methods.write_lock)
+    semaphore = _wrap_acquisition(Held, methods.semaphore)
+    contenders = _wrap_call(methods.contenders)
 
     election = methods.recipe_factory(Election, recipes.Election)
     queue = methods.recipe_factory(Queue, recipes.Queue)

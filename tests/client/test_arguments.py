@@ -70,6 +70,9 @@ BINARY = {
 }
 RECIPES = (
     recipes.Lock,
+    recipes.ReadLock,
+    recipes.WriteLock,
+    recipes.Semaphore,
     recipes.Election,
     recipes.Queue,
     recipes.Counter,

@@ -241,9 +241,10 @@ def test_blocking_client_supports_every_coordination_recipe(client):
     queue.put("sweep")
     with queue.take() as claim:
         assert (claim.item.text, claim.item.attempts) == ("sweep", 1)
+        assert queue.size() == 1
     with queue.take() as claim:
         claim.done()
-    assert (claim.item.attempts, queue.items()) == (2, ())
+    assert (claim.item.attempts, queue.items(), queue.size()) == (2, (), 0)
     barrier = client.barrier("barrier")
     barrier.block()
     with pytest.raises(TimeoutError):
@@ -367,6 +368,20 @@ def test_calling_acquire_on_a_lock_never_raises_and_keeps_it(client):
     with pytest.raises(TypeError, match="timeout="):
         client.lock("lock", ttl=FOREVER).acquire(blocking=False)
     until(lambda: contenders(client) == 0)
+
+
+def test_shared_locks_are_shared_between_blocking_and_asyncio_clients(client, run):
+    async def main(other):
+        async with other.semaphore("s", 2, timeout=0), other.read_lock("rw", timeout=0):
+            assert [it.is_holder for it in await other.contenders("rw")] == [True] * 2
+            with pytest.raises(TimeoutError):
+                client.semaphore("s", 2, timeout=0)
+        with pytest.raises(TimeoutError):
+            await other.write_lock("rw", timeout=0)
+
+    with client.semaphore("s", 2), client.read_lock("rw"):
+        run(main)
+    assert len(client.semaphore("s", 3)(client.contenders)("s")) == 1
 
 
 TRY_ONCE = {

@@ -10,6 +10,7 @@ from __future__ import annotations
 import pytest
 
 from tests.integration.conftest import SUBJECT
+from tests.integration.contention import shared_lock_roles
 from tests.integration.contention.checkers import (
     check_barriers,
     check_counter,
@@ -17,10 +18,13 @@ from tests.integration.contention.checkers import (
     check_mutual_exclusion,
     check_observers,
     check_queue,
+    check_read_write_lock,
+    check_semaphore,
 )
 from tests.integration.contention.fault_injection import FAULTS, FaultInjectionRun
 from tests.integration.contention.history_recorder import read_history, read_values
 from tests.integration.contention.roles import ATTEMPTS_MAX, MEETING, POISON, TTL
+from tests.integration.contention.worker import OLD_PYTHON
 from tests.integration.contention_helpers import (
     HERE,
     REPRODUCE,
@@ -44,6 +48,8 @@ ROLES = (
     "process_items",
     "use_double_barrier",
 )
+# Earlier releases have no semaphore or read-write lock.
+SHARED_LOCK_ROLES = [] if OLD_PYTHON else shared_lock_roles.ROLES
 WORKERS = 4
 
 
@@ -70,6 +76,7 @@ def has_enough_activity(record):
         and record.count("passed") >= 30
         and record.count("done") >= 25
         and record.count("left") >= 6
+        and (not SHARED_LOCK_ROLES or shared_lock_roles.has_enough_holds(record))
     )
 
 
@@ -90,7 +97,7 @@ class CheckedRun:
             directory / "notes",
             seed=SEED,
             root=root,
-            roles=[f"{HERE}.roles:{role}" for role in ROLES],
+            roles=[f"{HERE}.roles:{role}" for role in ROLES] + SHARED_LOCK_ROLES,
             workers=WORKERS,
             seconds=SECONDS,
         )
@@ -104,6 +111,8 @@ class CheckedRun:
         self.problems = {
             "lock": check_mutual_exclusion(record, "lock", TTL),
             "election": check_mutual_exclusion(record, "election", TTL),
+            "semaphore": check_semaphore(record, shared_lock_roles.SLOTS),
+            "read-write lock": check_read_write_lock(record),
             "observers": check_observers(record, history, f"{root}/election"),
             "barriers": check_barriers(record),
             "meetings": check_double_barrier(record, MEETING),
@@ -129,6 +138,8 @@ class CheckedRun:
 CHECKERS = (
     "lock",
     "election",
+    "semaphore",
+    "read-write lock",
     "observers",
     "barriers",
     "meetings",

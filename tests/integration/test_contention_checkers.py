@@ -11,6 +11,8 @@ from tests.integration.contention.checkers import (
     check_mutual_exclusion,
     check_observers,
     check_queue,
+    check_read_write_lock,
+    check_semaphore,
     leaders,
 )
 from tests.integration.contention.history_recorder import HistoryEvent
@@ -381,3 +383,33 @@ def test_partial_last_line_of_worker_log_is_ignored(tmp_path):
     (tmp_path / "w0.0.notes").write_text('["w0.0", 2.5, "begun", {}]\n["w0.0", 3')
     record = RunLog.read(tmp_path, {})
     assert record.notes == [LogEntry("w0.0", 2.5, "begun", {})]
+
+
+def confirmed(*holds):
+    """Build a log from ``(kind, start, end)`` tuples in arrival order."""
+    log = LogBuilder()
+    for token, (kind, *times) in enumerate(holds):
+        for time in times:
+            log.note(f"w{token}", time, "confirmed", of=kind, token=token, time=time)
+    return log.record
+
+
+@pytest.mark.parametrize(("start", "is_safe"), [(4, True), (2, False)])
+def test_semaphore_checker_counts_simultaneous_holders(start, is_safe):
+    record = confirmed(
+        ("semaphore", 0, 9), ("semaphore", 1, 3), ("semaphore", start, 5)
+    )
+    assert (not check_semaphore(record, 2)) == is_safe
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_safe"),
+    [
+        (("read_lock", 0, 2), ("read_lock", 1, 3), True),
+        (("read_lock", 0, 1), ("write_lock", 2, 3), True),
+        (("read_lock", 0, 2), ("write_lock", 1, 3), False),
+        (("write_lock", 2, 3), ("read_lock", 0, 1), False),
+    ],
+)
+def test_read_write_checker_finds_overlaps_and_starved_writers(first, second, is_safe):
+    assert (not check_read_write_lock(confirmed(first, second))) == is_safe

@@ -19,7 +19,7 @@ from kvd.client.recipes.barrier import Barrier, DoubleBarrier, Entered
 from kvd.client.recipes.configuration import Absent, Changed, ConfigWatcher, Settings
 from kvd.client.recipes.counter import AmbiguousWrite, Counter, NotANumber
 from kvd.client.recipes.election import Election, Leader, Observer
-from kvd.client.recipes.lock import Lock
+from kvd.client.recipes.lock import Contender, Lock
 from kvd.client.recipes.queue import Claim, ClaimLost, Full, Item, Queue
 from kvd.client.recipes.registry import (
     Instance,
@@ -28,6 +28,12 @@ from kvd.client.recipes.registry import (
     Registration,
     Replaced,
     ServiceRegistry,
+)
+from kvd.client.recipes.shared_locks import (
+    LimitMismatch,
+    ReadLock,
+    Semaphore,
+    WriteLock,
 )
 from kvd.client.recipes.subscription import (
     Delivery,
@@ -45,6 +51,7 @@ __all__ = [
     "Changed",
     "Claim",
     "ConfigWatcher",
+    "Contender",
     "Counter",
     "DoubleBarrier",
     "DurableSubscription",
@@ -58,6 +65,7 @@ __all__ = [
     "Item",
     "Leader",
     "LeastRequests",
+    "LimitMismatch",
     "Load",
     "Lock",
     "Message",
@@ -70,13 +78,16 @@ __all__ = [
     "Picker",
     "PositionLost",
     "Queue",
+    "ReadLock",
     "Registration",
     "Replaced",
     "RoundRobin",
+    "Semaphore",
     "ServiceAgent",
     "ServiceRegistry",
     "Settings",
     "Subscription",
     "Topic",
+    "WriteLock",
     "AmbiguousWrite",
 ]

@@ -2,15 +2,17 @@
 A fair distributed lock, and the wait queue that it shares with elections.
 
 Each contender creates the key ``path/<lease ID>``, as etcd's ``concurrency`` package
-does. The key with the lowest create revision holds the lock.
+does. The key with the lowest create revision holds the lock. Contenders that can hold
+it together put the name of their :class:`Group` before the lease ID.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -21,9 +23,9 @@ from kvd.client.errors import ClientError
 from kvd.client.ownership import Held
 from kvd.client.recipes.keys import (
     describe_process,
-    first,
-    has_deletion,
     read,
+    read_oldest_first,
+    relative_name,
     wait_for_change,
 )
 from kvd.client.recipes.leased_key import KeyLost, LeasedKey, RecipeWithLeasedKeys
@@ -32,6 +34,60 @@ from kvd.client.timeouts import report_contention
 P = ParamSpec("P")
 T = TypeVar("T")
 _log = Logger()
+
+
+SLOT_PREFIX: Final = "slot-"
+_SLOT: Final = re.compile(SLOT_PREFIX + "([1-9][0-9]{0,18})-")
+
+
+class Group(NamedTuple):
+    """
+    Contenders that can hold a lock together.
+
+    A contender holds the lock once all older keys belong to its group, and there are
+    fewer than ``holders_max`` of them.
+
+    :ivar prefix: what their keys start with, after the lock's path and a slash.
+    :ivar holders_max: None for no limit.
+    """
+
+    prefix: str
+    holders_max: int | None
+
+    @staticmethod
+    def of_key(name: str) -> Group:
+        """Return the group of a key, given its name relative to the lock's path."""
+        if slot := _SLOT.match(name):
+            return Group(slot[0], int(slot[1]))
+        return READERS if name.startswith(READERS.prefix) else _EXCLUSIVE
+
+
+_EXCLUSIVE: Final = Group("", 1)
+READERS: Final = Group("read-", None)
+
+
+def ranges_around(inner: str, outer: str) -> list[v3.Interval]:
+    """Select the keys that have the prefix ``outer``, but not the prefix ``inner``."""
+    gap, whole = v3.prefix(inner), v3.prefix(outer)
+    sides = v3.Interval(whole.first, gap.first), v3.Interval(gap.end, whole.end)
+    return [side for side in sides if side.first != side.end]
+
+
+@attrs.frozen
+class Contender:
+    """
+    A client that holds or waits for a lock, a semaphore or leadership.
+
+    :ivar name: its host name and PID, or the name under which it campaigns.
+    :ivar key: its key in the wait queue.
+    :ivar token: its fencing token.
+    :ivar is_holder: False if it has to wait.
+    """
+
+    name: str
+    key: str
+    token: int
+    is_holder: bool
 
 
 class _LockBusy(ClientError):
@@ -54,6 +110,10 @@ async def while_key_is_held(key: LeasedKey, wait: Coroutine[Any, Any, T]) -> T:
         raise
     key.raise_if_lost()
     return result
+
+
+def _deletes_any(keys: set[bytes], changes: v3.Changes) -> bool:
+    return any(event.removed and event.kv.key in keys for event in changes)
 
 
 def check_decorated(function: object) -> None:
@@ -80,6 +140,29 @@ class FairLock(RecipeWithLeasedKeys):
     def _contenders(self) -> v3.Interval:
         return v3.prefix(f"{self._path}/")
 
+    @property
+    def _group(self) -> Group:
+        return _EXCLUSIVE
+
+    def contenders(self) -> Deferred[tuple[Contender, ...]]:
+        """
+        List the holders and then the waiters, in arrival order.
+
+        A client that has crashed is listed until its TTL expires.
+
+        :raises kvd.client.NoResponse: no member responded.
+        """
+        return Deferred.fromCoroutine(self._list_contenders())
+
+    async def _list_contenders(self) -> tuple[Contender, ...]:
+        kvs, _ = await read_oldest_first(self._client, f"{self._path}/")
+        contenders, groups = [], set()
+        for older, kv in enumerate(kvs):
+            groups.add(group := Group.of_key(relative_name(kv, f"{self._path}/")))
+            holds = len(groups) == 1 and older < (group.holders_max or len(kvs))
+            contenders.append(Contender(kv.text, kv.name, kv.create_revision, holds))
+        return tuple(contenders)
+
     def _acquire(self, value: str, *, waits: bool = True) -> Deferred[Held]:
         """
         Wait for the lock, retrying through failures. Cancel to leave the queue.
@@ -91,15 +174,19 @@ class FairLock(RecipeWithLeasedKeys):
         return Deferred.fromCoroutine(self._retry_with_new_keys(attempt))
 
     async def _join_and_wait(self, value: str, waits: bool, key: LeasedKey) -> Held:
-        name = f"{self._path}/{key.lease_id:x}"
+        name = f"{self._path}/{self._group.prefix}{key.lease_id:x}"
         put = v3.Put(name, value, lease=key.lease_id)
         oldest = v3.Get(self._contenders, sort="oldest", limit=1)
-        done = await key.write(v3.Txn(when=[v3.absent(name)], then=[put, oldest]))
+        done = await self._join(key, v3.Txn(when=[v3.absent(name)], then=[put, oldest]))
         if not done.succeeded:
             raise KeyLost(f"another client has created the key {name!r}")
         key.keep(name, done.revision)
         holder = done.results[-1][0]
-        if holder.create_revision != key.revision:
+        must_wait = holder.create_revision != key.revision
+        if must_wait and self._group != _EXCLUSIVE:
+            blockers, _ = await while_key_is_held(key, self._read_blockers(key))
+            must_wait = bool(blockers)
+        if must_wait:
             self._report_key_ahead(holder)
             if not waits:
                 raise _LockBusy
@@ -107,29 +194,41 @@ class FairLock(RecipeWithLeasedKeys):
         key.raise_if_lost()
         return Held(key, key.revision)
 
-    async def _wait_for_turn(self, key: LeasedKey, holder: v3.KeyValue) -> None:
-        """
-        Wait until no key is older than this contender's.
+    async def _join(self, key: LeasedKey, txn: v3.Txn) -> v3.TxnResult:
+        """Send the transaction that creates this contender's key."""
+        return await key.write(txn)
 
-        Only the key just ahead is watched, so that a release wakes one contender.
-        """
-        previous = v3.Get(
-            self._contenders,
-            sort="newest",
-            max_create_revision=key.revision - 1,
-            limit=1,
-        )
+    async def _wait_for_turn(self, key: LeasedKey, holder: v3.KeyValue) -> None:
+        """Wait until no older key keeps this contender from holding the lock."""
         while True:
-            own, ahead = await read(self._client, v3.Get(key.key), previous)
-            if [kv.lease for kv in own] != [key.lease_id]:
-                raise KeyLost("this client's lock key expired or was deleted")
-            if (blocker := first(ahead)) is None:
+            blockers, revision = await self._read_blockers(key)
+            if not blockers:
                 return
-            if not blocker.lease and blocker != holder:
-                self._report_key_ahead(blocker)
-            await wait_for_change(
-                self._client, blocker.key, ahead.revision, has_deletion
-            )
+            nearest = blockers[0]
+            if not nearest.lease and nearest != holder:
+                self._report_key_ahead(nearest)
+            watched = self._contenders if blockers[1:] else nearest.key
+            frees = partial(_deletes_any, {kv.key for kv in blockers})
+            await wait_for_change(self._client, watched, revision, frees)
+
+    async def _read_blockers(self, key: LeasedKey) -> tuple[list[v3.KeyValue], int]:
+        """
+        Return keys of which one must go before this contender's turn, and the revision.
+
+        They are the nearest keys ahead, so that a release wakes few contenders.
+        """
+        own_group = f"{self._path}/{self._group.prefix}"
+        older = partial(v3.Get, sort="newest", max_create_revision=key.revision - 1)
+        gets = [older(it, limit=1) for it in ranges_around(own_group, f"{self._path}/")]
+        if self._group.holders_max is not None:
+            gets.append(older(v3.prefix(own_group), limit=self._group.holders_max))
+        own, *listings = await read(self._client, v3.Get(key.key), *gets)
+        if [kv.lease for kv in own] != [key.lease_id]:
+            raise KeyLost("this client's lock key expired or was deleted")
+        for get, listing in zip(gets, listings, strict=True):
+            if len(listing) == get.limit:
+                return list(listing), own.revision
+        return [], own.revision
 
     def _report_key_ahead(self, kv: v3.KeyValue) -> None:
         """Report what this contender waits for, and warn if that will never expire."""
@@ -168,7 +267,7 @@ class Lock(FairLock):
         @Lock(client, "/locks/report")
         async def report(): ...  # each call holds the lock
 
-    :param path: a path that is used only by this lock.
+    :param path: a path that is used only by this lock. No other lock may be below it.
     :param ttl: the TTL in seconds. The key is renewed every third of it.
     :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
     :raises ValueError: ``ttl`` is too short for the margin.

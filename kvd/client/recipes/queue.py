@@ -260,6 +260,13 @@ class Queue(RecipeWithLeasedKeys):
         """
         return Deferred.fromCoroutine(self._wait_for_item_and_claim())
 
+    def size(self) -> Deferred[int]:
+        """Count the unfinished items, claimed or not. Failed items do not count."""
+        count = v3.Get(v3.prefix(self._key("items")), count_only=True)
+        return self._client.txn(then=[count]).addCallback(
+            lambda done: int(done.results[0].count)
+        )
+
     def items(self) -> Deferred[tuple[Item, ...]]:
         """List all unfinished items, claimed or not, oldest first."""
         return Deferred.fromCoroutine(self._list_items("items"))

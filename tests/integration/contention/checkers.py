@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from itertools import combinations
 
 import attrs
 
@@ -84,6 +85,46 @@ def check_mutual_exclusion(record: RunLog, of: str, ttl: float) -> list[str]:
         if not hold.why and hold.who not in record.killed:
             problems.append(f"{of}: {hold} never ended")
     return problems
+
+
+def confirmed_holds(record: RunLog, *kinds: str) -> list[Hold]:
+    """Return the intervals in which ``is_held`` was true, sorted by fencing token."""
+    times = defaultdict(list)
+    for note in record.of("confirmed"):
+        if note["of"] in kinds:
+            times[note["token"], note.who, note["of"]].append(note["time"])
+    return [
+        Hold(who, token, min(seen), max(seen), "", {"of": kind})
+        for (token, who, kind), seen in sorted(times.items())
+    ]
+
+
+def check_semaphore(record: RunLog, limit: int) -> list[str]:
+    """Check that a semaphore never has too many holders, and that tokens are unique."""
+    found = confirmed_holds(record, "semaphore")
+    problems = []
+    for hold in found:
+        together = [other for other in found if other.begun <= hold.begun <= other.over]
+        if len(together) > limit:
+            problems.append(f"the semaphore was held by {together}")
+    if len({hold.token for hold in found}) < len(found):
+        problems.append("two holders of the semaphore have the same token")
+    return problems
+
+
+def check_read_write_lock(record: RunLog) -> list[str]:
+    """
+    Check that a writer is alone, and neither overtakes nor is overtaken.
+
+    Tokens are in arrival order, so this also finds readers that starve a writer.
+    """
+    found = confirmed_holds(record, "read_lock", "write_lock")
+    return [
+        f"{second} did not wait for {first}"
+        for first, second in combinations(found, 2)
+        if "write_lock" in (first.facts["of"], second.facts["of"])
+        and second.begun <= first.over
+    ]
 
 
 def leaders(history: Sequence[HistoryEvent], directory: str) -> list[int]:
