@@ -21,7 +21,7 @@ import pytest
 from kvd.client.sync import Client
 from kvd.client.v3 import prefix
 from tests.integration.conftest import run
-from tests.integration.pages import ROOT
+from tests.integration.pages import ROOT, File, steps
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import (
     HOST,
@@ -260,6 +260,11 @@ def test_worker_pool_continues_when_its_leader_dies(programs, alone):
     until(lambda: not tree(alone, "/pool/tasks"), programs.all_said)
     until(lambda: leader_of(programs), programs.all_said)
     assert all("Traceback" not in programs.output(name) for name in programs.running)
+    for name in sorted(programs.running, key=lambda name: name == leader_of(programs)):
+        assert programs.end(name) == 0
+        assert "Traceback" not in programs.output(name)
+        assert name not in tree(alone, "/pool-leader").values()
+        assert not any(key.endswith(name) for key in tree(alone, "/pool/workers"))
 
 
 def workers(server):
@@ -355,3 +360,48 @@ def test_blocked_leader_is_killed_before_another_is_elected(programs, candidate)
     candidate("b")
     assert token_of(programs, "a") < token_of(programs, "b")
     assert programs.running["a"].poll() == -signal.SIGALRM
+
+
+# -- SIGTERM ---------------------------------------------------------------------------
+
+ASYNCIO_PROGRAM = """
+import asyncio, signal, sys
+from kvd.client.aio import Client
+
+async def work(held):
+    assert signal.signal(signal.SIGTERM, lambda *_: sys.exit(143)) is signal.SIG_DFL
+    print("leading")
+    await asyncio.Future()
+
+asyncio.run(Client(sys.argv[1]).election("/asyncio", ttl=600).lead("a", work))
+"""
+
+
+def test_asyncio_program_resigns_with_the_documented_sigterm_handler(programs, alone):
+    programs.start("a", "-c", ASYNCIO_PROGRAM, alone.url)
+    until(lambda: "leading" in programs.output("a"), programs.all_said)
+    assert (programs.end("a"), tree(alone, "/asyncio")) == (143, {})
+
+
+@pytest.mark.parametrize(
+    ("page", "command", "path"),
+    [
+        ("tutorials/distributed-locks", "report.py a", "/locks/report"),
+        ("tutorials/distributed-locks", "lead.py a", "/elections/cron"),
+        ("tutorials/service-discovery", "serve.py a", "/services/hello"),
+        ("tutorials/job-queues", "work.py a 3600", "/queues/images/claims"),
+        ("python/scripts-and-asyncio", "sweep.py", "/elections/sweep"),
+    ],
+)
+def test_documented_program_leaves_no_key_after_sigterm(
+    programs, alone, page, command, path
+):
+    for step in steps(f"docs/{page}.rst"):
+        if isinstance(step, File):
+            text = step.text.replace("http://127.0.0.1:2379", alone.url)
+            (programs.directory / step.name).write_text(text)
+    with Client(alone.url) as client:
+        client.queue("/queues/images").put("job")
+    programs.start("a", *command.split())
+    until(lambda: programs.output("a") and tree(alone, path), programs.all_said)
+    assert (programs.end("a"), tree(alone, path)) == (143, {})

@@ -8,6 +8,7 @@ cron starts late, after the lock was released again. If the cluster is unreachab
 job fails with NoResponse, so that cron reports it.
 """
 
+import signal
 import sys
 from datetime import UTC, datetime
 
@@ -16,6 +17,7 @@ from kvd.client.v3 import owned
 
 today = datetime.now(UTC).date().isoformat()
 
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # clean up on docker stop
 with Client(sys.argv[1:]) as client:
     try:
         held = client.lock("/jobs/report/lock", timeout=0)

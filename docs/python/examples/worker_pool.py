@@ -21,7 +21,7 @@ import contextlib
 import sys
 from functools import partial
 
-from twisted.internet.defer import CancelledError, Deferred, gatherResults
+from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults
 from twisted.internet.task import deferLater, react
 
 from kvd.client import Limits, NoResponse, OutcomeUnknown, use_monotonic_clock
@@ -42,24 +42,27 @@ class Worker:
         self._name = name
 
     async def run(self):
-        """Run until an error occurs that cannot be retried."""
+        """Run until canceled, or until an error occurs that cannot be retried."""
         registry = ServiceRegistry(self._client, "/pool", ttl=TTL)
-        await registry.register("workers", self._name, "nowhere:0")
-        jobs = [self._repeat(self._work), self._campaign()]
-        await gatherResults([Deferred.fromCoroutine(job) for job in jobs])
-
-    async def _campaign(self):
-        """Campaign repeatedly, and assign tasks while this worker is the leader."""
         election = Election(self._client, "/pool-leader", ttl=TTL)
-        while True:
-            held = await election.campaign(self._name)
-            self._say("leads")
-            leading = Deferred.fromCoroutine(self._repeat(partial(self._assign, held)))
-            held.when_lost().addCallback(lambda _, leading=leading: leading.cancel())
-            with contextlib.suppress(CancelledError):
-                await leading
-            self._say("does not lead any more")
-            await held.release()
+        registration = None
+        try:
+            registration = await registry.register("workers", self._name, "nowhere:0")
+            working = Deferred.fromCoroutine(self._repeat(self._work))
+            leading = election.lead(self._name, self._lead)
+            await gatherResults([working, leading], consumeErrors=True)
+        except FirstError as error:
+            error.subFailure.raiseException()
+        finally:
+            if registration is not None:
+                await registration.stop()
+            await election.withdrawn()
+
+    async def _lead(self, held):
+        """Assign tasks while this worker is the leader."""
+        self._say("leads")
+        held.when_lost().addCallback(lambda _: self._say("does not lead any more"))
+        await self._repeat(partial(self._assign, held))
 
     async def _repeat(self, step):
         """Run a step forever. Each run rereads the state, so retrying is safe."""
@@ -129,7 +132,7 @@ class Worker:
         sys.stdout.flush()
 
 
-async def main(reactor):
+def main(reactor):
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[1])
     parser.add_argument("--endpoints", default="http://127.0.0.1:2379")
     parser.add_argument("--name", required=True)
@@ -137,8 +140,16 @@ async def main(reactor):
     use_monotonic_clock(reactor)  # the election depends on timers
     limits = Limits(connect_seconds=0.5, request_seconds=1.5)
     client = Client(reactor, options.endpoints.split(","), limits=limits)
-    await Worker(reactor, client, options.name).run()
+    running = Deferred.fromCoroutine(Worker(reactor, client, options.name).run())
+
+    def stop():
+        running.cancel()
+        return running
+
+    # On SIGTERM or Ctrl-C, resign and unregister before the reactor stops.
+    reactor.addSystemEventTrigger("before", "shutdown", stop)
+    return running.addErrback(lambda failure: failure.trap(CancelledError))
 
 
 if __name__ == "__main__":
-    react(lambda reactor: Deferred.fromCoroutine(main(reactor)))
+    react(main)
