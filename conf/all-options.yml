@@ -197,9 +197,9 @@ auto-compaction-mode: periodic
 
 # how much v3 history automatic compaction keeps: hours or a duration in
 # periodic mode, a number of revisions in revision mode; 0 keeps as much as
-# fits in the quota; if unset, history is compacted once it is both older than
-# an hour and larger than 64 MiB and the live data
-auto-compaction-retention: ""
+# fits in the quota; auto compacts history once it is both older than an hour
+# and larger than 64 MiB and the live data
+auto-compaction-retention: auto
 
 # interval of progress notifications to idle v3 watchers that request them; at
 # least 100ms

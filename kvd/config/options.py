@@ -419,11 +419,11 @@ class Config:
         "revision for a number of revisions",
     )
     auto_compaction_retention: str = etcd_option(
-        "",
+        "auto",
         CompactionRetention(),
         "how much v3 history automatic compaction keeps: hours or a duration in "
         "periodic mode, a number of revisions in revision mode; 0 keeps as much as "
-        "fits in the quota; if unset, history is compacted once it is both older than "
+        "fits in the quota; auto compacts history once it is both older than "
         "an hour and larger than 64 MiB and the live data",
     )
     watch_progress_notify_interval: int = etcd_option(
@@ -965,8 +965,8 @@ class Config:
     @property
     def compaction_period_seconds(self) -> float:
         """The age at which revisions are compacted automatically, or 0 if disabled."""
-        text = self.auto_compaction_retention or "0"
-        if self.auto_compaction_mode != "periodic":
+        text = self.auto_compaction_retention
+        if self.auto_compaction_mode != "periodic" or text == "auto":
             return 0.0
         return 3600.0 * int(text) if text.isdecimal() else parse_duration_seconds(text)
 

@@ -278,12 +278,12 @@ class Milliseconds(ValueType):
 
 
 class CompactionRetention(ValueType):
-    """Parses ``auto-compaction-retention``, which is a duration or a plain number."""
+    """Parses ``auto-compaction-retention``: a duration, a plain number or ``auto``."""
 
     metavar = "DURATION"
 
     def parse(self, text: str) -> str:
-        if not _DIGITS.fullmatch(text) or text[0] == "-":
+        if text != "auto" and (not _DIGITS.fullmatch(text) or text[0] == "-"):
             Milliseconds().parse(text)
         return text
 

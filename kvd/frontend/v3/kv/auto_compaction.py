@@ -49,7 +49,7 @@ class AutoCompaction:
     """
     Tracks the age of the history, and compacts it while this member is the leader.
 
-    Without ``auto-compaction-retention``, history is compacted only if it is both older
+    With the default retention, ``auto``, history is compacted only if it is both older
     than an hour and beyond ``HISTORY_BYTES_MIN``. Revisions have no timestamps, so all
     history counts as new when the member starts.
     """
@@ -119,7 +119,7 @@ class AutoCompaction:
             if old and now >= self._compacted_at + min(self._period_seconds, HOUR):
                 self._compacted_at = now
                 self._compact(old)
-        elif config.compact_near_quota and not config.auto_compaction_retention:
+        elif config.compact_near_quota and config.auto_compaction_retention == "auto":
             self._compact_by_default(self._revision_at(now - HOUR))
 
     def _compact_by_default(self, old: int) -> None:
