@@ -132,7 +132,10 @@ def test_encoding_large_items_copies_only_a_few_at_a_time(subject, large, encode
             subject.put(b"%d" % number, bytes(100_000))
     if large == "compacted keys":
         subject.compact(subject.v3.revision)
+        while subject.v3.publish():
+            pass
         subject.collect_all_garbage()
+        assert subject.v3._store.log.first == subject.v3.revision
     tracemalloc.start()
     try:
         assert sum(map(len, encode(subject.v3)))
