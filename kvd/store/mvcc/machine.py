@@ -539,6 +539,12 @@ class V3:
         return self._store.size + self.lease_size
 
     @property
+    def encoded_size(self) -> int:
+        """Approximate size in bytes of this store's part of a snapshot."""
+        leases = len(self.lessor.leases) * snapshot.ENCODED_LEASE_BYTES
+        return self._store.encoded_size + leases + self.accounts.size
+
+    @property
     def database_size(self) -> int:
         """
         The size in bytes to report to clients as the size of etcd's database file.

@@ -46,12 +46,14 @@ from kvd.store.mvcc.records import (
     mod_revision_of,
 )
 from kvd.store.mvcc.revision_pins import RevisionPin
-from kvd.store.mvcc.store import KEY_BYTES, Store
+from kvd.store.mvcc.store import Store
 from kvd.store.protobuf.messages import DecodeError
 from kvd.store.state_machine import ChunkReader
 
 VERSION: Final = 1
 CHUNK_BYTES: Final = 60 << 10
+ENCODED_LEASE_BYTES: Final = 48
+"""The size of a lease in a snapshot, if its owner has a name of typical length."""
 _ITEM: Final = struct.Struct(">BI")
 _ITEM_BYTES: Final = 5
 _HEADER: Final = struct.Struct(">QQQ")
@@ -454,7 +456,7 @@ def _restore_deletion(store: Store, key: bytes, change: bytes) -> None:
     elif store.revision + 1 == store.log.first <= store.compacted_revision:
         # The snapshot deletes a key that it does not contain. That is valid at the
         # compacted revision, where the deleted version may already have been freed.
-        store.size += len(change) + KEY_BYTES
+        store.count_tombstone(change)
     else:
         raise StorageError(
             "corrupt v3 snapshot: the history deletes a key that does not exist"

@@ -39,6 +39,8 @@ FIRST_REVISION: Final = 1
 KEY_BYTES: Final = 200
 """Approximate memory overhead of a record, in addition to its own bytes."""
 
+_ENCODED_KEY_BYTES: Final = 14  # The most that a snapshot adds to a record.
+
 GC_STEP_CHANGES: Final = 256
 """
 The maximum number of compacted key changes freed per garbage collection call.
@@ -127,6 +129,10 @@ class Store:
         self.sub_revisions: SortedMap[bytes, int] = SortedMap()
         self.size = 0
         self.live_size = 0
+        # How many of the records and tombstones in ``size`` are not live.
+        self._history_count = 0
+        # The encoded size of the compacted revision's tombstones that ``size`` omits.
+        self._uncounted_bytes = 0
         self._history_end = 0  # the bytes that have ever become history
         self.observer: Callable[[Store], object] | None = None
         self._pins = RevisionPins()
@@ -146,6 +152,13 @@ class Store:
         self._changes_to_free = ChangeMap()
 
     # -- Reading -----------------------------------------------------------------------
+
+    @property
+    def encoded_size(self) -> int:
+        """The approximate size in bytes of the retained records in a snapshot."""
+        count = len(self.live) + self._history_count
+        overhead = count * (KEY_BYTES - _ENCODED_KEY_BYTES)
+        return self.size - overhead + self._uncounted_bytes
 
     def record_at(self, key: bytes, revision: int) -> bytes | None:
         """Return a key's record at a retained revision, or None if it did not exist."""
@@ -201,6 +214,7 @@ class Store:
             self.add_to_key_history(key, before)
             self.live_size -= len(before) + KEY_BYTES
             self._history_end += len(before) + KEY_BYTES
+            self._history_count += 1
         self.live.put(key, record)
         self.live_size += cost
         self.size += cost
@@ -222,7 +236,8 @@ class Store:
             revisions = bytearray()
             if history is not None:
                 older, revisions = history
-                self.size -= 0 if older is None else len(older) + KEY_BYTES
+                if older is not None:
+                    self._uncount_history(older)
             history = record, revisions
             self.histories.put(key, history)
             return history
@@ -242,8 +257,18 @@ class Store:
         _, revisions = self.add_to_key_history(key, record)
         revisions.extend(_REVISION.pack(self.revision + 1))
         self.live_size -= len(record) + KEY_BYTES
-        self.size += len(change) + KEY_BYTES
+        self._history_count += 1
+        self.count_tombstone(change)
         self._history_end += len(record) + len(change) + 2 * KEY_BYTES
+
+    def count_tombstone(self, change: bytes) -> None:
+        """Add a tombstone to the store's sizes."""
+        self.size += len(change) + KEY_BYTES
+        self._history_count += 1
+
+    def _uncount_history(self, change: bytes) -> None:
+        self.size -= len(change) + KEY_BYTES
+        self._history_count -= 1
 
     def finish_revision(self, changes: Changes, *, key_set_changed: bool) -> None:
         """
@@ -369,7 +394,7 @@ class Store:
             if history is not None:
                 base, revisions = history
                 if base is not None:
-                    self.size -= len(base) + KEY_BYTES
+                    self._uncount_history(base)
                 if revisions:
                     self.histories.put(key, (None, revisions))
                 else:
@@ -377,7 +402,8 @@ class Store:
             if self.sub_revisions:
                 self.sub_revisions.pop(key)
             if is_deletion(change):
-                self.size -= len(change) + KEY_BYTES
+                self._uncount_history(change)
+                self._uncounted_bytes += len(change) + _ENCODED_KEY_BYTES
             limit -= 1
             if limit <= 0:
                 return 0
@@ -404,7 +430,9 @@ class Store:
                 del revisions[: _REVISION.size]
         if is_deletion(change):
             if revision != self._superseded_freed_at:
-                self.size -= len(change) + KEY_BYTES
+                self._uncount_history(change)
+            else:
+                self._uncounted_bytes -= len(change) + _ENCODED_KEY_BYTES
             kept = None
         else:
             live = self.live.get(key)
@@ -417,7 +445,7 @@ class Store:
             )
             kept = None if is_current else change
         if base is not None and base is not kept:
-            self.size -= len(base) + KEY_BYTES
+            self._uncount_history(base)
         if kept is not None or revisions:
             self.histories.put(key, (kept, revisions))
         elif history is not None:

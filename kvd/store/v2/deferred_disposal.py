@@ -6,7 +6,13 @@ from collections.abc import Iterator
 from typing import Any, TypeAlias
 
 from kvd.base.sorted_map import SortedMap
-from kvd.store.v2.tree import Directory, DirectoryChain, StoredNode, node_bytes
+from kvd.store.v2.tree import (
+    Directory,
+    DirectoryChain,
+    StoredNode,
+    encoded_node_bytes,
+    node_bytes,
+)
 
 # The kinds of garbage that a DisposalQueue frees: a removed directory, a dict of a
 # directory's children, and the sorted maps that indexed their TTLs.
@@ -44,13 +50,14 @@ class DisposalQueue:
         """
         self._waiting.append(garbage)
 
-    def free(self, count: int = FREED_PER_STEP) -> int:
+    def free(self, count: int) -> tuple[int, int]:
         """
         Free the memory of about ``count`` removed keys and directories.
 
-        :returns: the bytes that the freed nodes counted against the storage quota.
+        :returns: the bytes that the freed nodes counted against the storage quota,
+            and those that they took in a snapshot.
         """
-        waiting, freed_bytes = self._waiting, 0
+        waiting, freed_bytes, encoded_bytes = self._waiting, 0, 0
         while waiting and count > 0:
             garbage = waiting.pop()
             count -= 1
@@ -64,6 +71,7 @@ class DisposalQueue:
                 )
                 for name, node in garbage.items():
                     freed_bytes += node_bytes(name, node)
+                    encoded_bytes += encoded_node_bytes(name, node)
                 count -= len(garbage)
             elif isinstance(garbage, SortedMap):
                 size = len(garbage)
@@ -74,4 +82,4 @@ class DisposalQueue:
                 part = next(garbage, None)
                 if part is not None:
                     waiting += (garbage, part)
-        return freed_bytes
+        return freed_bytes, encoded_bytes

@@ -23,6 +23,7 @@ event.
 # The average size in bytes that the event history allows per event. A history that is
 # configured to hold very many events gets a correspondingly higher size limit.
 _EVENT_BYTES: Final = 1 << 10
+_ENCODED_EVENT_BYTES: Final = 29  # The most that a snapshot adds to an event.
 _REMOVALS = frozenset({"delete", "compareAndDelete", "expire"})
 
 
@@ -132,6 +133,11 @@ class EventHistory:
 
     def __len__(self) -> int:
         return len(self._events)
+
+    @property
+    def encoded_size(self) -> int:
+        """The approximate size in bytes of the events in a snapshot."""
+        return self._bytes + len(self._events) * _ENCODED_EVENT_BYTES
 
     def append(self, event: HistoryEvent | None) -> None:
         """Add the event for the newest etcd index, and evict old events as needed."""

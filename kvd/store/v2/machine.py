@@ -92,6 +92,11 @@ class V2:
         return self._store.size + self._store.expiries.size
 
     @property
+    def encoded_size(self) -> int:
+        """Approximate size in bytes of the keys and the event history in a snapshot."""
+        return self._store.encoded_size + self._store.history.encoded_size
+
+    @property
     def stats(self) -> StoreStats:
         return self._store.stats
 
@@ -123,7 +128,7 @@ class V2:
             return error
         store = self._store
         if store.disposal:
-            store.size -= store.disposal.free()
+            store.free_removed_nodes()
         if self._auth.enabled and not self._is_command_allowed(command):
             return RequestError(UNAUTHORIZED, INSUFFICIENT)
         return _OPERATIONS[command.op](store, command, time_ns)
@@ -189,7 +194,7 @@ class V2:
 
     def collect_garbage(self) -> None:
         """Free a batch of the nodes of removed directories."""
-        self._store.size -= self._store.disposal.free(FREED_AT_PUBLISH)
+        self._store.free_removed_nodes(FREED_AT_PUBLISH)
 
     def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
         """

@@ -19,7 +19,6 @@ from kvd.store.v2.tree import (
     encode_file_node,
     file_value,
     has_value,
-    node_bytes,
     view_if_long_value,
 )
 
@@ -58,7 +57,7 @@ def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
         prev = key_node_view(path, old)
     old_expiration = None if prev is None else prev.expiration_ns
     node, file = _insert_node(store, parent, name, command, value, old_expiration)
-    store.size -= node_bytes(name, old)
+    store.account(name, old, None)
     stats.sets_success += 1
     index = store.index + 1
     event = Event("set", node, prev, index, command.refresh, time_ns)
@@ -123,14 +122,14 @@ def _insert_node(
             created=index, modified=index, expiration_ns=expiration, epoch=store.epoch
         )
         parent.put(name, directory)
-        store.size += node_bytes(name, directory)
+        store.account(name, None, directory)
     else:
         file = encode_file_node(
             value, created=index, modified=index, expiration_ns=expiration
         )
         shown = view_if_long_value(file, value)
         parent.put(name, file)
-        store.size += node_bytes(name, file)
+        store.account(name, None, file)
     store.expiries.move(path, old_expiration, expiration)
     view = NodeView(path, shown, command.dir, expiration, None, index, index)
     return view, file
@@ -277,8 +276,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
         parent, name = store.get_parent_for_write(path, created)
     except RequestError as error:
         return error
-    old = parent.get(name)
-    old_bytes = node_bytes(name, old)
+    old = replaced = parent.get(name)
     expiration = expiration_for_new_node(command.expiration_ns)
     if isinstance(old, Directory) and not command.dir:
         return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
@@ -295,7 +293,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
             value, created=created, modified=modified, expiration_ns=expiration
         )
     parent.put(name, node)
-    store.size += node_bytes(name, node) - old_bytes
+    store.account(name, replaced, node)
     store.skip_to_index(max(store.index + 1, modified))
     view = NodeView(path, None, command.dir, expiration, None, modified, created)
     return Event("import", view, None, store.index, False, time_ns)
@@ -315,7 +313,7 @@ def _update_file(
         value, created=created, modified=index, expiration_ns=expiration
     )
     parent.put(name, file)
-    store.size += node_bytes(name, file) - node_bytes(name, old)
+    store.account(name, old, file)
     store.expiries.move(path, old_expiration, expiration)
     event = Event(
         action,
@@ -345,7 +343,7 @@ def _remove_node(
     event = Event(action, node, prev, index, False, time_ns)
     parent, name = store.get_parent_for_write(path)
     parent.remove(name)
-    store.size -= node_bytes(name, old)
+    store.account(name, old, None)
     store.hub.notify_removal(event, old)
     store.dispose_removed_node(path, old)
     return _record_event(

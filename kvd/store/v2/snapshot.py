@@ -37,6 +37,7 @@ from kvd.store.v2.tree import (
     File,
     Node,
     StoredNode,
+    encoded_node_bytes,
     expand_directory_chain,
     file_expiration,
     file_modified_index,
@@ -236,7 +237,8 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
             if budget < 0:
                 budget = _NODES_MAX
                 yield
-        root, expiries, size = yield from _read_tree(source, shared, store.epoch + 1)
+        tree = yield from _read_tree(source, shared, store.epoch + 1)
+        root, expiries, size, encoded_size = tree
     except struct.error:
         raise StorageError("corrupt v2 snapshot: a node has an invalid size") from None
     if source.take(1) != _END or source.has_remaining():
@@ -254,6 +256,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
         store.epoch = max(store.epoch, root.epoch)
         store.root = root
         store.size += size
+        store.encoded_size += encoded_size
         store.expiries = expiries
         store.stats.restore_replicated_counters(tuple(counters))
         store.history = history
@@ -344,9 +347,9 @@ class _NodeReader(ChunkReader):
 
 def _read_tree(
     source: _NodeReader, shared: _ValueDeduplicator, epoch: int
-) -> Generator[None, None, tuple[Directory, ExpiryIndex, int]]:
+) -> Generator[None, None, tuple[Directory, ExpiryIndex, int, int]]:
     expiries = ExpiryIndex()
-    budget, size = _NODES_MAX, 0
+    budget, size, encoded_size = _NODES_MAX, 0, 0
     flags, name, body = source.read_node()
     if name or not flags & _DIR:
         raise StorageError(
@@ -368,7 +371,7 @@ def _read_tree(
                     "corrupt v2 snapshot: a directory contains a duplicate key"
                 )
             if not ancestors:
-                return root, expiries, size
+                return root, expiries, size, encoded_size
             complete, chained = directory, links
             directory, length, left, count, links = ancestors.pop()
             if chained:
@@ -394,6 +397,7 @@ def _read_tree(
             below = _decode_directory(body, epoch)
             directory.put(name, below)
             size += node_bytes(name, below)
+            encoded_size += encoded_node_bytes(name, below)
             ancestors.append((directory, len(path), left, count, links))
             left = count = _DIRECTORY.unpack(body)[_CHILD_COUNT]
             if count != 1 or below.created != below.modified or flags & _EXPIRES:
@@ -406,6 +410,7 @@ def _read_tree(
         else:
             directory.put(name, shared.deduplicate(body))
             size += node_bytes(name, body)
+            encoded_size += encoded_node_bytes(name, body)
 
 
 def _decode_directory(body: bytes, epoch: int) -> Directory:

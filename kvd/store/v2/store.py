@@ -9,7 +9,7 @@ from itertools import chain, islice
 from typing import Final, cast
 
 from kvd.errors import ErrorCode, RequestError
-from kvd.store.v2.deferred_disposal import DisposalQueue
+from kvd.store.v2.deferred_disposal import FREED_PER_STEP, DisposalQueue
 from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.expiry import ExpiryIndex
 from kvd.store.v2.history import EventHistory
@@ -23,8 +23,11 @@ from kvd.store.v2.tree import (
     StoredNode,
     decode_file_node,
     directories_bytes,
+    encoded_directories_bytes,
+    encoded_node_bytes,
     expand_directory_chain,
     file_expiration,
+    node_bytes,
 )
 from kvd.store.v2.watchers import WatcherHub
 
@@ -45,6 +48,7 @@ class Store:
         a snapshot or reader, and are copied before they are changed.
     :ivar size: what the nodes count against the storage quota, in bytes. That includes
         the contents of removed directories until they are freed.
+    :ivar encoded_size: the most that the same nodes take in a snapshot, in bytes.
     :ivar expiries: the index of nodes that have a TTL.
     :ivar disposal: removed directories that have yet to be freed.
     :ivar on_expired: an optional callback for the event of each expired node.
@@ -54,13 +58,25 @@ class Store:
         self.index = 0
         self.root = Directory(created=0, modified=0, epoch=0)
         self.epoch = 0
-        self.size = 0
+        self.size = self.encoded_size = 0
         self.expiries = ExpiryIndex()
         self.disposal = DisposalQueue()
         self.stats = StoreStats()
         self.history = EventHistory(history_max)
         self.hub = WatcherHub(self.stats)
         self.on_expired: Callable[[Event], object] | None = None
+
+    def account(self, name: str, old: Node | None, new: Node | None) -> None:
+        """Update the sizes for a node that was added, replaced or removed."""
+        self.size += node_bytes(name, new) - node_bytes(name, old)
+        self.encoded_size += encoded_node_bytes(name, new)
+        self.encoded_size -= encoded_node_bytes(name, old)
+
+    def free_removed_nodes(self, count: int = FREED_PER_STEP) -> None:
+        """Free the memory of about ``count`` nodes in removed directories."""
+        size, encoded_size = self.disposal.free(count)
+        self.size -= size
+        self.encoded_size -= encoded_size
 
     def get(self, path: str, *, recursive: bool, ordered: bool) -> Event:
         """
@@ -172,6 +188,7 @@ class Store:
                 missing = names[at:last] if last - at >= CHAIN_MIN else [name]
                 child = directory.make_directories(missing, index or self.index + 1)
                 self.size += directories_bytes(missing)
+                self.encoded_size += encoded_directories_bytes(missing)
                 at += len(missing) - 1
             elif not isinstance(child, Directory):
                 cause = "/".join(names[: at + 1])

@@ -52,6 +52,9 @@ DIRECTORY_BYTES: Final = 300
 _FILE_BYTES: Final = 130
 _TTL_BYTES: Final = 170
 _SHORT_PATH_BYTES: Final = 64  # The constants above allow for a path of this size.
+# What a snapshot adds to a node's name, and to a file's content.
+_ENCODED_DIRECTORY_BYTES: Final = 37
+_ENCODED_FILE_BYTES: Final = 9
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
 
@@ -402,6 +405,22 @@ def directories_bytes(names: list[str]) -> int:
     # This is the sum of name_bytes(), without a Python call for each level of a chain.
     wide = sum(map(len, filterfalse(str.isascii, names)))
     return sum(map(len, names)) + 3 * wide + len(names) * DIRECTORY_BYTES
+
+
+def encoded_node_bytes(name: str, node: StoredNode | None) -> int:
+    """Return the most that a node takes in a snapshot, without its children."""
+    if node is None:
+        return 0
+    if isinstance(node, bytes):
+        return name_bytes(name) + len(node) + _ENCODED_FILE_BYTES
+    nested = node.nested_names() if isinstance(node, DirectoryChain) else []
+    return encoded_directories_bytes([name, *nested])
+
+
+def encoded_directories_bytes(names: list[str]) -> int:
+    """Return the most that directories with the given names take in a snapshot."""
+    overhead = DIRECTORY_BYTES - _ENCODED_DIRECTORY_BYTES
+    return directories_bytes(names) - len(names) * overhead
 
 
 class PathLookup:

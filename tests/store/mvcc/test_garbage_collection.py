@@ -395,3 +395,21 @@ def test_canceled_watcher_leaves_no_backlog(subject):
     )
     assert not v3.watchers.notify_unsynced()
     assert not v3.watchers.is_catching_up(None)
+
+
+def test_encoded_size_is_a_close_upper_bound_through_deletion_and_compaction(subject):
+    def check():
+        subject.v3.publish()
+        subject.collect_all_garbage()
+        size = sum(map(len, subject.v3.snapshot().chunks))
+        assert size - 60 <= subject.v3.encoded_size <= 1.5 * size
+
+    for number in range(300):
+        subject.put(b"a/key/%03d" % (number % 100), bytes(20))
+    check()
+    subject.delete(b"a", b"b")
+    check()
+    for _ in range(2):  # The tombstones of the compacted revision are still encoded.
+        subject.compact(subject.v3.revision)
+        check()
+        subject.put(b"other")

@@ -233,6 +233,7 @@ def test_store_size_is_the_same_after_a_restore(taken):
     again = other.v3
     assert (subject.v3.size, subject.v3.live_size) == (again.size, again.live_size)
     assert subject.v3.readable_size == again.readable_size == again.size
+    assert subject.v3.encoded_size == again.encoded_size
 
 
 def test_range_in_progress_is_unaffected_by_a_snapshot_restore():

@@ -363,10 +363,20 @@ def test_directory_removal_notifies_only_watchers_of_existing_descendants(
         store.CHAIN_MIN, tree.CHAIN_MIN = bounds
 
 
+EMPTY_SNAPSHOT_BYTES = 154
+
+
 def check_tree(model, subject):
     assert subject.v2.index == model.index
     while subject.v2.has_garbage:
         subject.v2.collect_garbage()
+    encoded = sum(map(len, subject.v2.snapshot().chunks)) - EMPTY_SNAPSHOT_BYTES
+    assert encoded <= subject.v2.encoded_size
+    assert subject.v2._store.encoded_size == sum(
+        tree.encoded_node_bytes(path.rpartition("/")[2], subject.v2.find(path))
+        for path in model.nodes
+        if path != "/"
+    )
     assert subject.v2.size == sum(
         tree.node_bytes(path.rpartition("/")[2], subject.v2.find(path))
         for path in model.nodes
