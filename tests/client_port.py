@@ -26,6 +26,7 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.net.http.bridge import ResourceBridge
 from kvd.raft.messages import ConfigChange, Configuration, RaftRole
 from kvd.raft.status import ProgressStatus, RaftStatus
+from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import AppliedResult, MemberStatus
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.server.http_api import HttpApi
@@ -57,6 +58,7 @@ class FakeMember:
         self.leader = MEMBER_ID
         self.is_leader = True
         self.out_of_space = False
+        self.disk_space = DiskSpaceGuard(0, lambda: None)
         self.is_stalled = False
         self.saved_index = self.last_index = 8
         self.ready = True

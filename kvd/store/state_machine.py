@@ -268,8 +268,8 @@ class StateMachineWithRevisions(Protocol):
         """The number of the latest change: the v3 revision or the v2 index."""
 
     @property
-    def size(self) -> int:
-        """The approximate size in bytes of the stored data, as the quota counts it."""
+    def encoded_size(self) -> int:
+        """The approximate size in bytes of the stored data in a snapshot."""
 
     def bump_revision(self, revision: int) -> Generator[None, None, None]:
         """

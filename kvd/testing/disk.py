@@ -206,6 +206,9 @@ class SimulatedDisk:
         self._find_directory(directory, directory)
         return _FREE_BYTES
 
+    def file_system_id(self, directory: str) -> int:  # noqa: ARG002 -- there is only one
+        return 0
+
     # -- Operations on open files ------------------------------------------------------
 
     def append(self, inode: Inode, data: bytes) -> None:

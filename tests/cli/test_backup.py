@@ -54,7 +54,7 @@ def running_member(tmp_path):
     """The open, locked storage of a running member, in the subdirectory ``d``."""
     persistence, _, worker = opened(tmp_path)
     worker.finish(persistence.save(state(commit=6), entries(1, 6), None))
-    writer = persistence.create_snapshot(meta_at(4))
+    writer = persistence.create_snapshot(meta_at(4), 0)
     worker.finish(writer.write(b"z" * 3000))
     worker.finish(writer.commit())
     yield persistence

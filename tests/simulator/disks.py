@@ -19,6 +19,9 @@ class FaultyDisk(SimulatedDisk):
 
     :ivar capacity: the size in bytes. A write beyond it is truncated and fails with
         ENOSPC.
+    :ivar separate: "wal" or "data" to put those files on a second file system, which
+        ``capacity`` and ``used`` do not cover.
+    :ivar separate_capacity: the size of that file system in bytes.
     :ivar crash_in_directory: whether the power fails before the next directory change
         is durable.
     :ivar failing_syncs: how many of the next file fsyncs fail with EIO.
@@ -30,6 +33,8 @@ class FaultyDisk(SimulatedDisk):
     def __init__(self, random: Random) -> None:
         super().__init__(random)
         self.flips: list[tuple[Inode, int, int]] = []
+        self.separate = ""
+        self.separate_capacity = 1 << 40
         self.is_frozen = False
 
     def freeze(self) -> None:
@@ -79,30 +84,50 @@ class FaultyDisk(SimulatedDisk):
 
     @property
     def used(self) -> int:
-        """The total size of all files in bytes."""
-        return sum(inode.size for inode in self._all_inodes())
+        """The total size of the files on the first file system in bytes."""
+        return sum(inode.size for inode in self._inodes_on(0))
+
+    def file_system_id(self, directory: str) -> int:
+        return int(self.separate == ("wal" if directory.endswith("/wal") else "data"))
+
+    def _inodes_on(self, file_system: int) -> list[Inode]:
+        return [
+            inode
+            for path, directory in self._directories.items()
+            if self.file_system_id(path) == file_system
+            for inode in directory.names.values()
+        ]
+
+    def _free_on(self, file_system: int) -> int:
+        capacity = self.separate_capacity if file_system else self.capacity
+        return max(0, capacity - sum(it.size for it in self._inodes_on(file_system)))
+
+    def _free_for(self, inode: Inode) -> int:
+        others = self._inodes_on(1) if self.separate else []
+        return self._free_on(any(it is inode for it in others))
 
     def _reboot(self) -> None:
         super()._reboot()
         self.crash_in_directory = False
 
     def create(self, path: str) -> SimulatedFile:
-        if not self.exists(path) and self.used >= self.capacity:
+        file_system = self.file_system_id(path.rpartition("/")[0])
+        if not self.exists(path) and not self._free_on(file_system):
             raise OSError(errno.ENOSPC, "no space left on device", path)
         return super().create(path)
 
     def free_bytes(self, directory: str) -> int:
         super().free_bytes(directory)
-        return max(0, self.capacity - self.used)
+        return self._free_on(self.file_system_id(directory))
 
     def append(self, inode: Inode, data: bytes) -> None:
-        free_bytes = max(0, self.capacity - self.used) + inode.preallocated
+        free_bytes = self._free_for(inode) + inode.preallocated
         super().append(inode, data[:free_bytes])
         if len(data) > free_bytes:
             raise OSError(errno.ENOSPC, "no space left on device")
 
     def preallocate(self, inode: Inode, size: int) -> bool:
-        if size > self.capacity - self.used:
+        if size > self._free_for(inode):
             self._begin_write_or_crash()
             return False
         return super().preallocate(inode, size)

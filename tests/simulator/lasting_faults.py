@@ -115,7 +115,7 @@ class AvailabilityChecker:
         self._wait(
             "members to see that their disks have room again",
             lambda: all(
-                run.node.disk_space.has_space_for_snapshot(floor) for run in serving()
+                (run.node.disk_space.free_bytes or 0) >= 2 * floor for run in serving()
             ),
         )
         leader = self._cluster.leader()
@@ -153,7 +153,7 @@ class AvailabilityChecker:
         self._wait(
             "members to see that their disks have free space again",
             lambda: all(
-                run.node.disk_space.has_space_for_snapshot(floor) for run in runs
+                (run.node.disk_space.free_bytes or 0) >= 2 * floor for run in runs
             ),
         )
         renewals = {

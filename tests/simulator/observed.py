@@ -28,7 +28,7 @@ class ObservedApplier:
         self.index = start
         self.due_requests = inner.due_requests
         self.is_request_supported = inner.is_request_supported
-        self.store_bytes = inner.store_bytes
+        self.snapshot_bytes = inner.snapshot_bytes
         self.has_compacted_history = inner.has_compacted_history
         self.checksums = inner.checksums
 
@@ -99,7 +99,7 @@ class ObservedPersistence:
             inner.receive_snapshot
         )
         self.compact: Callable[[int], Deferred[None]] = inner.compact
-        self.free_bytes: Callable[[], Deferred[int]] = inner.free_bytes
+        self.enforce_budget = inner.enforce_budget
         self.quarantine: Callable[[str], Deferred[None]] = inner.quarantine
 
     def __getattr__(self, name: str) -> object:

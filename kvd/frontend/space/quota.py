@@ -264,20 +264,19 @@ class Quota:
     # -- Making space ------------------------------------------------------------------
 
     def _poll(self) -> None:
-        if self.limit.is_derived or self._alarm.raised_by:
-            self.limit.query_peers()
-        self.limit.update(self.live_bytes)
+        self.limit.query_peers()
+        self.limit.update(self.live_bytes, self._v2.size + self._v3.size)
         self._compact_if_due()
         self._alarm.clear_if_resolved(self.live_bytes)
 
     def _compact_if_due(self) -> None:
         limit, store, live = self.limit, self._v3, self.live_bytes
-        self._bytes_until_check = limit.own_bytes // _CHECKS_PER_QUOTA
+        self._bytes_until_check = limit.target_bytes // _CHECKS_PER_QUOTA
         # A member that is still freeing a replaced v2 tree overestimates the live data.
         if not self._may_compact or self._is_compacting or self._v2.has_garbage:
             return
-        # A member with too little memory must not leave the others without history.
-        size = min(limit.enforced_bytes, max(limit.own_bytes, with_headroom(live)))
+        # Too little memory or disk on one member must not cost all history.
+        size = min(limit.enforced_bytes, max(limit.target_bytes, with_headroom(live)))
         costs = [write.cost for write in islice(self._waiting.values(), _RETRIES_MAX)]
         needed = max([cost for cost in costs if live + cost < size], default=0)
         eighth = (size - live - needed) // 8

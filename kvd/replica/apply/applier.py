@@ -226,9 +226,10 @@ class Applier:
             for body in machine.due_requests(time_ns=time_ns)
         ]
 
-    def store_bytes(self) -> int:
-        """Return the approximate size of the stores of both APIs."""
-        return sum([it.size for it in self._machines.values() if has_revisions(it)])
+    def snapshot_bytes(self) -> int:
+        """Return a snapshot's approximate size, without members and v2 accounts."""
+        machines = self._machines.values()
+        return sum([it.encoded_size for it in machines if has_revisions(it)])
 
     def has_compacted_history(self) -> bool:
         """Return whether a snapshot would include history that is about to be freed."""

@@ -38,7 +38,7 @@ class DiskHealth:
 
     :param transfer: starts a leadership transfer to a member.
     :param on_stall_changed: called whenever ``is_stalled`` changes.
-    :ivar is_stalled: whether a stuck disk keeps this member from serving requests.
+    :ivar is_stalled: whether a stuck or full disk keeps this member from serving.
     """
 
     def __init__(
@@ -52,6 +52,7 @@ class DiskHealth:
         on_stall_changed: Callable[[], None],
     ) -> None:
         self._raft = context.raft
+        self._applier = context.applier
         self._clock = context.clock
         self._settings = context.settings
         self._driver = driver
@@ -89,6 +90,8 @@ class DiskHealth:
                 seconds=seconds,
             )
         self._is_stuck = is_stuck
+        if self._disk_space.is_dropping_entries and self._raft.is_held_back_by_disk:
+            is_stalled = True
         if is_stalled != self.is_stalled:
             self.is_stalled = is_stalled
             if is_stalled:
@@ -111,9 +114,8 @@ class DiskHealth:
             self._next_snapshot_warning = now + _WARNING_SECONDS
             _log.warn(
                 "a follower cannot catch up until the leader saves a snapshot; free "
-                "disk space on this member, which needs at least {size} bytes more "
-                "than disk-reserve-bytes",
-                size=self._snapshots.next_bytes,
+                "disk space on this member, which needs at least {size} bytes for it",
+                size=self._applier.snapshot_bytes(),
             )
         return now >= self._next_snapshot_transfer
 

@@ -1,5 +1,5 @@
 """
-Rejects proposals when disk space is low.
+Rejects proposals and a leader's entries when disk space is low.
 
 Proposals that add data are rejected first. Deletes and other requests that help the
 cluster recover are accepted for longer.
@@ -7,15 +7,18 @@ cluster recover are accepted for longer.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final
 
 from twisted.logger import Logger
 
 from kvd.errors import RequestError, Unavailable, UnavailableReason
-from kvd.raft.messages import EntryKind
+from kvd.raft.log import Log
+from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.checksums import NAME as CHECKSUMS
 from kvd.replica.apply.request import decode_request
+from kvd.replica.node.disk_budget import DiskUsage
 from kvd.replica.node.settings import required_free_bytes
 from kvd.store.membership.codec import load_json
 from kvd.store.mvcc.txn_costs import iter_txn_puts
@@ -143,28 +146,60 @@ def required_space(machine: str, body: bytes) -> RequiredSpace:
         return RequiredSpace.FULL
 
 
+def _required_space_of_entry(kind: EntryKind, data: bytes) -> RequiredSpace:
+    if kind is EntryKind.CHANGE:
+        return required_space(MEMBERSHIP, data)
+    if kind is not EntryKind.NORMAL:
+        return _NOTHING
+    try:
+        request = decode_request(data)
+    except RequestError:
+        return _FULL
+    return required_space(request.machine, request.body)
+
+
 class DiskSpaceGuard:
     """
-    Rejects proposals that would fill the member's disk.
+    Rejects proposals and replicated entries that would fill the member's disk.
 
-    Free space is measured periodically. Between measurements, the size of each proposal
-    is subtracted from it.
+    Free space is measured periodically. Between measurements, the size of each entry is
+    subtracted from it.
 
-    :ivar free_bytes: the last measured free space, or None before the first
-        measurement.
+    :param measure: requests an early measurement, because much has been written.
+    :ivar usage: the last measurement, or None before the first one.
     :ivar is_low: whether the last measurement was below ``disk-reserve-bytes``.
+    :ivar is_dropping_entries: whether this follower lacks space for its next entry.
+    :ivar is_quorum_low: whether this leader needs followers that are nearly full.
     """
 
-    def __init__(self, reserve_bytes: int) -> None:
+    def __init__(self, reserve_bytes: int, measure: Callable[[], None]) -> None:
         self._reserve_bytes = reserve_bytes
+        self._measure = measure
         self._remaining_bytes = 1 << 62
-        self.free_bytes: int | None = None
+        self._measure_below_bytes = 0
+        self.usage: DiskUsage | None = None
         self.is_low = False
+        self.is_dropping_entries = False
+        self.is_quorum_low = False
 
-    def record_free_space(self, free_bytes: int) -> None:
+    @property
+    def free_bytes(self) -> int | None:
+        """The last measured free space, or None before the first measurement."""
+        return None if self.usage is None else self.usage.free_bytes
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether this member, as a follower, will soon drop entries that add data."""
+        quarter = required_free_bytes(self._reserve_bytes, 4)
+        return self.is_low and self._remaining_wal_bytes() < 3 * quarter
+
+    def record_usage(self, usage: DiskUsage, unsaved_bytes: int) -> None:
         """
-        Record the measured free disk space; log if it crossed ``disk-reserve-bytes``.
+        Record a measurement of the disks; log if it crossed ``disk-reserve-bytes``.
+
+        :param unsaved_bytes: the size of the entries that are not in the WAL yet.
         """
+        free_bytes = usage.free_bytes
         is_low = free_bytes < self._reserve_bytes
         if is_low and not self.is_low:
             _log.error(
@@ -178,33 +213,13 @@ class DiskSpaceGuard:
                 "{free} bytes of disk space are free; accepting writes again",
                 free=free_bytes,
             )
-        self.free_bytes = self._remaining_bytes = free_bytes
-        self.is_low = is_low
-
-    @property
-    def accepts_only_deletions(self) -> bool:
-        """Whether the disk is low, but still has space for requests that free some."""
-        required = required_free_bytes(self._reserve_bytes, RequiredSpace.HALF.value)
-        return self.is_low and self._remaining_bytes >= required
-
-    def has_space_for_snapshot(self, size: int, is_urgent: bool = False) -> bool:
-        """Return whether a snapshot of ``size`` bytes leaves ``spare_bytes`` free."""
-        return self._remaining_bytes - size >= self.spare_bytes(is_urgent)
-
-    def spare_bytes(self, is_urgent: bool) -> int:
-        """
-        Return the disk space that a snapshot must leave free.
-
-        A snapshot must normally leave ``disk-reserve-bytes`` free. If less than that is
-        free already, the snapshot may use most of the rest. Without a snapshot the WAL
-        could not be compacted, and would fill the disk anyway.
-
-        :param is_urgent: whether no write can commit until the snapshot is saved. It
-            may then use most of the reserve too.
-        """
-        if self.is_low or is_urgent:
-            return required_free_bytes(self._reserve_bytes, RequiredSpace.QUARTER.value)
-        return self._reserve_bytes
+        self.usage, self.is_low = usage, is_low
+        self.is_dropping_entries = self.is_dropping_entries and is_low
+        self._remaining_bytes = free_bytes - unsaved_bytes
+        # Obsolete files must go before the estimate reaches the reserve.
+        step = max((free_bytes - self._reserve_bytes) // 4, usage.negligible_bytes)
+        step = min(step, usage.segment_bytes)
+        self._measure_below_bytes = self._remaining_bytes - step
 
     def reserve_for_proposal(self, machine: str, body: bytes) -> None:
         """
@@ -212,31 +227,69 @@ class DiskSpaceGuard:
 
         :raises Unavailable: too little space is free for this type of proposal.
         """
-        if self._remaining_bytes < self._reserve_bytes:
-            self._check_free_space(machine, body)
-        self._remaining_bytes -= len(body) + _ENTRY_BYTES
+        if self._remaining_bytes < self._reserve_bytes or self.is_quorum_low:
+            reason = self._rejection_for(required_space(machine, body))
+            if reason is not None:
+                raise Unavailable(reason, may_take_effect=False)
+        self._subtract(len(body) + _ENTRY_BYTES)
 
-    def try_reserve_entry(self, kind: EntryKind, data: bytes) -> bool:
-        """
-        Reserve disk space for an encoded entry; return False if too little is free.
-        """
-        if self._remaining_bytes < self._reserve_bytes:
-            try:
-                if kind is EntryKind.CHANGE:
-                    self._check_free_space(MEMBERSHIP, data)
-                else:
-                    request = decode_request(data)
-                    self._check_free_space(request.machine, request.body)
-            except (RequestError, Unavailable):
-                return False
-        self._remaining_bytes -= len(data)
-        return True
+    def reserve_for_forwarded(
+        self, kind: EntryKind, data: bytes
+    ) -> UnavailableReason | None:
+        """Reserve disk space for a follower's proposal, or return why there is none."""
+        reason = None
+        if self._remaining_bytes < self._reserve_bytes or self.is_quorum_low:
+            reason = self._rejection_for(_required_space_of_entry(kind, data))
+        if reason is None:
+            self._subtract(len(data))
+        return reason
 
-    def _check_free_space(self, machine: str, body: bytes) -> None:
-        required = required_space(machine, body)
-        if required is RequiredSpace.FULL:
-            raise Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
-        if required is not RequiredSpace.NOTHING and self._remaining_bytes < (
+    def reserve_for_replicated(self, entries: Sequence[Entry], log: Log) -> int:
+        """
+        Reserve disk space for a leader's entries, and return how many of them fit.
+
+        A follower accepts more than a leader with the same disk would propose, or a put
+        could block the deletions behind it.
+        """
+        size = sum([len(entry.data) for entry in entries])
+        if self._remaining_bytes - size >= self._reserve_bytes:
+            self._subtract(size)
+            return len(entries)
+        for count, entry in enumerate(entries):
+            if entry.index <= log.offset or log.term(entry.index) == entry.term:
+                continue
+            required = _required_space_of_entry(entry.kind, entry.data)
+            divisor = 2 if required is _FULL else 8
+            spare = required_free_bytes(self._reserve_bytes, divisor)
+            fits = self._remaining_wal_bytes() - len(entry.data) >= spare
+            if not fits and required is not _NOTHING:
+                if not self.is_dropping_entries:
+                    _log.error(
+                        "the disk is full; not storing the leader's entries until "
+                        "space is freed"
+                    )
+                self.is_dropping_entries = True
+                return count
+            self.is_dropping_entries = False
+            self._subtract(len(entry.data))
+        return len(entries)
+
+    def _remaining_wal_bytes(self) -> int:
+        usage = self.usage
+        extra = 0 if usage is None else usage.wal_free_bytes - usage.free_bytes
+        return self._remaining_bytes + extra
+
+    def _subtract(self, size: int) -> None:
+        self._remaining_bytes -= size
+        if self._remaining_bytes < self._measure_below_bytes:
+            self._measure()
+
+    def _rejection_for(self, required: RequiredSpace) -> UnavailableReason | None:
+        """Return why a low disk rejects a proposal, or None if it does not."""
+        if required is _FULL:
+            return UnavailableReason.NO_SPACE
+        if required is not _NOTHING and self._remaining_bytes < (
             required_free_bytes(self._reserve_bytes, required.value)
         ):
-            raise Unavailable(UnavailableReason.DISK_FULL, may_take_effect=False)
+            return UnavailableReason.DISK_FULL
+        return None

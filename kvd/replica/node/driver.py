@@ -54,6 +54,7 @@ from kvd.raft.messages import (
 from kvd.replica.node.apply_loop import ApplyLoop
 from kvd.replica.node.catch_up import read_for_follower
 from kvd.replica.node.context import NodeContext
+from kvd.replica.node.disk_budget import SnapshotDecision
 from kvd.replica.node.fan_out import FanOut
 from kvd.replica.node.leader_contact import LeaderContact
 from kvd.replica.node.linearizable_reads import LinearizableReads
@@ -372,7 +373,12 @@ class Driver:
     # -- Snapshots ---------------------------------------------------------------------
 
     def _maybe_snapshot(self) -> None:
-        if not self.is_apply_in_progress and self._snapshots.is_due():
+        if self.is_apply_in_progress:
+            return
+        decision = self._snapshots.decide()
+        if decision is SnapshotDecision.WAIT_FOR_SPACE:
+            self._snapshots.postpone()
+        elif decision is SnapshotDecision.TAKE:
             members = self.raft.status().configuration
             meta = SnapshotMeta(
                 self.raft.applied_index, self.apply_loop.applied_term, members

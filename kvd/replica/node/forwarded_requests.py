@@ -6,7 +6,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvd.errors import InvariantViolated, PeerError, RequestError
+from kvd.errors import InvariantViolated, PeerError, RequestError, UnavailableReason
 from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
     ConfigChangeRejected,
@@ -17,6 +17,7 @@ from kvd.raft.messages import (
 )
 from kvd.replica.apply import checksums
 from kvd.replica.apply.request import (
+    RequestId,
     decode_request,
     peek_request_id,
     split_request_id_from_change,
@@ -41,6 +42,7 @@ class ForwardedRequests:
     later term is not a duplicate (``docs/design/failover.rst``).
 
     :param disk_space: tracks the free space on this member's disk.
+    :param reject: tries to report a lack of space to a request's origin.
     :param hold: queues requests until they can be passed to a leader.
     :param send: sends Raft messages to peers.
     """
@@ -50,11 +52,13 @@ class ForwardedRequests:
         *,
         seen_max: int,
         disk_space: DiskSpaceGuard,
+        reject: Callable[[RequestId, int, UnavailableReason], bool],
         hold: Callable[[Propose], None],
         send: Callable[[Sequence[Message]], None],
     ) -> None:
         self._seen_max = seen_max
         self._disk_space = disk_space
+        self._reject = reject
         self._hold = hold
         self._send = send
         self._seen: OrderedDict[tuple[int, int, int], None] = OrderedDict()
@@ -78,7 +82,7 @@ class ForwardedRequests:
         Return the forwarded proposals that Raft should receive now, or None if none.
 
         During a leadership transfer, ordinary requests are queued for the next leader.
-        If the disk is full, they are dropped silently, since the leader is about to
+        If the disk is full, they are rejected, or dropped if the leader is about to
         step down. Membership changes are neither queued nor dropped: they are rejected,
         so that their clients can retry.
 
@@ -99,7 +103,8 @@ class ForwardedRequests:
         kept, rejected = [], []
         for kind, data in self._unseen_proposals(message):
             reason = None
-            if not self._disk_space.try_reserve_entry(kind, data):
+            shortage = self._disk_space.reserve_for_forwarded(kind, data)
+            if shortage is not None:
                 reason = ConfigChangeRejection.NO_SPACE
             elif is_transferring:
                 reason = ConfigChangeRejection.TRANSFERRING
@@ -107,9 +112,9 @@ class ForwardedRequests:
                 rejected.append(
                     ConfigChangeRejected(message.sender, message.to, 0, reason, data)
                 )
-            elif reason is not ConfigChangeRejection.NO_SPACE:
+            elif shortage is None:
                 kept.append((kind, data))
-            else:
+            elif not self._reject(peek_request_id(data), message.term, shortage):
                 self.forget_dropped(message._replace(proposals=((kind, data),)))
         if rejected:
             self._send(rejected)

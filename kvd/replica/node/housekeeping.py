@@ -14,6 +14,7 @@ from kvd.base.timers import Timers
 from kvd.errors import Unavailable
 from kvd.raft.messages import RaftRole
 from kvd.replica.node.context import NodeContext
+from kvd.replica.node.disk_budget import DiskUsage
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import (
@@ -65,6 +66,8 @@ class Housekeeping:
         self._published = published
         self._running = False
         self._timers = Timers(self._clock, failed)
+        self._failed = failed
+        self._is_checking_disk = False
         self._raising = False
         self._is_publishing = False
         self._has_published = False
@@ -76,9 +79,7 @@ class Housekeeping:
         """Start the periodic tasks, with an immediate check of the free disk space."""
         self._running = True
         self._timers.every(self._settings.expiry_seconds, self._propose_expirations)
-        self._timers.every(
-            self._settings.disk_check_seconds, self._check_disk, now=True
-        )
+        self._timers.every(self._settings.disk_check_seconds, self.check_disk, now=True)
         self._timers.every(
             SYNC_MARKER_SECONDS, self._context.persistence.write_sync_marker
         )
@@ -193,7 +194,15 @@ class Housekeeping:
         if self._running:
             self._clock.callLater(PUBLISH_RETRY_SECONDS, self._publish_member_record)
 
-    def _check_disk(self) -> Deferred[None]:
-        return self._context.persistence.free_bytes().addCallback(
-            self._disk_space.record_free_space
-        )
+    def check_disk(self) -> None:
+        """Enforce the disk budget and measure the disks, unless that is in progress."""
+        if self._running and not self._is_checking_disk:
+            self._is_checking_disk = True
+            context = self._context
+            measured = context.persistence.enforce_budget(context.raft.applied_index)
+            measured.addCallback(self._on_disk_measured).addErrback(self._failed)
+
+    def _on_disk_measured(self, usage: DiskUsage) -> None:
+        self._is_checking_disk = False
+        log = self._context.raft.log
+        self._disk_space.record_usage(usage, log.bytes_between(log.stable, log.last))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -15,6 +15,7 @@ from kvd.raft.messages import ConfigChange, Entry, HardState, Message, SnapshotM
 from kvd.raft.status import RaftStatus
 from kvd.replica.apply.applier import EntryResult
 from kvd.replica.apply.checksums import ChecksumReports
+from kvd.replica.node.disk_budget import DiskUsage
 from kvd.store.state_machine import RestoreSteps
 
 
@@ -34,7 +35,7 @@ class EntryApplier(Protocol):
     def is_request_supported(self, name: str, body: bytes) -> bool: ...
     def deliver_watch_events(self, is_paused: bool = False) -> bool: ...
     def due_requests(self, time_ns: int) -> list[tuple[str, bytes]]: ...
-    def store_bytes(self) -> int: ...
+    def snapshot_bytes(self) -> int: ...
     def has_compacted_history(self) -> bool: ...
     def snapshot(self) -> Iterator[bytes]: ...
     def prepare_restore(self, chunks: Iterable[bytes]) -> RestoreSteps: ...
@@ -82,38 +83,14 @@ class SnapshotReader(Protocol):
     def close(self) -> None: ...
 
 
-class ReplaceableFiles(NamedTuple):
-    """
-    The files that a low disk could delete only after a new snapshot.
-
-    :ivar snapshot_bytes: the size of the newest snapshot.
-    :ivar wal_bytes: the total size of the WAL segments.
-    :ivar last_index: the Raft index that the new snapshot must include for that.
-    """
-
-    snapshot_bytes: int
-    wal_bytes: int
-    last_index: int
-
-
-NO_FILES: Final = ReplaceableFiles(0, 0, 0)
-
-
 class Persistence(Protocol):
     """
     A member's durable storage for Raft entries, hard state and snapshots.
 
     Deferreds fire in call order, and always in a later reactor iteration. After a
     :class:`kvd.errors.StorageError`, all later calls fail too. The only recoverable
-    errors are a lack of disk space for a snapshot, and those of ``read_entries``.
-
-    :ivar replaceable: updated by ``free_bytes``, and empty unless the disk is low.
-    :ivar surplus_bytes: how much more space is free for snapshots than ``free_bytes``
-        last returned. It is 0 unless the WAL is on another, fuller file system.
+    errors are a lack of disk space, and those of ``read_entries``.
     """
-
-    replaceable: ReplaceableFiles
-    surplus_bytes: int
 
     def save_with_callback(
         self,
@@ -152,13 +129,13 @@ class Persistence(Protocol):
         Does nothing while the disk is busy.
         """
 
-    def create_snapshot(self, meta: SnapshotMeta, spare_bytes: int) -> SnapshotWriter:
+    def create_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotWriter:
         """
         Start writing a snapshot of this member's own state.
 
         It becomes the member's current snapshot once the writer's ``commit`` succeeds.
 
-        :param spare_bytes: the disk space that must stay free, or the writer fails.
+        :param size: the expected size in bytes, for which obsolete files make way.
         """
 
     def receive_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotWriter:
@@ -186,10 +163,8 @@ class Persistence(Protocol):
     def quarantine(self, why: str) -> Deferred[None]:
         """Mark the data directory as unsafe, so that kvd will not start from it."""
 
-    def free_bytes(self) -> Deferred[int]:
-        """
-        Return the free disk space: the lower of the WAL and data directory's values.
-        """
+    def enforce_budget(self, applied_index: int) -> Deferred[DiskUsage]:
+        """Delete the obsolete files that exceed the budget, and measure the disks."""
 
 
 class Transport(Protocol):

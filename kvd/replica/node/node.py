@@ -28,6 +28,7 @@ from kvd.errors import (
 )
 from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
+    AppendEntries,
     ConfigChange,
     ConfigChangeKind,
     ConfigChangeRejected,
@@ -67,6 +68,7 @@ from kvd.replica.node.leadership_transfer import (
 from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.log_compaction import LogCompactor
 from kvd.replica.node.lost_forwards import LostForwards
+from kvd.replica.node.low_disks import LowDiskNotices
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.promotion import LearnerPromoter
 from kvd.replica.node.proposals import ProposalTracker
@@ -133,7 +135,7 @@ class Node:
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
         self._readiness = Readiness(context.cluster)
-        self.disk_space = DiskSpaceGuard(settings.disk_reserve_bytes)
+        self.disk_space = DiskSpaceGuard(settings.disk_reserve_bytes, self._check_disk)
         self._membership = MembershipTracker(
             context,
             remotes=remotes,
@@ -190,15 +192,22 @@ class Node:
     def _make_peer_handlers(self, context: NodeContext) -> None:
         """Create the components that handle forwarded proposals and RPCs from peers."""
         clock = self._clock
+        self._leader_requests = LeaderRequests(context)
+        self._low_disks = LowDiskNotices(
+            context,
+            disk_space=self.disk_space,
+            proposals=self.proposals,
+            rpcs=self._leader_requests,
+        )
         self._forwarded = ForwardedRequests(
             seen_max=self._settings.forwarded_ids_max,
             disk_space=self.disk_space,
+            reject=self._low_disks.reject,
             hold=lambda message: self.proposals.enqueue_forwarded(
                 message, now=clock.seconds()
             ),
             send=self._transport.send,
         )
-        self._leader_requests = LeaderRequests(context)
 
     def _make_periodic_tasks(self, context: NodeContext) -> None:
         """Create the components that do periodic background work."""
@@ -247,6 +256,7 @@ class Node:
         # A sole voter elects itself on its first tick, so tick immediately.
         is_alone = self._raft.configuration.voters == {self.member_id}
         self._ticks.every(self._settings.tick_seconds, self._tick, now=is_alone)
+        self._low_disks.start()
         self._housekeeping.start()
         self.driver.wake()
 
@@ -692,6 +702,10 @@ class Node:
         self.driver.run_guarded(
             partial(self.compactor.compact_after_snapshot, meta, before)
         )
+        self._check_disk()
+
+    def _check_disk(self) -> None:
+        self._housekeeping.check_disk()
 
     def _log_compacted(self) -> None:
         for callback in self._compaction_callbacks:
@@ -713,6 +727,12 @@ class Node:
         if type(message) is ConfigChangeRejected:
             self._on_config_change_rejected(message)
             return
+        if type(message) is AppendEntries and (entries := message.entries):
+            count = self.disk_space.reserve_for_replicated(entries, self._raft.log)
+            if not count:  # The leader retries, as for any lost message.
+                return
+            if count < len(entries):
+                message = message._replace(entries=entries[:count])
         self.driver.run_guarded(partial(self._raft.step, message))
         if type(message) is InstallSnapshot and self._raft.incoming != message.meta:
             # Raft did not accept the received snapshot, so delete its file.
@@ -868,6 +888,7 @@ class Node:
         self.reads.retry_unconfirmed_reads(requested_before=overdue)
         self._lost_forwards.tick()
         self._disk_health.tick()
+        self._low_disks.tick()
         if self._cluster.feature_level >= APPEND_RECEIPTS:
             self._raft.enable_receipts()
         self.driver.run_guarded(self._raft.tick)

@@ -350,7 +350,7 @@ class ProposalTracker:
                 self._scheduler.switch_flow(previous)
 
     def reject(self, request_id: RequestId, error: KvdError) -> None:
-        """Fail the caller of a membership change that Raft has rejected."""
+        """Fail the caller of a request that Raft or the leader has rejected."""
         if request_id.member_id == self._member_id:
             self._observers.pop(request_id.sequence, None)
             waiter = self._pop_waiter(request_id.sequence)

@@ -17,12 +17,6 @@ Such a request is still accepted on a nearly full disk, as long as a fraction of
 FORWARDED_IDS_MAX: Final = 65_536
 """How many IDs of forwarded requests a leader remembers, to recognize duplicates."""
 
-NEGLIGIBLE_RESERVE_DIVISOR: Final = 16
-"""
-On a low disk, freeing less than ``disk-reserve-bytes`` divided by this is not worth a
-snapshot or a new WAL segment.
-"""
-
 
 def required_free_bytes(reserve_bytes: int, divisor: int) -> int:
     """

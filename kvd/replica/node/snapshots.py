@@ -16,11 +16,16 @@ from kvd.base.histogram import Histogram, exponential_bounds
 from kvd.errors import InsufficientDiskSpace
 from kvd.raft.messages import SnapshotMeta
 from kvd.raft.progress import ProgressState
-from kvd.raft.quorum import majority
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.disk_space import DiskSpaceGuard, RequiredSpace
+from kvd.replica.node.disk_budget import (
+    SMALL_SNAPSHOT_BYTES,
+    DiskUsage,
+    SnapshotDecision,
+    decide_snapshot,
+    is_log_long,
+)
+from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import SnapshotWriter
-from kvd.replica.node.settings import NEGLIGIBLE_RESERVE_DIVISOR, required_free_bytes
 
 _log: Final = Logger(__name__)
 # Histogram buckets for the duration of a snapshot, the same as etcd's.
@@ -34,19 +39,6 @@ SHORT_BATCH_SECONDS: Final = 0.001
 How long to encode snapshot chunks before writing them to disk as one batch.
 
 Encoding continues for longer if the snapshot must keep pace with a growing Raft log.
-"""
-AMPLIFICATION_MAX: Final = 4
-"""
-Limits the write amplification caused by a low ``snapshot_count``.
-
-A snapshot is postponed while it would be more than this many times larger than the Raft
-entries written since the previous snapshot.
-"""
-SMALL_SNAPSHOT_BYTES: Final = 256 << 10
-"""
-Snapshots up to this size are so cheap that no rule tries to avoid them.
-
-A small store is therefore snapshotted every ``snapshot_count`` entries.
 """
 IDLE_SECONDS: Final = 10.0
 IDLE_BYTES: Final = 1 << 20
@@ -64,18 +56,7 @@ class Snapshotter:
     Encoding a chunk takes about 1 ms, and reflects the state at the time of capture.
     One batch is written per reactor iteration, so requests are served in between.
 
-    A snapshot is due when the entries since the previous one meet any of these
-    conditions:
-
-    * Their number exceeds ``snapshot_count``, and their size is about a quarter of the
-      previous snapshot's. Unlike in etcd, a snapshot holds the whole store.
-    * Their size exceeds both ``snapshot_log_bytes`` and half of the previous snapshot.
-    * Their size exceeds a quarter of that limit, and the member is nearly idle. Loading
-      a snapshot is several times faster than replaying entries.
-    * A follower needs some of them, and they cannot be read from the WAL.
-
-    On a low disk, the first three conditions do not apply. A snapshot is due if it
-    frees space, since it would otherwise take the space that deletions need.
+    :mod:`kvd.replica.node.disk_budget` has the rules for when a snapshot is due.
 
     :param disk_space: postpones a snapshot until it fits. If the disk fills up during a
         snapshot, it is retried with exponential backoff.
@@ -120,54 +101,54 @@ class Snapshotter:
         # The start of the period over which the Raft log's growth is measured to detect
         # an idle member: (newest snapshot index, bytes applied since then, time).
         self._idle_since = 0, 0, 0.0
+        # The measurement of the disk on which the last decision was based.
+        self._usage: DiskUsage | None = None
         self.newest = newest
         # The size of the Raft log up to the newest snapshot's index.
         self._newest_end = self._raft.log.bytes_up_to(newest.index if newest else 0)
         self.newest_bytes = 0
-        # The size of the stores that took newest_bytes to encode.
-        self._newest_store_bytes = 0
         self.newest_since: float | None = None
         self.save_seconds = Histogram(SAVE_SECONDS)
-
-    @property
-    def next_bytes(self) -> int:
-        """
-        The least size that a new snapshot is expected to have.
-
-        It must not be too high, or a snapshot that fits would be postponed forever.
-        """
-        deleted = max(0, self._newest_store_bytes - self._applier.store_bytes())
-        return max(0, self.newest_bytes - deleted)
 
     @property
     def is_blocking_follower(self) -> bool:
         """Whether a follower waits for a snapshot that does not fit on this disk."""
         return self.is_out_of_space and self._running is None and self._is_awaited()
 
-    def is_due(self) -> bool:
-        """Return whether a new snapshot should be started now."""
+    def decide(self) -> SnapshotDecision:
+        """Decide whether to start a snapshot. Every run of the Ready loop does."""
         since = self.newest.index if self.newest is not None else 0
-        if self._running is not None or self._raft.applied_index <= since:
-            return False
-        if not self._is_awaited() and not (
-            self._would_free_low_disk()
-            if self._disk_space.is_low
-            else self.is_out_of_space or self._is_log_long(since)
-        ):
-            return False
+        applied, usage = self._raft.applied_index, self._disk_space.usage
+        if self._running is not None or applied <= since or usage is None:
+            return SnapshotDecision.SKIP
+        size = self._raft.log.bytes_up_to(applied) - self._newest_end
+        is_measured, self._usage = usage is not self._usage, usage
+        is_wanted = self.is_out_of_space or is_log_long(
+            applied - since,
+            size,
+            entries_max=self._entries_max,
+            bytes_max=self._log_bytes_max,
+            newest_bytes=self.newest_bytes,
+            is_idle=is_measured and self._is_log_idle(since, size),
+        )
+        is_awaited = self._is_awaited()
+        if not (is_measured or is_wanted or is_awaited):
+            return SnapshotDecision.SKIP
+        # A snapshot would slow down the replay of the WAL, and be outdated by it.
+        is_replaying = applied < self._recovered_commit
         if (
-            self._raft.applied_index < self._recovered_commit
-            and self.newest_bytes > SMALL_SNAPSHOT_BYTES
+            (is_replaying and self.newest_bytes > SMALL_SNAPSHOT_BYTES)
+            or usage.newest_index < since
+            or self._clock.seconds() < self._not_before
         ):
-            # A snapshot would slow down the replay of the WAL, and be outdated by it.
-            return False
-        if self._clock.seconds() < self._not_before:
-            return False
-        size = max(0, self.next_bytes - self._persistence.surplus_bytes)
-        if self._disk_space.has_space_for_snapshot(size, self._is_urgent()):
-            return True
-        self._postpone_for_disk_space()
-        return False
+            return SnapshotDecision.SKIP
+        return decide_snapshot(
+            self._applier.snapshot_bytes(),
+            usage,
+            is_wanted=is_wanted,
+            is_awaited=is_awaited,
+            is_shrinking=self._applier.has_compacted_history(),
+        )
 
     def _is_awaited(self) -> bool:
         """Return whether a follower needs a newer snapshot than the newest."""
@@ -179,60 +160,6 @@ class Snapshotter:
             and progress.state is not ProgressState.SNAPSHOT
             for progress in self._raft.progress.values()
         )
-
-    def _is_urgent(self) -> bool:
-        return self._is_awaited() and not self._can_commit()
-
-    def _is_log_long(self, since: int) -> bool:
-        """Return whether the entries after index ``since`` are worth a snapshot."""
-        size = self._raft.log.bytes_up_to(self._raft.applied_index) - self._newest_end
-        if (
-            self._raft.applied_index - since > self._entries_max
-            and self.newest_bytes <= SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
-        ):
-            return True
-        limit = max(self._log_bytes_max, self.newest_bytes // 2)
-        return size > limit or (size > limit // 4 and self._is_log_idle(since, size))
-
-    def _would_free_low_disk(self) -> bool:
-        """Return whether a snapshot would clearly increase the free disk space."""
-        files, applier = self._persistence.replaceable, self._applier
-        if self._raft.applied_index < files.last_index:
-            return False
-        if self._disk_space.accepts_only_deletions and applier.has_compacted_history():
-            # No further entry may come, and hence no smaller snapshot to replace this.
-            return False
-        growth = applier.store_bytes() - self._newest_store_bytes
-        shrinkage = files.snapshot_bytes - max(0, self.newest_bytes + growth)
-        if surplus := self._persistence.surplus_bytes:
-            # There are two file systems, and the one that ends up fuller counts.
-            freed = min(files.wal_bytes, surplus + shrinkage)
-        else:
-            freed = files.wal_bytes + shrinkage
-        return freed > self._settings.disk_reserve_bytes // NEGLIGIBLE_RESERVE_DIVISOR
-
-    def _spare_bytes(self) -> int:
-        """Return the space that the writer must leave, as sizes are only estimates."""
-        spare_bytes = self._disk_space.spare_bytes(self._is_urgent())
-        if self._is_awaited() or not self._disk_space.accepts_only_deletions:
-            return spare_bytes
-        # Deletions must be accepted again once the replaced files are gone.
-        files = self._persistence.replaceable
-        wal_bytes = 0 if self._persistence.surplus_bytes else files.wal_bytes
-        reserve_bytes = self._settings.disk_reserve_bytes
-        required = required_free_bytes(reserve_bytes, RequiredSpace.HALF.value)
-        return max(spare_bytes, required - files.snapshot_bytes - wal_bytes)
-
-    def _can_commit(self) -> bool:
-        """Return whether this leader has a quorum of voters that need no snapshot."""
-        raft = self._raft
-        voters = raft.configuration.voters
-        current = {
-            member_id
-            for member_id, progress in raft.progress.items()
-            if progress.recently_active and progress.next > raft.log.wal_offset
-        }
-        return len(voters & (current | {raft.member_id})) >= majority(len(voters))
 
     def _is_log_idle(self, since: int, size: int) -> bool:
         """
@@ -248,13 +175,14 @@ class Snapshotter:
             return False
         return now - at >= IDLE_SECONDS
 
-    def _postpone_for_disk_space(self) -> None:
+    def postpone(self) -> None:
+        """Record that a due snapshot waits for disk space."""
         if not self.is_out_of_space:
             self.is_out_of_space = True
             _log.warn(
                 "postponing a snapshot until there is enough disk space; it needs at "
                 "least {size} bytes",
-                size=self.next_bytes,
+                size=self._applier.snapshot_bytes(),
             )
 
     def start_snapshot(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
@@ -274,7 +202,7 @@ class Snapshotter:
 
     def on_snapshot_loaded(self, size: int) -> None:
         """Record that the stores now hold the newest snapshot, of ``size`` bytes."""
-        self.newest_bytes, self._newest_store_bytes = size, self._applier.store_bytes()
+        self.newest_bytes = size
 
     def is_aborted(self) -> bool:
         """Return whether the snapshot that is being written should be discarded."""
@@ -352,17 +280,17 @@ class Snapshotter:
     ) -> None:
         _log.info("saving a snapshot at index {index}", index=meta.index)
         started_at = self._clock.seconds()
-        spare_bytes = self._spare_bytes()
-        writer: SnapshotWriter = self._persistence.create_snapshot(meta, spare_bytes)
+        expected = self._applier.snapshot_bytes()
+        writer: SnapshotWriter = self._persistence.create_snapshot(meta, expected)
         raft, size = self._raft, 0
         end = raft.log.bytes_up_to(meta.index)
-        store_bytes = self._applier.store_bytes()
+        pace = 1 if self._usage is None else self._usage.snapshot_pace(expected)
         try:
             # A snapshot keeps the history and values that later writes replace, so it
             # must be written at least as fast as the Raft log grows. Each batch is
             # therefore sized to catch up with the bytes applied since it started.
             while batch := self._encode_next_batch(
-                chunks, raft.log.bytes_up_to(raft.applied_index) - end - size
+                chunks, pace * (raft.log.bytes_up_to(raft.applied_index) - end) - size
             ):
                 if self.is_aborted():
                     await writer.abort()
@@ -376,12 +304,10 @@ class Snapshotter:
                 return
             await writer.commit()
         except InsufficientDiskSpace:
-            if size > self.newest_bytes:
-                self.newest_bytes, self._newest_store_bytes = size, store_bytes
             delay = self._retry_seconds
             self._not_before = self._clock.seconds() + delay
             self._retry_seconds = min(2 * delay, NO_SPACE_RETRY_SECONDS_MAX)
-            self._postpone_for_disk_space()
+            self.postpone()
             return
         finally:
             # The chunks pin history, and a traceback may keep this frame alive.
@@ -395,7 +321,6 @@ class Snapshotter:
         self._retry_seconds = NO_SPACE_RETRY_SECONDS_MIN
         before, self.newest = self.newest, meta
         self.newest_bytes, self._newest_end = size, end
-        self._newest_store_bytes = store_bytes
         self.newest_since = now = self._clock.seconds()
         self.save_seconds.observe(now - started_at)
         _log.info(

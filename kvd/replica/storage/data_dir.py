@@ -59,14 +59,14 @@ class StorageSettings:
     The directories, file sizes and retention limits of a member's storage.
 
     :ivar wal_dir: an absolute path, or empty to keep the WAL inside ``data_dir``.
-    :ivar segment_bytes: the size at which a new WAL segment is started.
+    :ivar segment_bytes: the size at which a new WAL segment is started. A small disk
+        lowers it.
     :ivar ahead_bytes: how much WAL space to preallocate at a time; 0 disables it.
     :ivar snapshots_keep: the number of snapshots to keep, or 0 for no limit. Fewer are
         kept if they are large.
     :ivar wals_keep: the number of WAL segments above which unneeded ones are deleted,
         or 0 to keep all.
-    :ivar reserve_bytes: the free space below which only needed files are kept. A
-        snapshot leaves a quarter of it free for the WAL.
+    :ivar reserve_bytes: the free space that the disk budget leaves unused.
     """
 
     data_dir: str

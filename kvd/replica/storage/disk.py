@@ -134,6 +134,9 @@ class Disk(ReadableDisk, Protocol):
 
     def free_bytes(self, directory: str) -> int: ...
 
+    def file_system_id(self, directory: str) -> int:
+        """Return a number that is the same for directories on one file system."""
+
 
 DISK_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
@@ -381,6 +384,9 @@ class RealDisk:
     def free_bytes(self, directory: str) -> int:
         found = os.statvfs(directory)
         return found.f_bavail * found.f_frsize
+
+    def file_system_id(self, directory: str) -> int:
+        return os.stat(directory).st_dev
 
     def _open_for_appending(self, path: str, flags: int) -> AppendFile:
         flags |= os.O_WRONLY | os.O_CLOEXEC

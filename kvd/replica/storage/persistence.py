@@ -20,8 +20,8 @@ from kvd.errors import (
     invariant,
 )
 from kvd.raft.messages import Entry, HardState, SnapshotMeta
-from kvd.replica.node.interfaces import NO_FILES, ReplaceableFiles, SnapshotReader
-from kvd.replica.node.settings import NEGLIGIBLE_RESERVE_DIVISOR, required_free_bytes
+from kvd.replica.node.disk_budget import DiskUsage, snapshot_spare_bytes
+from kvd.replica.node.interfaces import SnapshotReader
 from kvd.replica.storage.data_dir import (
     DataDir,
     Identity,
@@ -38,6 +38,7 @@ from kvd.replica.storage.snapshots import (
     TemporarySnapshotFile,
     read_snapshot_chunk,
 )
+from kvd.replica.storage.space import SpaceManager
 from kvd.replica.storage.wal import Wal
 from kvd.replica.storage.worker import Worker, WorkerLoad
 from kvd.store.membership.directory_ids import InitialMembers
@@ -79,8 +80,7 @@ class Storage:
         self._failure = ""
         self._closed = False
         self.is_out_of_space = False
-        self.replaceable = NO_FILES
-        self.surplus_bytes = 0
+        self.space = SpaceManager(disk, data, snapshots, settings.reserve_bytes)
 
     # -- Persistence ------------------------------------------------------------
 
@@ -120,14 +120,11 @@ class Storage:
             return succeed(None)
         return self.run(wal.write_sync_marker)
 
-    def create_snapshot(
-        self, meta: SnapshotMeta, spare_bytes: int = 0
-    ) -> SnapshotFileWriter:
-        return SnapshotFileWriter(self, meta, spare_bytes, own=True)
+    def create_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotFileWriter:
+        return SnapshotFileWriter(self, meta, size, own=True)
 
     def receive_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotFileWriter:
-        spare_bytes = required_free_bytes(self._settings.reserve_bytes, 4)
-        return SnapshotFileWriter(self, meta, spare_bytes, own=False, size=size)
+        return SnapshotFileWriter(self, meta, size, own=False)
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
         return self.run_cleanup_job(
@@ -143,8 +140,8 @@ class Storage:
     def quarantine(self, why: str) -> Deferred[None]:
         return self.run(self._data.quarantine, why)
 
-    def free_bytes(self) -> Deferred[int]:
-        return self.run(self._free_bytes)
+    def enforce_budget(self, applied_index: int) -> Deferred[DiskUsage]:
+        return Deferred.fromCoroutine(self._enforce_budget(applied_index))
 
     # -- Member and directory identity -------------------------------------------------
 
@@ -246,7 +243,6 @@ class Storage:
                 "the snapshot's index is beyond the end of the WAL",
             )
         self._snapshots.rename_to_final_name(draft)
-        self.replaceable = NO_FILES
         self.is_out_of_space = False
 
     def record_snapshot_in_wal(self, meta: SnapshotMeta) -> None:
@@ -259,18 +255,10 @@ class Storage:
             RaftStateRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1)
         )
 
-    def check_free_space(self, size: int, spare_bytes: int) -> None:
-        """
-        Raise unless ``size`` more snapshot bytes would leave ``spare_bytes`` free.
-
-        Runs on the disk thread.
-        """
-        free = self._disk.free_bytes(self._data.snap_dir)
-        if free - size < spare_bytes:
-            raise InsufficientDiskSpace(
-                f"cannot write {size} bytes: only {free} bytes are free, and "
-                f"{spare_bytes} must stay free"
-            )
+    def make_space(self, size: int) -> None:
+        """Make space for more snapshot bytes, or raise. Runs on the disk thread."""
+        spare_bytes = snapshot_spare_bytes(self._settings.reserve_bytes)
+        self.space.make_space(self._require_wal(), size, spare_bytes)
 
     async def purge_old_snapshots(self) -> None:
         while await self.run(self._snapshots.purge):
@@ -362,56 +350,6 @@ class Storage:
         )
         self._require_wal().allow_purge_through(index)
 
-    def _free_bytes(self) -> int:
-        """
-        Return the free disk space. If it is low, first delete an old snapshot or WAL
-        file.
-        """
-        free = self._measure_free_space()
-        if free >= self._settings.reserve_bytes or self._wal is None:
-            self.replaceable = NO_FILES
-            return free
-        if self._snapshots.purge(is_low=True) or self._purge_wal_on_low_disk(free):
-            free = self._measure_free_space()
-        self.replaceable = self._measure_replaceable_files()
-        return free
-
-    def _purge_wal_on_low_disk(self, free_bytes: int) -> bool:
-        """Delete a WAL segment that the newest snapshot covers, if there is one."""
-        wal, newest, settings = (
-            self._require_wal(),
-            self._snapshots.newest,
-            self._settings,
-        )
-        wal.allow_purge_through(0 if newest is None else newest.meta.index)
-        if wal.purge(is_low=True):
-            return True
-        # The current segment cannot be deleted, so keep it small.
-        small = settings.reserve_bytes // NEGLIGIBLE_RESERVE_DIVISOR
-        if settings.wals_keep and small < min(wal.current_record_bytes, free_bytes):
-            wal.cut()
-        return False
-
-    def _measure_replaceable_files(self) -> ReplaceableFiles:
-        newest, settings = self._snapshots.newest, self._settings
-        size = newest.size if newest is not None and settings.snapshots_keep else 0
-        # The WAL may be on another file system, which has enough space.
-        is_wal_low = self._disk.free_bytes(self._data.wal_dir) < settings.reserve_bytes
-        if not (settings.wals_keep and is_wal_low):
-            return ReplaceableFiles(size, 0, 0)
-        segments = self._require_wal().sealed_after(newest.meta.index if newest else 0)
-        return ReplaceableFiles(
-            size,
-            sum([self._disk.size(segment.path) for segment in segments]),
-            max([segment.max_index for segment in segments], default=0),
-        )
-
-    def _measure_free_space(self) -> int:
-        data_bytes = self._disk.free_bytes(self._data.data_dir)
-        free = min(data_bytes, self._disk.free_bytes(self._data.wal_dir))
-        self.surplus_bytes = data_bytes - free
-        return free
-
     def _pin_newest_snapshot(self) -> SnapshotFile | None:
         newest = self._snapshots.newest
         if newest is not None:
@@ -428,6 +366,13 @@ class Storage:
         self._data.release_locks()
 
     # -- Operations that consist of several jobs ---------------------------------------
+
+    async def _enforce_budget(self, applied_index: int) -> DiskUsage:
+        wal = self._require_wal()
+        while True:
+            usage = await self.run(self.space.enforce_budget, wal, applied_index)
+            if usage is not None:
+                return usage
 
     async def _compact(self, index: int) -> None:
         await self.run(self._release_wal_segments, index)
@@ -460,22 +405,15 @@ class SnapshotFileWriter:
     A snapshot that runs out of disk space is deleted before any other job runs, because
     a WAL write on a full disk would stop the member.
 
-    :param spare_bytes: the disk space that must stay free.
-    :param size: the size of the content, or 0 if it is unknown.
+    :param size: the expected size of the content.
     """
 
     def __init__(
-        self,
-        storage: Storage,
-        meta: SnapshotMeta,
-        spare_bytes: int,
-        *,
-        own: bool,
-        size: int = 0,
+        self, storage: Storage, meta: SnapshotMeta, size: int, *, own: bool
     ) -> None:
         self._storage = storage
         self._meta = meta
-        self._spare_bytes = spare_bytes
+        self._temporary_bytes = 0
         self._own = own
         self._missing = size
         self._draft: TemporarySnapshotFile | None = None
@@ -495,6 +433,15 @@ class SnapshotFileWriter:
         with self._discard_if_no_space(max(self._missing, len(chunk))):
             draft.append(chunk)
         self._missing -= len(chunk)
+        self._count_temporary(len(chunk))
+
+    def _count_temporary(self, size: int) -> None:
+        self._temporary_bytes += size
+        self._storage.space.temporary_bytes += size
+
+    def _rename(self, draft: TemporarySnapshotFile) -> None:
+        self._storage.rename_to_final_name(draft)
+        self._count_temporary(-self._temporary_bytes)
 
     def _finish_snapshot_file(self) -> TemporarySnapshotFile:
         draft = self._open_temporary_snapshot()
@@ -510,7 +457,7 @@ class SnapshotFileWriter:
         The lack of space is then raised as a recoverable storage error.
         """
         try:
-            self._storage.check_free_space(size, self._spare_bytes)
+            self._storage.make_space(size)
             yield
         except InsufficientDiskSpace:
             self._discard_snapshot_file()
@@ -524,7 +471,7 @@ class SnapshotFileWriter:
     async def _commit(self) -> None:
         storage, run = self._storage, self._storage.run
         draft = await run(self._finish_snapshot_file)
-        await run(storage.rename_to_final_name, draft)
+        await run(self._rename, draft)
         if self._own:
             await run(storage.record_snapshot_in_wal, self._meta)
         await storage.purge_old_snapshots()
@@ -532,6 +479,7 @@ class SnapshotFileWriter:
     def _discard_snapshot_file(self) -> None:
         draft, self._draft = self._draft, None
         self._finished = True
+        self._count_temporary(-self._temporary_bytes)
         if draft is not None:
             draft.discard()
 

@@ -67,12 +67,14 @@ class Segment:
     One segment file of the WAL.
 
     :ivar max_index: the highest entry index that was ever written to the segment.
+    :ivar size: the size of the file in bytes, once it is sealed in an open WAL.
     """
 
     sequence: int
     first_index: int
     path: str
     max_index: int = 0
+    size: int = 0
 
 
 def segment_name(sequence: int, first_index: int) -> str:

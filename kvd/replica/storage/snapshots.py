@@ -322,6 +322,16 @@ class SnapshotDirectory:
     def newest(self) -> SnapshotFile | None:
         return self.files[-1] if self.files else None
 
+    @property
+    def size(self) -> int:
+        """The size of the content of all complete snapshots."""
+        return sum([file.size for file in (*self.files, *self._received.values())])
+
+    def purgeable_bytes(self, files: list[SnapshotFile]) -> int:
+        """Return how much of the given files could be deleted to make space."""
+        unused = [file.size for file in files if file.path not in self._pinned]
+        return sum(unused) if self._keep else 0
+
     def names(self) -> list[str]:
         """The names of durable snapshots, newest first."""
         return durable_snapshot_names(self._disk.list(self.directory))

@@ -76,9 +76,9 @@ class Wal:
         self.written_bytes = 0
         self._directory = directory
         self.identity = identity
-        # Every segment must be able to hold at least one record.
-        self._segment_bytes = max(settings.segment_bytes, SEGMENT_HEADER_BYTES + 1)
-        self._ahead_bytes = min(settings.ahead_bytes, self._segment_bytes)
+        self._settings = settings
+        self._segment_bytes = self._ahead_bytes = 0
+        self.limit_segments(settings.segment_bytes)
         # The file offset at which the segment's preallocated space ends, or 0 if there
         # is none. _UNALLOCATED means that preallocation failed, and is not retried in
         # this segment.
@@ -99,6 +99,13 @@ class Wal:
         self.state = LogState(HardState(), last_index=0, last_term=0)
         self.index = WalIndex()
 
+    def limit_segments(self, size: int) -> None:
+        """Start new segments at ``size`` bytes, or at the configured size if lower."""
+        size = min(size, self._settings.segment_bytes)
+        # Every segment must be able to hold at least one record.
+        self._segment_bytes = max(size, SEGMENT_HEADER_BYTES + 1)
+        self._ahead_bytes = min(self._settings.ahead_bytes, self._segment_bytes)
+
     def create_first_segment(self) -> None:
         """Create the first segment of a new WAL, starting from :attr:`state`."""
         segment, salt = self._create_segment(sequence=0, previous=0)
@@ -114,6 +121,8 @@ class Wal:
         self.state = replay.state
         self.index = replay.index
         self._segments = replay.segments
+        for segment in self._segments[:-1]:
+            segment.size = self._disk.size(segment.path)
         self._chain, self._salt = replay.chain, replay.salt
         self._size = replay.size
         path = self._segments[-1].path
@@ -189,6 +198,7 @@ class Wal:
         file = self._open_file()
         self._trim_preallocated_space(file)
         file.append(seal)
+        old.size = self._size + len(seal)
         file.sync()
         file.close()
         self._activate_segment(segment, salt)
@@ -198,9 +208,20 @@ class Wal:
         """The size of the records in the current segment."""
         return self._size - SEGMENT_HEADER_BYTES
 
-    def sealed_after(self, index: int) -> list[Segment]:
-        """Return the sealed segments that have entries after ``index``."""
-        return [segment for segment in self._segments[:-1] if segment.max_index > index]
+    @property
+    def size(self) -> int:
+        """The size of all segments, or 0 if none may ever be deleted."""
+        current = self._disk.size(self._segments[-1].path) if self._keep else 0
+        return self.purgeable_bytes(sys.maxsize) + current
+
+    def purgeable_bytes(self, index: int) -> int:
+        """Return the size of the segments that a snapshot at ``index`` can replace."""
+        size = 0
+        for segment in self._segments[:-1] if self._keep else []:
+            if segment.max_index > index:
+                break
+            size += segment.size
+        return size
 
     def allow_purge_through(self, index: int) -> None:
         """
@@ -208,17 +229,17 @@ class Wal:
         """
         self._released_index = max(self._released_index, index)
 
-    def purge(self, *, is_low: bool = False) -> bool:
+    def purge(self, snapshot_index: int = 0) -> bool:
         """
         Delete the oldest WAL segment if it is no longer needed; return True if deleted.
 
-        :param is_low: disk space is low, so keep only the segments that are needed.
+        :param snapshot_index: if not 0, keep only what that snapshot needs.
         """
-        keep = min(self._keep, 1) if is_low else self._keep
+        keep = min(self._keep, 1) if snapshot_index else self._keep
         if keep == 0 or len(self._segments) <= keep:
             return False
         oldest = self._segments[0]
-        if oldest.max_index > self._released_index:
+        if oldest.max_index > (snapshot_index or self._released_index):
             return False
         self.index.remove_segment(oldest.path)
         self._disk.remove(oldest.path)

@@ -12,6 +12,7 @@ from kvd.frontend.v3.coroutine_calls import with_default_handlers
 from kvd.frontend.v3.kv.service import Keys
 from kvd.frontend.v3.quota_costs import put_cost, txn_cost
 from kvd.raft.messages import Configuration
+from kvd.replica.node.disk_budget import DiskUsage
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import V3
@@ -323,6 +324,76 @@ def test_restart_does_not_raise_the_quota_of_a_full_store():
     harness.quota.start()
     assert harness.quota.bytes_max == harness.quota.limit.own_bytes
     assert not harness.quota.limit.problem
+
+
+MIB = 1 << 20
+
+
+def set_disk(harness, quota_mib):
+    """Give the member a disk that sustains this quota."""
+    free = 6 * quota_mib * MIB
+    usage = DiskUsage(reserve_bytes=0, data_free_bytes=free, wal_free_bytes=free)
+    harness.member.disk_space.record_usage(usage, 0)
+
+
+def overwrite(harness, megabytes):
+    assert not any(put(harness, b"key", MEGABYTE) for _ in range(megabytes))
+
+
+def test_default_quota_grows_with_the_disk_and_only_history_shrinks_with_it():
+    harness = make_harness(0)
+    set_disk(harness, 10)
+    harness.quota.start()
+    assert harness.quota.bytes_max == 10 * MIB
+    for quota_mib in (40, 10):
+        set_disk(harness, quota_mib)
+        run(harness, 1.2)
+        overwrite(harness, 15)
+        assert harness.quota.bytes_max == 40 * MIB
+        assert (harness.v3.readable_size < 10 * MIB) is (quota_mib == 10)
+
+
+@pytest.mark.parametrize("quota_bytes", [0, 1 << 30, -1])
+@pytest.mark.parametrize("is_peer_up", [False, True])
+def test_smallest_disk_of_a_running_member_bounds_the_history(quota_bytes, is_peer_up):
+    harness, small = make_harness(quota_bytes), make_harness(quota_bytes)
+    set_disk(small, 10)
+    small.quota.start()
+    set_peers(harness, {7: None, 8: 2 << 30})
+    harness.member.peers[7] = small.member.peers[small.member.member_id]
+    harness.quota.start()
+    if not is_peer_up:
+        del harness.member.peers[7]
+    run(harness, 1.2)
+    overwrite(harness, 15)
+    assert (harness.v3.readable_size < 10 * MIB) is is_peer_up
+    assert harness.quota.bytes_max == (quota_bytes or 2 << 30)
+
+
+def test_quota_response_to_a_26_12_peer_is_one_number():
+    harness = make_harness(0)
+    set_disk(harness, 10)
+    harness.quota.start()
+    response = harness.member.call_peer(harness.member.member_id, "quota", b"")
+    assert int.from_bytes(response.result) == 10 * MIB
+
+
+@pytest.mark.parametrize("live_megabytes", [1, 10, 30])
+def test_upgrade_that_lowers_the_derived_quota_stops_no_write_and_no_rollout(
+    live_megabytes, log_lines
+):
+    harness = make_harness(0, live_bytes=live_megabytes * MEGABYTE)
+    overwrite(harness, 20)
+    set_disk(harness, 10)
+    harness.quota.start()
+    assert harness.quota.admit(MEGABYTE) is None, "it does not wait for a compaction"
+    run(harness, 2.2)
+    overwrite(harness, 20)
+    assert not harness.v3.alarms
+    assert not harness.quota.limit.problem
+    assert harness.v3.size <= harness.quota.bytes_max < 40 * MIB
+    is_warned = any("enlarge the disk" in line for line in log_lines)
+    assert is_warned is (live_megabytes > 1)
 
 
 def change(harness, **request):

@@ -55,10 +55,10 @@ def test_applier_reports_the_size_of_the_stores_and_their_compacted_history():
     for request in (put, put, compact):
         machines.request("v3", request.SerializeToString())
     assert applier.has_compacted_history()
-    assert applier.store_bytes() // 10_000 == 3
+    assert applier.snapshot_bytes() // 10_000 == 4, "including the v2 event"
     v3.collect_garbage(10)
     assert not applier.has_compacted_history()
-    assert applier.store_bytes() // 10_000 == 2
+    assert applier.snapshot_bytes() // 10_000 == 3
 
 
 def test_noop_entry_only_advances_the_applied_index(machines):

@@ -17,7 +17,7 @@ from kvd.raft.core import Raft
 from kvd.raft.messages import HardState, InstallSnapshot, RaftConfig, SnapshotMeta
 from kvd.replica.apply.applier import Applier
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.interfaces import NO_FILES
+from kvd.replica.node.disk_budget import DiskUsage
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
 from kvd.server.bootstrap.identity import bootstrap_log
@@ -76,8 +76,8 @@ class MemoryDisk:
         self.snapshot: tuple[SnapshotMeta, bytes] | None = None
         self.received: dict[int, tuple[SnapshotMeta, bytes]] = {}
         self.free = 1 << 40
-        self.replaceable = NO_FILES
-        self.surplus_bytes = 0
+        self.reserve_bytes = 0
+        self.applied_wal_bytes = 0
         self.quota = False
         self.is_wal_corrupt = False
         self.writers = 0
@@ -137,7 +137,7 @@ class MemoryDisk:
         self.sealed_saves = self.saves
         return succeed(None)
 
-    def create_snapshot(self, meta, spare_bytes):
+    def create_snapshot(self, meta, size):
         self.writers += 1
         return MemoryWriter(self, meta, self._made)
 
@@ -161,8 +161,15 @@ class MemoryDisk:
         self.quarantined = why
         return self.later(None)
 
-    def free_bytes(self):
-        return self.later(self.free)
+    def enforce_budget(self, applied_index):
+        usage = DiskUsage(
+            reserve_bytes=self.reserve_bytes,
+            data_free_bytes=self.free,
+            wal_free_bytes=self.free,
+            newest_index=self.snapshot[0].index if self.snapshot else 0,
+            applied_wal_bytes=self.applied_wal_bytes,
+        )
+        return self.later(usage)
 
 
 class Network:
@@ -297,6 +304,7 @@ class FakeMember:
         )
         self.link = FakeTransport(world.network, self.member_id)
         after_reading = AfterReading(world.clock)
+        self.disk.reserve_bytes = self.settings.get("disk_reserve_bytes", 64 << 20)
         context = NodeContext(
             settings=NodeSettings(
                 member_id=self.member_id,
@@ -418,3 +426,13 @@ class World:
         deferred.addCallbacks(got.append, lambda failure: got.append(failure.value))
         self.run_until(lambda: bool(got), seconds)
         return got[0]
+
+
+def report_free_space(guard, free_bytes: int) -> None:
+    """Give a ``DiskSpaceGuard`` a measurement."""
+    usage = DiskUsage(
+        reserve_bytes=guard._reserve_bytes,
+        data_free_bytes=free_bytes,
+        wal_free_bytes=free_bytes,
+    )
+    guard.record_usage(usage, 0)

@@ -1,5 +1,6 @@
 """Which proposals a member accepts when its disk is nearly full."""
 
+import struct
 from typing import get_args
 
 import attrs
@@ -20,6 +21,7 @@ from kvd.replica.node.disk_space import (
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.server.components import Components
 from kvd.store.membership import codec
+from kvd.store.membership.feature_level import NEWEST
 from kvd.store.protobuf import messages as pb
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth_codec import (
@@ -33,7 +35,7 @@ from kvd.store.v2.auth_codec import (
 from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from tests.replica.node.node_helpers import learner_9, put
 
-from .fakes import FakeMember, World
+from .fakes import FakeMember, World, report_free_space
 
 RESERVE = 64 << 20
 PUT = pb.RequestOp(request_put=pb.PutRequest(key=b"k"))
@@ -131,7 +133,7 @@ def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs
     machine, kind, body
 ):
     least = REQUIRED_SPACE_BY_PROPOSAL[machine, kind]
-    guard = DiskSpaceGuard(RESERVE)
+    guard = DiskSpaceGuard(RESERVE, lambda: None)
     data = encode_request(EntryRequest(machine, RequestId(2, 7), 0, body))
     entry = EntryKind.CHANGE if machine == MEMBERSHIP else EntryKind.NORMAL
     for free, passing in (
@@ -140,10 +142,10 @@ def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs
         (RESERVE // 2 - 1, {RequiredSpace.QUARTER, RequiredSpace.NOTHING}),
         (RESERVE // 4 - 1, {RequiredSpace.NOTHING}),
     ):
-        guard.record_free_space(free)
+        report_free_space(guard, free)
         passes = least in passing
-        assert guard.try_reserve_entry(entry, data) is passes
-        guard.record_free_space(free)
+        assert (guard.reserve_for_forwarded(entry, data) is None) is passes
+        report_free_space(guard, free)
         if passes:
             guard.reserve_for_proposal(machine, body)
             continue
@@ -176,9 +178,9 @@ def test_proposal_of_unknown_type_needs_the_whole_reserved_disk_space_to_be_free
 
 
 def test_undecodable_forwarded_request_is_rejected_when_disk_space_is_low():
-    guard = DiskSpaceGuard(RESERVE)
-    guard.record_free_space(RESERVE - 1)
-    assert not guard.try_reserve_entry(EntryKind.NORMAL, b"")
+    guard = DiskSpaceGuard(RESERVE, lambda: None)
+    report_free_space(guard, RESERVE - 1)
+    assert guard.reserve_for_forwarded(EntryKind.NORMAL, b"")
 
 
 def test_compare_and_swap_to_the_same_value_counts_as_a_ttl_refresh_on_a_low_disk():
@@ -199,8 +201,8 @@ def test_put_in_a_nested_txn_needs_the_whole_reserved_disk_space_to_be_free():
 
 def test_proposals_between_disk_measurements_reduce_the_free_space_estimate():
     """Otherwise, a fast client could fill the disk before the next measurement."""
-    guard = DiskSpaceGuard(RESERVE)
-    guard.record_free_space(RESERVE + (1 << 20))
+    guard = DiskSpaceGuard(RESERVE, lambda: None)
+    report_free_space(guard, RESERVE + (1 << 20))
     put_ = pb.Request(put=pb.PutRequest(value=b"v" * 100_000)).SerializeToString()
     logins = 0
     with pytest.raises(Unavailable):
@@ -212,31 +214,23 @@ def test_proposals_between_disk_measurements_reduce_the_free_space_estimate():
             guard.reserve_for_proposal("v3", request_of("issue_token"))
             logins += 1
     assert 10_000 < logins < RESERVE // 2 // 100
-    guard.record_free_space(RESERVE)
+    report_free_space(guard, RESERVE)
     guard.reserve_for_proposal("v3", put_)
 
 
-def test_snapshot_may_use_the_disk_reserve_only_if_disk_space_is_already_low():
-    guard = DiskSpaceGuard(RESERVE)
-    guard.record_free_space(RESERVE + 10)
-    assert (guard.has_space_for_snapshot(10), guard.has_space_for_snapshot(11)) == (
-        True,
-        False,
-    )
-    guard.record_free_space(RESERVE - 1)
-    size = RESERVE * 3 // 4 - 1
-    assert (
-        guard.has_space_for_snapshot(size),
-        guard.has_space_for_snapshot(size + 1),
-    ) == (True, False)
+def test_fast_writer_causes_measurements_instead_of_being_rejected_on_an_estimate():
+    guard = DiskSpaceGuard(RESERVE, lambda: report_free_space(guard, 2 * RESERVE))
+    report_free_space(guard, 2 * RESERVE)
+    for _ in range(200):
+        guard.reserve_for_proposal("v3", bytes(1 << 20))
 
 
 def test_essential_requests_need_little_free_space_even_with_a_huge_disk_reserve():
-    guard = DiskSpaceGuard(1 << 50)
-    guard.record_free_space(1 << 30)
+    guard = DiskSpaceGuard(1 << 50, lambda: None)
+    report_free_space(guard, 1 << 30)
     assert guard.is_low
     guard.reserve_for_proposal("v3", request_of("issue_token"))
-    guard.record_free_space(RESERVE // 2 - 1)
+    report_free_space(guard, RESERVE // 2 - 1)
     with pytest.raises(Unavailable):
         guard.reserve_for_proposal("v3", request_of("issue_token"))
 
@@ -304,9 +298,77 @@ def test_below_half_the_disk_reserve_deletes_fail_but_a_member_can_be_removed():
 def test_leader_with_a_full_disk_rejects_a_forwarded_membership_change():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
-    leader.node.disk_space.record_free_space(0)
+    report_free_space(leader.node.disk_space, 0)
     rejected = world.result(follower.node.reconfigure(learner_9()[1]))
     assert str(rejected) == "the leader is low on disk space"
+
+
+def test_follower_with_a_full_disk_stops_appending_and_resumes_by_itself():
+    world = World(3).start()
+    leader, full = world.leader, world.followers[0]
+    full.disk.free = RESERVE // 2 - 1
+    world.run(1.5)
+    world.result(delete(leader))
+    world.run(0.5)
+    last = leader.node.last_index
+    assert full.node.saved_index == last, "a deletion still fits"
+    assert isinstance(world.result(put(leader, "/a", "1")), AppliedResult)
+    world.run(5.0)
+    assert (full.node.last_index, full.fatal, world.leader) == (last, [], leader)
+    assert world.result(full.node.read_index()).reason is UnavailableReason.DISK_STALLED
+    set_free_space(world, 1 << 40)
+    assert isinstance(world.result(put(full, "/a", "2")), AppliedResult)
+
+
+def test_leader_accepts_only_deletions_while_its_quorum_needs_a_nearly_full_disk():
+    """A put that no quorum stores would block the deletions behind it."""
+    world = World(3).start()
+    leader = world.leader
+    for one in world.followers:
+        assert isinstance(world.result(put(leader, "/a", "1")), AppliedResult)
+        one.disk.free = RESERVE // 2 - 1
+        world.run(1.5)
+    assert world.result(put(leader, "/b", "1")).reason is UnavailableReason.NO_SPACE
+    assert world.result(delete(leader)).value.action == "delete"
+    set_free_space(world, 1 << 40)
+    assert isinstance(world.result(put(leader, "/b", "1")), AppliedResult)
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_put_that_reaches_a_low_leader_is_rejected_or_passed_to_the_next(has_successor):
+    world = World(3)
+    for one in world.all():
+        one.feature_level_max = NEWEST
+    world.start().run(2.0)
+    leader, follower = world.leader, world.followers[0]
+    set_free_space(world)
+    if has_successor:
+        world.followers[1].disk.free = 1 << 40
+        report_free_space(world.followers[1].node.disk_space, 1 << 40)
+        leader.node._disk_health._next_transfer = world.clock.seconds() + 1.0
+        world.run(0.3)
+    index = leader.v2.index
+    # The follower has not noticed yet that its own disk is low.
+    report_free_space(follower.node.disk_space, RESERVE)
+    result = put(follower, "/a", "1")
+    report_free_space(follower.node.disk_space, RESERVE - 1)
+    result = world.result(result)
+    if has_successor:
+        assert isinstance(result, AppliedResult)
+    else:
+        assert result.reason is UnavailableReason.NO_SPACE
+        assert not result.may_take_effect
+    set_free_space(world, 1 << 40)
+    assert leader.v2.index == index + has_successor
+
+
+def test_rejection_from_an_earlier_term_does_not_fail_a_proposal():
+    world = World(3).start()
+    node = world.followers[0].node
+    result = put(world.followers[0], "/a", "1")
+    sequence = node.proposals.next_request_id().sequence - 1
+    node.rpc_received(b"no-space", struct.pack(">QQ?", node.term - 1, sequence, False))
+    assert isinstance(world.result(result), AppliedResult)
 
 
 def test_leader_only_proposals_such_as_lease_checkpoints_also_need_free_disk_space():

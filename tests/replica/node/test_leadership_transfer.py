@@ -128,7 +128,7 @@ def test_leader_with_a_full_disk_transfers_leadership_once_a_follower_has_space(
     world = World(3).start()
     leader, roomy = world.leader, world.followers[0]
     for one in world.all():
-        one.disk.free = FULL
+        one.disk.free = one.disk.reserve_bytes - 1
     world.run(20.0)
     assert world.leader is leader
     roomy.disk.free = PLENTY
@@ -263,18 +263,3 @@ def test_failed_transfer_for_a_followers_snapshot_is_retried_soon(log_lines):
     world.run(20.0)
     assert late.v2.index == leader.v2.index
     assert sum("a follower cannot catch up" in line for line in log_lines) == 1
-
-
-def test_snapshot_may_use_the_disk_reserve_only_if_the_quorum_depends_on_it():
-    world = World(3, memory_log_bytes=2000, disk_reserve_bytes=1_000_000).start()
-    leader, peer = world.leader, world.followers[1]
-    peer.disk.free = FULL
-    leader.disk.free = 1_100_000
-    leader.node.snapshots.newest_bytes = 200_000
-    late = strand_follower(world, without_space=[])
-    world.run(10.0)
-    assert leader.disk.snapshot is None
-    peer.stop()
-    world.run(5.0)
-    assert late.v2.index == leader.v2.index
-    assert isinstance(world.result(put(leader)), AppliedResult)

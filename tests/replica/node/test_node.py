@@ -39,14 +39,14 @@ from kvd.replica.apply.request import (
     encode_request,
 )
 from kvd.replica.node import driver, log_compaction
-from kvd.replica.node.interfaces import AppliedResult, ReplaceableFiles
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.promotion import LearnerPromoter
 from kvd.replica.node.snapshots import FINISH_SECONDS, IDLE_SECONDS, SHORT_BATCH_SECONDS
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import IncrementalApply
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.replica.node.fakes import SYNC_SECONDS, FakeMember, World
+from tests.replica.node.fakes import SYNC_SECONDS, FakeMember, World, report_free_space
 from tests.replica.node.node_helpers import learner_9, put, value_of, value_or_none
 from tests.store.v2.states import state_of
 
@@ -609,7 +609,7 @@ def test_snapshots_are_still_taken_when_free_disk_space_is_below_the_reserve():
     """Otherwise, the WAL of the requests that are still allowed would fill the disk."""
     world = World(1, snapshot_count=20, disk_reserve_bytes=100_000).start()
     one = world[1]
-    one.disk.free, one.disk.replaceable = 99_999, ReplaceableFiles(0, 10_000, 25)
+    one.disk.free, one.disk.applied_wal_bytes = 99_999, 10_000
     world.run(1.5)
     for _ in range(25):
         deletion = encode_command(Command(Op.DELETE, "/a"))
@@ -1328,14 +1328,14 @@ def test_duplicate_of_a_rejected_membership_change_is_never_applied():
     # R26, R27: a client that got a rejection must be able to rely on it.
     world = World(3).start()
     leader = world.leader
-    leader.node.disk_space.record_free_space(0)
+    report_free_space(leader.node.disk_space, 0)
     _, change = learner_9()
     tagged = add_request_id_to_change(change, RequestId(2, 5))
     message = Propose(
         leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_config_change(tagged)),)
     )
     leader.node.message_received(message)
-    leader.node.disk_space.record_free_space(1 << 40)
+    report_free_space(leader.node.disk_space, 1 << 40)
     leader.node.message_received(message)
     world.run(1.0)
     assert leader.cluster.member(9) is None

@@ -80,7 +80,7 @@ class RandomWorkload:
         try:
             for _ in range(self.random.randrange(5)):
                 disk.capacity = min(capacity, disk.used + reserve - 1)
-                self.machine.do(storage.free_bytes())
+                self.machine.do(storage.enforce_budget(0))
         finally:
             disk.capacity = capacity
 

@@ -312,6 +312,9 @@ class FakeDisk:
             directory.change({name: inode})
         return FakeLock(self, path)
 
+    def file_system_id(self, directory):
+        return int(not directory.startswith(DATA_DIR))
+
     def free_bytes(self, directory):
         if "free_bytes" in self.failing:
             raise self.failing["free_bytes"]
@@ -452,7 +455,7 @@ class StorageFixture:
         if received:
             writer = self.persistence.receive_snapshot(meta, len(content))
         else:
-            writer = self.persistence.create_snapshot(meta)
+            writer = self.persistence.create_snapshot(meta, len(content))
         for at in range(0, len(content), 5):
             self.do(writer.write(content[at : at + 5]))
         self.do(writer.commit())

@@ -470,7 +470,7 @@ def test_storage_recovers_its_data_on_a_real_file_system(tmp_path, disk):
         saving = persistence.save(state(commit=index), entries(index, index), None)
         worker.finish(saving)
     for index in (50, 90):
-        writer = persistence.create_snapshot(meta_at(index))
+        writer = persistence.create_snapshot(meta_at(index), 0)
         for _ in range(40):
             worker.finish(writer.write(b"z" * 65536))
         worker.finish(writer.commit())
@@ -489,7 +489,7 @@ def test_storage_recovers_its_data_on_a_real_file_system(tmp_path, disk):
         size += len(chunk)
     assert size == reader.size == 40 * 65536
     reader.close()
-    assert worker.finish(persistence.free_bytes()) > 0
+    assert worker.finish(persistence.enforce_budget(0)).free_bytes > 0
     worker.finish(persistence.close())
     assert len(os.listdir(tmp_path / "w")) < 5
 

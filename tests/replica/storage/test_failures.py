@@ -67,12 +67,12 @@ def all_storage_calls(machine):
     """Yield a function for each storage operation that a member may call."""
     persistence = machine.persistence
     yield lambda: persistence.save(state(), (), None)
-    yield lambda: persistence.create_snapshot(meta_at(1)).write(b"x")
-    yield lambda: persistence.create_snapshot(meta_at(1)).commit()
+    yield lambda: persistence.create_snapshot(meta_at(1), 0).write(b"x")
+    yield lambda: persistence.create_snapshot(meta_at(1), 0).commit()
     yield lambda: persistence.receive_snapshot(meta_at(9), 1).commit()
     yield persistence.open_snapshot
     yield lambda: persistence.compact(0)
-    yield persistence.free_bytes
+    yield lambda: persistence.enforce_budget(0)
     yield lambda: persistence.initialize(IDENTITY)
 
 
@@ -132,7 +132,7 @@ def test_planted_bug_continuing_after_a_storage_failure_is_caught(monkeypatch):
 def test_io_error_while_writing_a_snapshot_is_fatal(call):
     machine = started()
     machine.disk.failing = {call: EIO}
-    writer = machine.persistence.create_snapshot(meta_at(2))
+    writer = machine.persistence.create_snapshot(meta_at(2), 0)
     error = storage_error_of(machine, writer.commit())
     assert "Input/output error" in str(error)
     machine.disk.failing = {}
@@ -192,13 +192,15 @@ def test_fsyncs_written_bytes_and_disk_jobs_are_counted():
 def test_exception_without_a_message_still_stops_storage_with_a_readable_error():
     machine = started()
     machine.disk.failing = {"free_bytes": OSError()}
-    assert "failed" in str(storage_error_of(machine, machine.persistence.free_bytes()))
+    assert "failed" in str(
+        storage_error_of(machine, machine.persistence.enforce_budget(0))
+    )
     machine = started()
     machine.disk.failing = {"free_bytes": ValueError()}
     with pytest.raises(ValueError):
-        machine.do(machine.persistence.free_bytes())
+        free_bytes(machine)
     assert "ValueError()" in str(
-        storage_error_of(machine, machine.persistence.free_bytes())
+        storage_error_of(machine, machine.persistence.enforce_budget(0))
     )
 
 
@@ -327,15 +329,49 @@ def test_snapshot_being_received_is_discarded_if_free_disk_space_runs_low():
         machine.do(writer.write(b"z"))
 
 
-@pytest.mark.parametrize("is_wal_low", [False, True])
-def test_wal_is_replaceable_only_if_its_own_file_system_is_low(is_wal_low):
-    machine = started(reserve_bytes=1000, segment_bytes=1)
-    machine.save(None, entries(4, 4))
-    wal_free_bytes = 999 if is_wal_low else 1000
-    machine.disk.free_bytes = lambda path: wal_free_bytes if "wal" in path else 999
-    machine.do(machine.persistence.free_bytes())
-    files = machine.persistence.replaceable
-    assert (files.wal_bytes > 0, files.last_index) == (is_wal_low, 4 * is_wal_low)
+def free_bytes(machine):
+    return machine.do(machine.persistence.enforce_budget(0)).free_bytes
+
+
+def with_obsolete_files():
+    machine = started(reserve_bytes=1000, segment_bytes=1, wals_keep=100)
+    for index in range(4, 30):
+        machine.save(None, entries(index, index))
+    for index in (28, 29):
+        machine.write_snapshot(meta_at(index), bytes(500))
+    return machine
+
+
+def test_obsolete_wal_over_budget_is_deleted_long_before_the_reserve_is_reached():
+    machine = with_obsolete_files()
+    before = machine.do(machine.persistence.enforce_budget(0))
+    machine.disk.capacity = machine.disk.used + 5000
+    usage = machine.do(machine.persistence.enforce_budget(0))
+    assert before.wal_bytes > usage.wal_budget_bytes >= usage.wal_bytes
+    assert usage.wal_bytes > usage.wal_budget_bytes - 500, "no more than necessary"
+    assert len(machine.disk.list(SNAP)) == 2
+
+
+@pytest.mark.parametrize("fits", [False, True])
+def test_obsolete_files_make_way_only_for_a_snapshot_that_then_fits(fits):
+    machine = with_obsolete_files()
+    obsolete = machine.do(machine.persistence.enforce_budget(0)).obsolete_bytes
+    used = machine.disk.used
+    machine.disk.capacity = used + 1000
+    writer = machine.persistence.receive_snapshot(meta_at(99), obsolete + 751 - fits)
+    with contextlib.nullcontext() if fits else pytest.raises(InsufficientDiskSpace):
+        machine.do(writer.write(b"z"))
+    assert (machine.disk.used < used) is fits
+    assert machine.reopen().recovered.snapshot == meta_at(29)
+
+
+def test_snapshot_in_progress_counts_as_an_own_file_until_it_is_aborted():
+    machine = started()
+    writer = machine.persistence.create_snapshot(meta_at(2), 0)
+    machine.do(writer.write(bytes(100)))
+    assert machine.do(machine.persistence.enforce_budget(0)).snapshot_bytes == 100
+    machine.do(writer.abort())
+    assert machine.do(machine.persistence.enforce_budget(0)).snapshot_bytes == 0
 
 
 def test_low_disk_space_keeps_the_whole_wal_without_a_snapshot():
@@ -343,7 +379,7 @@ def test_low_disk_space_keeps_the_whole_wal_without_a_snapshot():
     machine.save(None, entries(4, 4))
     before = machine.segments()
     machine.disk.capacity = machine.disk.used + 999
-    assert machine.do(machine.persistence.free_bytes()) == 999
+    assert free_bytes(machine) <= 999
     assert set(machine.segments()) >= set(before)
 
 
@@ -355,7 +391,7 @@ def test_low_disk_space_frees_the_wal_of_a_snapshot_that_a_crash_left_unrecorded
     machine.reopen()
     for _ in range(20):
         machine.disk.capacity = machine.disk.used + 999
-        machine.do(machine.persistence.free_bytes())
+        free_bytes(machine)
     assert len(machine.segments()) == 1
     assert machine.reopen().recovered.snapshot == meta_at(4)
 
@@ -368,7 +404,7 @@ def test_low_disk_space_frees_the_wal_that_only_a_deleted_snapshot_needed():
     machine.write_snapshot(meta_at(8))
     for _ in range(20):
         machine.disk.capacity = machine.disk.used + 999
-        machine.do(machine.persistence.free_bytes())
+        free_bytes(machine)
     assert machine.segments()[0].endswith("9.wal"), "it starts at entry 9"
     machine.disk.capacity = 1 << 40
     recovered = machine.reopen().recovered
@@ -390,25 +426,13 @@ def test_low_disk_space_triggers_deletion_of_unneeded_snapshots_and_wal_segments
     def files():
         return len(machine.disk.list(SNAP)), len(machine.segments())
 
-    def check():
-        return machine.do(machine.persistence.free_bytes())
-
     before = files()
-    machine.disk.capacity = machine.disk.used + 1000
-    assert check() == 1000
+    free_bytes(machine)
     assert files() == before
-    machine.disk.capacity -= 1
-    if not keep:  # A limit of 0 keeps all files.
-        assert (check(), files()) == (999, before)
-        return
-    assert check() > 999, "deleting one file freed enough space"
-    while files() != (1, 1):
-        machine.disk.capacity = machine.disk.used + 999
-        count = sum(files())
-        check()
-        assert sum(files()) == count - 1, "one at a time"
-    machine.disk.capacity = machine.disk.used + 999
-    assert check() == 999
+    for _ in range(2):
+        machine.disk.capacity = machine.disk.used + 10
+        free_bytes(machine)
+    assert files() == ((1, 2) if keep else before), "a limit of 0 keeps all files"
     assert machine.read_snapshot()[0] == meta_at(9)
     machine.disk.capacity = 1 << 40
     assert machine.reopen().recovered.snapshot == meta_at(9)
@@ -558,11 +582,10 @@ def test_reported_free_space_is_the_minimum_of_the_data_and_wal_file_systems(
     monkeypatch,
 ):
     machine = StorageFixture(wal_dir="/log").open()
-    free = {"/data": 10, "/log": 20}
+    free = {SNAP: 10, "/log": 20}
     monkeypatch.setattr(machine.disk, "free_bytes", free.__getitem__)
-    assert machine.do(machine.persistence.free_bytes()) == 10
-    assert machine.persistence.surplus_bytes == 0
+    assert free_bytes(machine) == 10
     free["/log"] = 3
-    assert machine.do(machine.persistence.free_bytes()) == 3
-    assert machine.persistence.surplus_bytes == 7
+    assert free_bytes(machine) == 3
+    assert not machine.do(machine.persistence.enforce_budget(0)).is_shared
     assert not any(call[1].startswith(WAL) for call in machine.disk.calls)

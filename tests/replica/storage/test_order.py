@@ -258,7 +258,7 @@ def test_planted_bug_deleting_the_old_snapshot_too_early_is_caught(monkeypatch):
 def check_trim():
     machine = with_log()
     segments = machine.segments()
-    writer = machine.persistence.create_snapshot(meta_at(5))
+    writer = machine.persistence.create_snapshot(meta_at(5), 0)
     machine.do(writer.write(b"not yet"))
     machine.do(machine.persistence.compact(2))
     kept = machine.segments()

@@ -150,7 +150,7 @@ def test_snapshot_is_read_back_in_chunks():
 
 def test_newest_snapshot_is_chosen_by_raft_index_not_by_the_order_of_writing():
     machine = with_log()
-    late = machine.persistence.create_snapshot(meta_at(4))
+    late = machine.persistence.create_snapshot(meta_at(4), 0)
     machine.do(late.write(b"late"))
     machine.write_snapshot(meta_at(50), b"theirs", received=True)
     machine.save(state(commit=50), (), meta_at(50))
@@ -226,7 +226,7 @@ def test_discarding_a_received_snapshot_deletes_its_file_unless_it_was_installed
 def test_aborted_snapshot_leaves_no_files():
     machine = with_log()
     names = machine.disk.list(SNAP)
-    writer = machine.persistence.create_snapshot(meta_at(3))
+    writer = machine.persistence.create_snapshot(meta_at(3), 0)
     machine.do(writer.abort())
     writer = machine.persistence.receive_snapshot(meta_at(3), 1)
     machine.do(writer.write(b"x"))
@@ -268,7 +268,7 @@ def test_wal_write_is_delayed_by_at_most_one_chunk_of_a_snapshot_being_written(
     """
     monkeypatch.setattr(snapshots, "SYNC_BYTES", 100)
     machine = with_log()
-    writer = machine.persistence.create_snapshot(meta_at(5))
+    writer = machine.persistence.create_snapshot(meta_at(5), 0)
     for number in range(10):
         writing = writer.write(b"x" * 50)
         saving = machine.persistence.save(None, entries(10 + number, 10 + number), None)

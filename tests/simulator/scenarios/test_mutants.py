@@ -14,7 +14,7 @@ import pytest
 from twisted.internet.defer import succeed
 from twisted.internet.task import LoopingCall
 
-from kvd.errors import RequestError, Unavailable
+from kvd.errors import RequestError, Unavailable, UnavailableReason
 from kvd.raft import (
     election,
     membership,
@@ -174,7 +174,7 @@ def test_simulator_finds_term_that_is_not_persisted():  # R03
 def test_simulator_finds_wal_write_reported_as_durable_before_its_fsync():  # T05
     class Unordered(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
-            self._real.free_bytes().addCallback(lambda _: saved(None))
+            self._real.enforce_budget(0).addCallback(lambda _: saved(None))
             self._real.save_with_callback(lambda _: None, hard_state, entries, snapshot)
 
     expect(
@@ -239,8 +239,8 @@ def test_simulator_finds_recovery_that_reads_unsynced_data_from_page_cache():
 
 def test_simulator_finds_log_trimmed_before_snapshot_is_durable():  # S11
     class Lazy(PersistenceWrapper):
-        def create_snapshot(self, meta, spare_bytes):
-            writer = self._real.create_snapshot(meta, spare_bytes)
+        def create_snapshot(self, meta, size):
+            writer = self._real.create_snapshot(meta, size)
 
             class NotYet:
                 write, abort = writer.write, writer.abort
@@ -553,9 +553,9 @@ def test_simulator_finds_snapshot_with_outdated_configuration():  # M10
     first = Configuration(frozenset((1, 2, 3)))
 
     class Forgetful(PersistenceWrapper):
-        def create_snapshot(self, meta, spare_bytes):
+        def create_snapshot(self, meta, size):
             outdated = attrs.evolve(meta, configuration=first)
-            return self._real.create_snapshot(outdated, spare_bytes)
+            return self._real.create_snapshot(outdated, size)
 
     expect(
         "core and cluster machine|election safety|InvariantViolated|liveness",
@@ -978,7 +978,9 @@ def test_simulator_finds_full_disks_that_keep_restarted_members_from_becoming_re
 ):
     """With this bug, restarted members cannot serve while all disks are full."""
     monkeypatch.setattr(
-        DiskSpaceGuard, "try_reserve_entry", lambda self, *_: not self.is_low
+        DiskSpaceGuard,
+        "reserve_for_forwarded",
+        lambda self, *_: UnavailableReason.NO_SPACE if self.is_low else None,
     )
     expect(
         "full disks: waited .* for members to serve that were started anew",
@@ -1027,7 +1029,7 @@ def test_simulator_finds_removed_member_that_is_readmitted(monkeypatch):  # M06
 def test_simulator_finds_single_member_that_responds_before_fsyncing_a_write():  # S14
     class Hasty(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
-            self._real.free_bytes().addCallback(lambda _: saved(None))
+            self._real.enforce_budget(0).addCallback(lambda _: saved(None))
             self._real.save_with_callback(lambda _: None, hard_state, entries, snapshot)
 
     with pytest.raises(AssertionError):

@@ -205,16 +205,8 @@ def test_low_disk_causes_no_snapshots_that_would_free_nothing():
 
 
 def separate_wal_disk(run, *, wal_bytes, data_bytes):
-    """Report free space as if the WAL had its own file system."""
-    disk, wal_dir = run.machine.disk, f"{run.machine.data_dir}/member/wal"
-
-    def free_bytes(directory):
-        used = sum(disk.size(f"{wal_dir}/{name}") for name in disk.list(wal_dir))
-        if directory == wal_dir:
-            return wal_bytes - used
-        return data_bytes - (disk.used - used)
-
-    disk.free_bytes = free_bytes
+    disk = run.machine.disk
+    disk.separate, disk.separate_capacity, disk.capacity = "wal", wal_bytes, data_bytes
 
 
 @pytest.mark.parametrize("snapshot_count", [30, 10_000])
@@ -226,9 +218,9 @@ def test_small_wal_disk_holds_no_writes_back_while_snapshots_fit(snapshot_count)
     separate_wal_disk(run, wal_bytes=2 * RESERVE_BYTES, data_bytes=1 << 30)
     for number in range(40):
         world.result(run, "Put", key=b"%d" % number, value=bytes(RESERVE_BYTES // 8))
-        world.run(1.5)
-        world.until(lambda: not run.node.disk_space.is_low, 70.0)
-    assert world.cluster.counts["snapshot_made"] < 20
+        world.run(0.2)
+        assert not run.node.disk_space.is_low
+    assert world.cluster.counts["snapshot_made"] <= 21
 
 
 def test_low_wal_disk_causes_no_snapshot_that_would_make_the_data_disk_lower():
@@ -246,16 +238,11 @@ def test_low_wal_disk_causes_no_snapshot_that_would_make_the_data_disk_lower():
     world.until(lambda: not run.node.disk_space.is_low, 70.0)
 
 
-def test_underestimated_snapshot_for_a_low_wal_disk_leaves_space_for_deletions():
-    """A snapshot that ran out of space has shown only a part of the store's size."""
-    world = World(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
+def test_snapshot_for_a_low_wal_disk_leaves_space_for_deletions():
+    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
     run = world.lead()
     store_large_keys(world, run)
     disk = run.machine.disk
-    disk.capacity = disk.used + RESERVE_BYTES * 5 // 4
-    while not run.node.snapshots.is_out_of_space:
-        world.result(run, "Put", key=b"small", value=b"1")
-    disk.capacity = 1 << 40
     snapshot_bytes = sum(map(len, run.v3.snapshot().chunks))
     separate_wal_disk(
         run,
@@ -263,7 +250,7 @@ def test_underestimated_snapshot_for_a_low_wal_disk_leaves_space_for_deletions()
         data_bytes=snapshot_bytes + RESERVE_BYTES * 3 // 8,
     )
     world.run(10.0)
-    assert run.node.disk_space.accepts_only_deletions
+    assert RESERVE_BYTES // 2 <= run.node.disk_space.free_bytes < RESERVE_BYTES
     delete_large_keys(world, run)
     world.until(lambda: not run.node.disk_space.is_low, 70.0)
 
@@ -317,8 +304,7 @@ def test_snapshot_that_ran_out_of_space_does_not_keep_compacted_history():
 
 
 @pytest.mark.parametrize("spare_eighths", [3, 5, 7])
-def test_snapshot_that_is_larger_than_expected_leaves_the_reserve_free(spare_eighths):
-    """The size of the first one is unknown. Deletions need half of the reserve."""
+def test_snapshot_that_borrows_from_the_reserve_returns_it(spare_eighths):
     world = World(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
     run = world.lead()
     store_large_keys(world, run)
@@ -328,10 +314,8 @@ def test_snapshot_that_is_larger_than_expected_leaves_the_reserve_free(spare_eig
     for _ in range(10):
         world.result(run, "Put", key=b"small", value=b"1")
     world.run(10.0)
-    assert run.node.snapshots.is_out_of_space
-    assert run.node.snapshots.newest is None
-    delete_large_keys(world, run)
-    world.until(lambda: run.node.snapshots.newest, 70.0)
+    assert run.node.snapshots.newest
+    assert not run.node.disk_space.is_low
     world.result(run, "Put", key=b"small", value=b"2")
 
 

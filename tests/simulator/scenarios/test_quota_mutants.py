@@ -7,14 +7,24 @@ import pytest
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.space.alarm import NoSpaceAlarm
 from kvd.frontend.space.quota import Quota
-from kvd.replica.node.snapshots import Snapshotter
+from kvd.replica.node import snapshots
+from kvd.replica.node.disk_budget import SnapshotDecision
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.store import WatcherRetention
 from kvd.store.mvcc.watch_hub import WatchHub
 from kvd.store.mvcc.watchers import NEVER
 from tests.simulator.scenarios.mutants_helpers import expect, expect_in_ordinary_seeds
 
-PREVIOUS_SNAPSHOT_BYTES = property(lambda snapshotter: snapshotter.newest_bytes)
+DECIDE = snapshots.decide_snapshot
+
+
+def skip_on_a_low_disk(size, disk, **flags):
+    is_low = disk.free_bytes < disk.reserve_bytes
+    return SnapshotDecision.SKIP if is_low else DECIDE(size, disk, **flags)
+
+
+def expect_the_previous_size(size, disk, **flags):
+    return DECIDE(max(size, disk.newest_bytes), disk, **flags)
 
 
 @pytest.mark.parametrize(
@@ -24,8 +34,8 @@ PREVIOUS_SNAPSHOT_BYTES = property(lambda snapshotter: snapshotter.newest_bytes)
         (V3, "oldest_revision_within", lambda v3, _: v3.revision, "keeps"),
         (Quota, "admit", lambda *_: None, "keeps"),
         (NoSpaceAlarm, "clear_if_resolved", lambda *_: None, "alarms to clear"),
-        (Snapshotter, "_would_free_low_disk", lambda *_: False, "frees a low disk"),
-        (Snapshotter, "next_bytes", PREVIOUS_SNAPSHOT_BYTES, "frees a low disk"),
+        (snapshots, "decide_snapshot", skip_on_a_low_disk, "frees a low disk"),
+        (snapshots, "decide_snapshot", expect_the_previous_size, "frees a low disk"),
     ],
     ids=[
         "no compaction",
