@@ -8,6 +8,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 import attrs
+from twisted.python.failure import Failure
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.timers import Timers
@@ -117,7 +118,6 @@ class AutoCompaction:
         elif self._period_seconds:
             old = self._revision_at(now - self._period_seconds)
             if old and now >= self._compacted_at + min(self._period_seconds, HOUR):
-                self._compacted_at = now
                 self._compact(old)
         elif config.compact_near_quota and config.auto_compaction_retention == "auto":
             self._compact_by_default(self._revision_at(now - HOUR))
@@ -157,13 +157,18 @@ class AutoCompaction:
             return
         request = Request(compaction=CompactionRequest(revision=revision))
         done = self._context.member.propose("v3", encode_internal_request(request))
-        done.addCallback(self._on_compacted, revision).addErrback(
-            translate_failure, "compacting"
+        done.addCallback(self._on_compacted, revision, self._context.clock.seconds())
+        done.addErrback(self._on_failure)
+
+    def _on_failure(self, failure: Failure) -> None:
+        self._log.warn(
+            "automatic compaction failed, and will be retried: {reason}",
+            reason=translate_failure(failure, "compacting").text,
         )
 
-    def _on_compacted(self, _: AppliedResult, revision: int) -> None:
+    def _on_compacted(self, _: AppliedResult, revision: int, at: float) -> None:
         """Remember that the history has been compacted up to ``revision``."""
-        self._compacted = revision
+        self._compacted, self._compacted_at = revision, at
         self._log.info(
             "compacted the v3 history up to revision {revision}", revision=revision
         )

@@ -94,6 +94,16 @@ def test_only_the_leader_compacts_and_it_retries_after_a_failure(make):
     assert member.compactions == [90]
 
 
+def test_failed_periodic_compaction_is_logged_and_retried_soon(make, log_lines):
+    clock, member, _ = make(auto_compaction_retention="1h")
+    member.has_quorum = False
+    clock.pump([360] * 10)
+    assert any("automatic compaction failed" in line for line in log_lines)
+    member.has_quorum = True
+    clock.advance(360)
+    assert member.compactions == [1]
+
+
 class BusyStore:
     """A real store that gets a put of 1 MiB at a time, and that is compacted."""
 
