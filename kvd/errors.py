@@ -151,7 +151,7 @@ class Quarantined(StorageError):
 
 class InsufficientDiskSpace(KvdError):
     """
-    A snapshot does not fit on the disk. It is deleted, and the member keeps running.
+    A write does not fit on the disk. It is undone, and the member keeps running.
     """
 
 

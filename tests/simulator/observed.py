@@ -99,6 +99,7 @@ class ObservedPersistence:
             inner.receive_snapshot
         )
         self.compact: Callable[[int], Deferred[None]] = inner.compact
+        self._is_retry = False  # of a write that found the disk full
         self.enforce_budget = inner.enforce_budget
         self.quarantine: Callable[[str], Deferred[None]] = inner.quarantine
 
@@ -117,9 +118,11 @@ class ObservedPersistence:
         def on_saved(failure: Failure | None) -> None:
             if failure is None:
                 run.invariants.saved(run.member_id)
+            self._is_retry = failure is not None
             saved(failure)
 
-        run.invariants.saving(run.member_id, hard_state, entries, snapshot)
+        if not self._is_retry:
+            run.invariants.saving(run.member_id, hard_state, entries, snapshot)
         self._inner.save_with_callback(on_saved, hard_state, entries, snapshot)
 
     def save(

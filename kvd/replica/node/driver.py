@@ -37,6 +37,7 @@ from kvd.base.completion import completion_of
 from kvd.errors import (
     DataLost,
     EntriesLost,
+    InsufficientDiskSpace,
     KvdError,
     StateDiverged,
     StorageError,
@@ -67,6 +68,7 @@ from kvd.store.state_machine import RestoreSteps
 
 _log: Final = Logger(__name__)
 READY_ROUNDS_MAX: Final = 8
+FULL_DISK_RETRY_SECONDS: Final = 0.25
 APPLY_SECONDS: Final = 0.01
 """The time budget for applying entries in one reactor iteration."""
 
@@ -137,6 +139,7 @@ class Driver:
         # Fires when the WAL write in flight completes. Set only while stop() waits.
         self._save_finished: Deferred[None] | None = None
         self._saving_since = 0.0
+        self._is_wal_full = False
         self._restoring: Deferred[None] | None = None
         self._leader = 0
         self.stopped = False
@@ -337,6 +340,10 @@ class Driver:
         )
         self._saving = persist
         self._saving_since = self._clock.seconds()
+        self._is_wal_full = False
+        self._save(persist)
+
+    def _save(self, persist: PersistRequest) -> None:
         self._persistence.save_with_callback(
             self._on_wal_write_done,
             persist.hard_state,
@@ -345,6 +352,8 @@ class Driver:
         )
 
     def _on_wal_write_done(self, failure: Failure | None) -> None:
+        if failure is not None and self._retry_if_disk_is_full(failure):
+            return
         persist, self._saving = self._saving, None
         finished, self._save_finished = self._save_finished, None
         if failure is not None:
@@ -353,6 +362,16 @@ class Driver:
             self.run_guarded(partial(self._continue_after_wal_write, persist))
         if finished is not None:
             finished.callback(None)
+
+    def _retry_if_disk_is_full(self, failure: Failure) -> bool:
+        """Keep the WAL write in flight, so that a full disk counts as a stalled one."""
+        if self.stopped or not isinstance(failure.value, InsufficientDiskSpace):
+            return False
+        if not self._is_wal_full:
+            self._is_wal_full = True
+            _log.error("waiting for disk space: {error}", error=failure.value)
+        self._clock.callLater(FULL_DISK_RETRY_SECONDS, self._save, self._saving)
+        return True
 
     def _continue_after_wal_write(self, persist: PersistRequest) -> None:
         if persist.after_sync:

@@ -107,7 +107,8 @@ class Persistence(Protocol):
         index. Finally, the hard state is stored.
 
         :param saved: called with None once the data is durable, or with a Failure. A
-            Deferred would add 5 % to the CPU instructions of an unbatched write.
+            Deferred would add 5 % to the CPU instructions of an unbatched write. After
+            ``InsufficientDiskSpace``, only the same call may follow.
         """
 
     def measure_entries(self, first: int, last: int) -> Deferred[int]:

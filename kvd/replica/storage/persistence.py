@@ -100,7 +100,7 @@ class Storage:
         entries: Sequence[Entry],
         snapshot: SnapshotMeta | None,
     ) -> None:
-        what = (hard_state, tuple(entries), snapshot)
+        what = (hard_state, tuple(entries), snapshot, True)
         job = partial(self._run_unless_storage_failed, self._save, what)
         self._worker.call_with_callback(saved, self._track_worker_load(job))
 
@@ -248,6 +248,8 @@ class Storage:
     def record_snapshot_in_wal(self, meta: SnapshotMeta) -> None:
         """Record a durable snapshot in the WAL. Runs on the disk thread."""
         wal = self._require_wal()
+        if wal.deferred is not None:
+            return  # Recovery does without the record, as after a crash at this point.
         mark = SnapshotReference(meta.index, meta.term, resets=False)
         # Store the hard state and the next log index again, together with the snapshot
         # reference. Recovery from this snapshot then needs no earlier WAL records.
@@ -289,7 +291,6 @@ class Storage:
         try:
             return job(*args)
         except InsufficientDiskSpace:
-            self.is_out_of_space = True
             raise
         except OSError as error:
             failed = storage_error_from(error)
@@ -334,13 +335,15 @@ class Storage:
         hard_state: HardState | None,
         entries: tuple[Entry, ...],
         snapshot: SnapshotMeta | None,
+        may_defer: bool = False,
     ) -> None:
         wal = self._require_wal()
         mark = None
         if snapshot is not None:
-            self._snapshots.install_received_snapshot(snapshot)
+            if wal.deferred is None:
+                self._snapshots.install_received_snapshot(snapshot)
             mark = SnapshotReference(snapshot.index, snapshot.term, resets=True)
-        wal.save(RaftStateRecord(hard_state, entries, mark))
+        wal.save(RaftStateRecord(hard_state, entries, mark), may_defer=may_defer)
 
     def _release_wal_segments(self, index: int) -> None:
         newest = self._snapshots.newest
@@ -403,7 +406,7 @@ class SnapshotFileWriter:
     Writes a snapshot file on the disk thread, as a ``SnapshotWriter`` for the node.
 
     A snapshot that runs out of disk space is deleted before any other job runs, because
-    a WAL write on a full disk would stop the member.
+    a WAL write on a full disk would stall the member.
 
     :param size: the expected size of the content.
     """
@@ -460,11 +463,13 @@ class SnapshotFileWriter:
             self._storage.make_space(size)
             yield
         except InsufficientDiskSpace:
+            self._storage.is_out_of_space = True
             self._discard_snapshot_file()
             raise
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise
+            self._storage.is_out_of_space = True
             self._discard_snapshot_file()
             raise InsufficientDiskSpace(str(storage_error_from(error))) from error
 

@@ -136,7 +136,9 @@ def recover(
             "discard an incomplete (torn) write"
         )
     wal = Wal(disk, data.wal_dir, identity, settings, random_bytes)
-    wal.reopen_after_replay(replay)
+    while wal.is_disk_full() and snapshots.purge(is_low=True):
+        pass
+    wal.reopen_after_replay(replay, newest.meta.index)
     # Append a WAL record, even an empty one. Its presence tells the next start that all
     # earlier records were durable, so that corruption in them is not mistaken for a
     # torn write.

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvd.base.histogram import Histogram, Peak, exponential_bounds
-from kvd.errors import InvariantViolated, StorageError
+from kvd.errors import InsufficientDiskSpace, InvariantViolated, StorageError, invariant
 from kvd.raft.messages import HardState
+from kvd.replica.node.settings import required_free_bytes
 from kvd.replica.storage.data_dir import TEMPORARY, Identity, StorageSettings
 from kvd.replica.storage.disk import DISK_FULL, AppendFile, Disk
 from kvd.replica.storage.log_state import LogState
@@ -56,6 +57,7 @@ class Wal:
     :param random_bytes: returns the given number of unpredictable bytes.
     :ivar fsync_seconds: a histogram of the fsync duration of each record.
     :ivar slowest_sync: the longest fsync since this value was last read.
+    :ivar deferred: the record that is to be written again if the disk is full.
     :ivar written_bytes: the size of all records written since the WAL was opened.
     """
 
@@ -74,6 +76,7 @@ class Wal:
         self.fsync_seconds = Histogram(FSYNC_SECONDS)
         self.slowest_sync = Peak()
         self.written_bytes = 0
+        self.deferred: RaftStateRecord | None = None
         self._directory = directory
         self.identity = identity
         self._settings = settings
@@ -111,12 +114,14 @@ class Wal:
         segment, salt = self._create_segment(sequence=0, previous=0)
         self._activate_segment(segment, salt)
 
-    def reopen_after_replay(self, replay: WalReplay) -> None:
+    def reopen_after_replay(self, replay: WalReplay, snapshot_index: int) -> None:
         """
         Reopen a replayed WAL for appending.
 
         After truncating a torn write, a new segment is started, so that remnants of the
         torn record cannot reappear. Unused preallocated space is truncated too.
+
+        :param snapshot_index: a full disk loses the segments that this snapshot covers.
         """
         self.state = replay.state
         self.index = replay.index
@@ -133,16 +138,28 @@ class Wal:
         # record may be written only after the previous one is durable.
         self._file.sync()
         self._record_synced_position()
+        while self.is_disk_full() and self.purge(snapshot_index):
+            pass
         if replay.torn_at >= 0:
             self.cut()
 
-    def save(self, save: RaftStateRecord) -> None:
-        """Append one record of entries and hard state to the WAL, and fsync it."""
-        if self._size >= self._segment_bytes:
-            self.cut()
-        self.state.apply_record(save)
+    def save(self, save: RaftStateRecord, *, may_defer: bool = False) -> None:
+        """
+        Append one record of entries and hard state to the WAL, and fsync it.
+
+        :raises InsufficientDiskSpace: the disk is full, and ``may_defer`` is true.
+            Nothing else may be written until the same call has succeeded.
+        """
+        if self.deferred is None:
+            if self._size >= self._segment_bytes and not self.is_disk_full():
+                self.cut()
+            self.state.apply_record(save)
+        else:
+            invariant(save == self.deferred, "a WAL record overtook a deferred one")
+        self.deferred = save if may_defer else None
         segment, start = self._segments[-1], self._size
         self._write(RecordType.SAVE, encode_record_body(save))
+        self.deferred = None
         self.index.add(save, segment.path, self._salt, start, self._size)
         if save is not EMPTY_SAVE:
             self._record_synced_position()
@@ -253,7 +270,8 @@ class Wal:
         """
         Record a clean shutdown and close the WAL. Never called after an I/O error.
         """
-        self.save(EMPTY_SAVE)
+        if self.deferred is None:
+            self.save(EMPTY_SAVE)
         file = self._open_file()
         self._trim_preallocated_space(file)
         file.close()
@@ -276,7 +294,7 @@ class Wal:
         try:
             if self._ahead_bytes and self._size + len(data) > self._allocated_end:
                 self._preallocate_space(file, len(data) + self._ahead_bytes)
-            file.append(data)
+            self._append(file, data)
             started_at = self._seconds()
             file.sync()
         except OSError as error:
@@ -291,6 +309,24 @@ class Wal:
         self.written_bytes += len(data)
         self._chain = chain
         self._size += len(data)
+
+    def _append(self, file: AppendFile, data: bytes) -> None:
+        try:
+            file.append(data)
+        except OSError as error:
+            if self.deferred is None or error.errno not in DISK_FULL:
+                raise
+            # No fsync has failed, and the retry puts the same bytes at the same offset.
+            path = self._segments[-1].path
+            self._disk.truncate(path, self._size)
+            file.close()
+            self._file, self._allocated_end = self._disk.append_to(path), 0
+            raise InsufficientDiskSpace(f"{path}: {error.strerror}") from error
+
+    def is_disk_full(self) -> bool:
+        """Return whether even creating a segment might fail."""
+        least = required_free_bytes(self._settings.reserve_bytes, 64)
+        return self._disk.free_bytes(self._directory) < least
 
     def _preallocate_space(self, file: AppendFile, size: int) -> None:
         end = max(self._allocated_end, self._size) + size

@@ -3,7 +3,9 @@
 import contextlib
 import errno
 
+import attrs
 import pytest
+from twisted.internet.defer import Deferred
 
 from kvd.errors import InsufficientDiskSpace, InvariantViolated, StorageError
 from kvd.replica.storage.data_dir import StorageSettings
@@ -340,6 +342,48 @@ def with_obsolete_files():
     for index in (28, 29):
         machine.write_snapshot(meta_at(index), bytes(500))
     return machine
+
+
+@pytest.mark.parametrize("snapshot_count", [1, 2])
+def test_member_that_crashed_on_a_full_disk_deletes_obsolete_files_to_start(
+    snapshot_count,
+):
+    machine = with_obsolete_files()
+    machine.settings = attrs.evolve(machine.settings, reserve_bytes=30_000)
+    for name in machine.disk.list(SNAP)[:-snapshot_count]:
+        machine.disk.remove(f"{SNAP}/{name}")
+    machine.disk.capacity = machine.disk.used
+    assert machine.reopen().recovered.snapshot == meta_at(29)
+
+
+@pytest.mark.parametrize("is_retried", [False, True])
+@pytest.mark.parametrize("installed", [None, meta_at(9)])
+@pytest.mark.parametrize("free_space", [0, 1, 14])
+def test_raft_write_on_a_full_disk_can_be_retried(free_space, installed, is_retried):
+    machine = started(reserve_bytes=1000, segment_bytes=1)
+    machine.write_snapshot(meta_at(9), received=True)
+    index = 10 if installed else 4
+
+    def save():
+        saved = Deferred()
+        machine.persistence.save_with_callback(
+            saved.callback, None, entries(index, index), installed
+        )
+        machine.do(saved)
+
+    for _ in range(2):
+        machine.disk.capacity = machine.disk.used + free_space
+        with pytest.raises(InsufficientDiskSpace):
+            save()
+        free_bytes(machine)
+    machine.disk.capacity = 1 << 40
+    machine.write_snapshot(meta_at(2))
+    free_bytes(machine)
+    if is_retried:
+        save()
+    machine.close()
+    indexes = [item.index for item in machine.reopen().recovered.entries]
+    assert (index in indexes) is is_retried
 
 
 def test_obsolete_wal_over_budget_is_deleted_long_before_the_reserve_is_reached():

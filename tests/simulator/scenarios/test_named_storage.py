@@ -44,6 +44,22 @@ def test_follower_without_space_for_leaders_snapshot_keeps_running():
     assert world.value(late, "/k39") == "v" * 1000
 
 
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_member_whose_disk_fills_between_two_measurements_waits_for_space(is_leader):
+    world = World(3, ahead_bytes=0)
+    leader = world.lead()
+    world.level()
+    full = leader if is_leader else world.others(leader)[0]
+    full.machine.disk.capacity = 0
+    world.put(leader, "/first", "v" * 1000)
+    world.run(15.0)
+    world.put(world.lead(), "/second", "v")
+    full.machine.disk.heal()
+    world.settle()
+    assert full.machine.run is full, "no failure, no restart"
+    assert world.value(full, "/second") == "v"
+
+
 def reduce_free_space(world, *machines):
     """Reduce the machines' free space to just below the reserve."""
     for machine in machines:
