@@ -13,9 +13,11 @@ from functools import partial
 from typing import Final
 from weakref import WeakSet
 
+import attrs
+from twisted.internet.defer import Deferred
+
 from kvd.errors import Unavailable
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.v3.pinned_reads import RevisionPinningReads
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import (
     AnyResponse,
@@ -26,16 +28,26 @@ from kvd.net.http.exchange import (
 )
 from kvd.net.http.long_responses import BodyWriter
 from kvd.replica.archive.source import BackupSource
+from kvd.replica.archive.spool import Spool, SpoolAborted
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.uploader import Uploader
 from kvd.store.state_machine import ChecksumSteps
 
-# A backup stream keeps compacted history in memory, so both the number of streams and
+# A backup stream takes disk space or memory, so both the number of streams and
 # their duration are limited.
 STREAMS_MAX: Final = 4
 SECONDS_MAX: Final = 3600.0
-_HELD_BYTES: Final = 1 << 20
+_HELD_BYTES: Final = 2 << 20
+_LINE_BYTES: Final = 64 << 10  # before base64
 _HEADERS: Final = b"Cache-Control: no-store\r\nContent-Type: text/plain\r\n"
+
+
+@attrs.define(eq=False)
+class _Capture:
+    """A captured state. It needs no cleanup if its response is never started."""
+
+    header: bytes
+    chunks: Iterator[bytes]
 
 
 class BackupApi:
@@ -47,7 +59,7 @@ class BackupApi:
         self._port = port
         self._source = source
         self._uploader = uploader
-        self._streams: WeakSet[Iterator[bytes]] = WeakSet()
+        self._streams: WeakSet[_Capture] = WeakSet()
 
     async def handle(self, request: Request, *, is_checksum: bool) -> AnyResponse:
         """Capture a state that includes every acknowledged write, and stream it."""
@@ -58,18 +70,21 @@ class BackupApi:
             await source.node.read_index()
             if not await self._port.is_from_root(request):
                 return plain_error(401, "a backup needs a user with the root role")
+            if not is_checksum:
+                await source.spooler.wait_for_space()
             point = await source.current_restore_point()
         except Unavailable as error:
             return plain_error(503, str(error))
         if len(self._streams) >= STREAMS_MAX:
             return plain_error(429, "too many backups are in progress")
         applier = source.applier
-        lines = self._iter_backup_lines(
-            {"cluster_id": source.node.cluster_id, "point": point._asdict()},
-            _checksum_chunks(applier.checksum()) if is_checksum else applier.snapshot(),
+        header = {"cluster_id": source.node.cluster_id, "point": point._asdict()}
+        chunks = (
+            _checksum_chunks(applier.checksum()) if is_checksum else applier.snapshot()
         )
-        self._streams.add(lines)
-        writer = partial(self._start_writing, lines)
+        capture = _Capture(json.dumps(header).encode(), chunks)
+        self._streams.add(capture)
+        writer = partial(self._start_writing, capture)
         return StreamedResponse(200, _HEADERS, writer, cors=False)
 
     async def take_over(self, request: Request) -> AnyResponse:
@@ -87,29 +102,38 @@ class BackupApi:
             return plain_error(409, str(error))
         return Response(200, _HEADERS, b"this cluster owns the archive\n", cors=False)
 
-    def _start_writing(self, lines: Iterator[bytes], outlet: BodySink) -> BodyWriter:
-        """
-        Stream a backup to the client.
+    def _start_writing(self, capture: _Capture, outlet: BodySink) -> BodyWriter:
+        """Stream a backup to the client, through a spool."""
 
-        A running backup keeps compaction from freeing old revisions. It is aborted if
-        writes need their space.
-        """
-        port, source = self._port, self._source
-        writer = BodyWriter(port.admission, lines, outlet, held_bytes=_HELD_BYTES)
-        pinned = RevisionPinningReads(source.v3, source.clock)
-        pinned.track_export(writer.stopped).addErrback(lambda _: outlet.abort())
+        def abort(_: SpoolAborted) -> None:
+            writer.stop()
+            outlet.abort()
+
+        def on_stopped(_: None) -> None:
+            spool.close()
+            self._streams.discard(capture)
+
+        spool = self._source.spooler.open(capture.chunks, abort)
+        capture.chunks = iter(())
+        lines = self._iter_backup_lines(capture.header, spool)
+        writer = BodyWriter(self._port.admission, lines, outlet, held_bytes=_HELD_BYTES)
+        writer.stopped.addCallback(on_stopped)
         return writer
 
     def _iter_backup_lines(
-        self, header: object, chunks: Iterator[bytes]
-    ) -> Iterator[bytes]:
+        self, header: bytes, spool: Spool
+    ) -> Iterator[bytes | Deferred[None]]:
         clock = self._source.clock
         deadline = clock.seconds() + SECONDS_MAX
-        yield json.dumps(header).encode() + b"\n"
-        for chunk in chunks:
+        yield header + b"\n"
+        for chunk in spool:
             if clock.seconds() > deadline:
                 return
-            yield b64encode(chunk) + b"\n"
+            if isinstance(chunk, Deferred):
+                yield chunk
+                continue
+            for at in range(0, len(chunk) or 1, _LINE_BYTES):
+                yield b64encode(chunk[at : at + _LINE_BYTES]) + b"\n"
         yield b"end\n"
 
 

@@ -383,6 +383,7 @@ class Components:
         return BackupSource(
             node=self.node,
             log=self.raft.log,
+            spooler=self.quota.spooler,
             applier=self.applier,
             cluster=self.cluster,
             v2=self.v2,

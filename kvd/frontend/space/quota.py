@@ -26,6 +26,7 @@ from kvd.frontend.space.garbage_collector import GarbageCollector
 from kvd.frontend.space.limit import UNLIMITED, QuotaLimit, with_headroom
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
+from kvd.replica.archive.spool import Spooler
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import V3
@@ -74,6 +75,7 @@ class Quota:
 
     :ivar limit: the size of the quota.
     :ivar collector: frees the memory of compacted history and deleted v2 directories.
+    :ivar spooler: keeps slow backups from holding on to compacted history.
     :ivar compactions: how many compactions this member has made to stay in the quota.
     """
 
@@ -95,6 +97,7 @@ class Quota:
         self._may_compact: Final = config.compact_near_quota
         self.limit: Final = QuotaLimit(config, member)
         self.collector: Final = GarbageCollector(v2, v3, clock, scheduler)
+        self.spooler: Final = Spooler(member, v2, v3, clock, scheduler)
         self._alarm: Final = NoSpaceAlarm(member, v3, self.limit, clock.seconds)
         self._timers: Final = Timers(
             clock, lambda failure: _log.failure("internal error in the quota", failure)

@@ -8,7 +8,7 @@ A base class for server-streaming calls that generate responses as the client re
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, TypeAlias
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -18,6 +18,9 @@ from kvd.frontend.v3.calls import ResponseOutlet
 from kvd.frontend.v3.failures import translate_failure
 from kvd.net.admission.scheduler import Scheduler
 from kvd.store.mvcc.rpc_errors import Rejection
+
+ResponseSteps: TypeAlias = Iterator[Deferred[None] | None]
+"""Each step sends some responses, or yields a Deferred that delays the next step."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -37,13 +40,13 @@ class IncrementalResponseStream:
 
     def __attrs_post_init__(self) -> None:
         self._preparing: Deferred[None] | None = None
-        self._steps: Iterator[None] | None = None
+        self._steps: ResponseSteps | None = None
         # whether a task to send more responses is already queued
         self._is_scheduled = False
         self._is_closed = False
 
     # The request is typed as Any because each RPC method has its own message class.
-    def prepare_responses(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401
+    def prepare_responses(self, request: Any) -> Deferred[ResponseSteps]:  # noqa: ANN401
         """
         Return a Deferred that fires with an iterator; each iteration sends some
         responses.
@@ -84,7 +87,7 @@ class IncrementalResponseStream:
         self.stop()
         self._outlet.end(rejection)
 
-    def _start_sending(self, steps: Iterator[None]) -> None:
+    def _start_sending(self, steps: ResponseSteps) -> None:
         self._steps = steps
         self.resume()
 
@@ -95,13 +98,20 @@ class IncrementalResponseStream:
         if self._steps is None or self._outlet.is_blocked:
             return
         try:
-            next(self._steps)
+            wait = next(self._steps)
         except StopIteration:
             self.end()
         except Exception:  # noqa: BLE001 -- any error fails the call
             self._on_failure(Failure())
         else:
+            if wait is not None:
+                self._is_scheduled = True
+                wait.addCallbacks(self._on_step_ready, self._on_failure)
             self.resume()
+
+    def _on_step_ready(self, _: None) -> None:
+        self._is_scheduled = False
+        self.resume()
 
     def _on_failure(self, failure: Failure) -> None:
         if not self._is_closed:

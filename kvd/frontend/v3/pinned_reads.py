@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
 from typing import Any, Final, TypeVar
 
 import attrs
@@ -13,7 +12,7 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.long_responses import make_abortable
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.rpc_errors import Rejection, Status
+from kvd.store.mvcc.rpc_errors import Rejection
 
 T = TypeVar("T")
 
@@ -23,12 +22,6 @@ GRACE_SECONDS: Final = 10.0
 """Time that a read may continue after its revision was compacted."""
 
 _ABORTS_MAX: Final = 200  # maximum number of reads aborted per check
-
-_SNAPSHOT_ABORTED: Final = Rejection(
-    Status.RESOURCE_EXHAUSTED,
-    "etcdserver: the snapshot was aborted because it kept a compaction from freeing "
-    "space below quota-backend-bytes; request it again",
-)
 
 
 @attrs.define
@@ -40,7 +33,6 @@ class _RevisionPinningRead:
     """
 
     revision: int
-    grace_seconds: float
     abort: Callable[[], None]
     compacted_at: float | None = None
 
@@ -67,7 +59,6 @@ class RevisionPinningReads:
         result: Deferred[T],
         revision: int,
         error: Rejection,
-        grace_seconds: float = GRACE_SECONDS,
     ) -> Deferred[T]:
         """
         Track a read, so that it can be aborted if it keeps compacted history in memory.
@@ -77,7 +68,7 @@ class RevisionPinningReads:
         :param error: what the result fails with if the read is aborted.
         """
         self._reads[result] = _RevisionPinningRead(
-            revision, grace_seconds, make_abortable(result, error)
+            revision, make_abortable(result, error)
         )
 
         def on_read_finished(outcome: T | Failure) -> T | Failure:
@@ -90,16 +81,6 @@ class RevisionPinningReads:
         result.addBoth(on_read_finished)
         self._schedule_overdue_check()
         return result
-
-    def track_export(self, finished: Deferred[None]) -> Deferred[None]:
-        """
-        Track a snapshot export of the whole store until ``finished`` fires.
-
-        It is aborted only if writes need the space of the history that it retains.
-        """
-        return self.track(
-            finished, self._store.compacted_revision, _SNAPSHOT_ABORTED, inf
-        )
 
     def _schedule_overdue_check(self) -> None:
         if self._reads and self._timer is None:
@@ -118,7 +99,7 @@ class RevisionPinningReads:
                     read.compacted_at = now
                 if (
                     store.watchers.needs_space
-                    or now - read.compacted_at >= read.grace_seconds
+                    or now - read.compacted_at >= GRACE_SECONDS
                 ):
                     overdue.append(read)
         for read in overdue[:_ABORTS_MAX]:

@@ -120,7 +120,7 @@ class BodyWriter:
     Writes a large response body one chunk at a time, while the client keeps reading.
 
     :param chunks: the body. Each chunk must take a bounded time to produce, and may be
-        empty.
+        empty. A Deferred, which must not fail, delays the next chunk until it fires.
     :param flow: the connection to charge, by default the one whose work is running.
     :param held_bytes: the memory that ``chunks`` holds, apart from stored data.
     :param first: the start of the body, if it has already been rendered.
@@ -132,7 +132,7 @@ class BodyWriter:
     def __init__(
         self,
         admission: AdmissionControl,
-        chunks: Iterator[bytes],
+        chunks: Iterator[bytes | Deferred[None]],
         outlet: BodySink,
         *,
         flow: Flow | None = None,
@@ -144,7 +144,7 @@ class BodyWriter:
         self._clock = admission.clock
         self._scheduler = admission.scheduler
         self._first = first
-        self._chunks: Iterator[bytes] | None = chunks
+        self._chunks: Iterator[bytes | Deferred[None]] | None = chunks
         self._outlet = outlet
         self._flow = flow or admission.scheduler.current_flow
         self._memory = admission.ledger.reserve(self._flow, self._abort)
@@ -194,6 +194,10 @@ class BodyWriter:
     def finish(self) -> None:
         """Do nothing at shutdown, because unlike a watch, this body ends by itself."""
 
+    def _on_chunk_ready(self, _: None) -> None:
+        self._is_waiting = False
+        self.resume()
+
     def _write_next_chunk(self) -> None:
         self._is_waiting = False
         if self._chunks is None:
@@ -205,6 +209,9 @@ class BodyWriter:
             if chunk is None:
                 self.stop()
                 self._outlet.end()
+            elif not isinstance(chunk, bytes):
+                self._is_waiting = True
+                chunk.addCallback(self._on_chunk_ready)
             elif chunk:
                 self._outlet.send(chunk)
         except Exception:  # noqa: BLE001 -- abort, do not truncate silently

@@ -11,6 +11,7 @@ from twisted.internet.task import deferLater
 from kvd.raft.log import Log
 from kvd.raft.messages import Entry
 from kvd.replica.apply.applier import Applier
+from kvd.replica.archive.spool import Spooler
 from kvd.replica.archive.timelines import Position, RestorePoint
 from kvd.replica.node.node import Node
 from kvd.store.membership.machine import ClusterMachine
@@ -28,6 +29,7 @@ class BackupSource:
     cluster: ClusterMachine
     v2: V2
     v3: V3
+    spooler: Spooler
     clock: IReactorTime
     wall_time_ns: Callable[[], int]
 

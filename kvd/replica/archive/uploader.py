@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
@@ -28,6 +28,7 @@ from kvd.replica.archive.planner import LATEST, Catalog, find_routes
 from kvd.replica.archive.replay import proposal_time_ns
 from kvd.replica.archive.retention import delete_expired
 from kvd.replica.archive.source import BackupSource
+from kvd.replica.archive.spool import Spool
 from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import (
     CLOCK_TOLERANCE_NS,
@@ -73,8 +74,7 @@ PART_SECONDS_MAX: Final = 120.0
 """
 The timeout for uploading one part of a base snapshot.
 
-A hung upload must be abandoned, because the captured snapshot prevents compacted MVCC
-history from being freed.
+A hung upload must be abandoned, because its snapshot takes disk space or memory.
 """
 STOP_SECONDS: Final = 5.0
 # A new base snapshot is uploaded once the current one is this old, or is followed by
@@ -153,6 +153,7 @@ class Uploader:
         # The timeline whose base is being uploaded. Entries go to both meanwhile.
         self._next: _UploadCursor | None = None
         self._abandoned: BaseSnapshotWriter | None = None
+        self._spool: Spool | None = None  # of the last base snapshot
         self._syncing, self._managing = _Task(), _Task()
         self._synced_at = self._check_claim_at = self._verify_at = self._prune_at = 0.0
         self._download_at = self._sync_started_at = 0.0
@@ -195,6 +196,8 @@ class Uploader:
         :param is_graceful: False to upload nothing, because the state may be corrupt.
         """
         self._timers.stop()
+        if self._spool:
+            self._spool.close()
         was_leader = self._tenure is not None
         self._check_leadership()
         try:
@@ -602,17 +605,20 @@ class Uploader:
         member has lost leadership.
         """
         part, size = [], 0
-        # Do not store the snapshot iterator in a variable, or an exception's traceback
-        # would keep the snapshot in memory.
-        for chunk in self._source.applier.snapshot():
-            part.append(chunk)
-            size += len(chunk)
-            if size >= OBJECT_BYTES:
-                await self._upload_snapshot_part(partial(base.write, part))
-                part, size = [], 0
-            await deferLater(self._clock, 0)
-            if cursor is not self._next:
-                return
+        self._spool = self._source.spooler.open(self._source.applier.snapshot())
+        with closing(self._spool) as spool:
+            for chunk in spool:
+                if isinstance(chunk, Deferred):
+                    await chunk
+                    continue
+                part.append(chunk)
+                size += len(chunk)
+                if size >= OBJECT_BYTES:
+                    await self._upload_snapshot_part(partial(base.write, part))
+                    part, size = [], 0
+                await deferLater(self._clock, 0)
+                if cursor is not self._next:
+                    return
         for step in (partial(base.write, part), base.finish):
             if cursor is not self._next:
                 return

@@ -83,6 +83,19 @@ class SnapshotReader(Protocol):
     def close(self) -> None: ...
 
 
+class SpoolFile(Protocol):
+    """A temporary file of checksummed blocks. Its errors leave the storage usable."""
+
+    def append(self, block: bytes) -> Deferred[int]:
+        """Append a block, and fire with its number. Do not append after a failure."""
+
+    def read(self, number: int) -> Deferred[bytes]:
+        """Read a block, and verify its checksum."""
+
+    def delete(self) -> None:
+        """Delete the file in the background."""
+
+
 class Persistence(Protocol):
     """
     A member's durable storage for Raft entries, hard state and snapshots.
@@ -149,6 +162,9 @@ class Persistence(Protocol):
         :param size: the content size in bytes. Nothing is written unless all of it fits
             on the disk.
         """
+
+    def create_spool_file(self) -> SpoolFile:
+        """Create a temporary file, which the next start deletes if it still exists."""
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
         """Delete a received snapshot that will not be installed. Never fails."""

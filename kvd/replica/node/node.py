@@ -59,6 +59,7 @@ from kvd.replica.node.interfaces import (
     ApplyObserver,
     MemberStatus,
     ProposalListener,
+    SpoolFile,
 )
 from kvd.replica.node.leader_requests import LeaderRequests
 from kvd.replica.node.leadership_transfer import (
@@ -661,6 +662,10 @@ class Node:
         Register a handler for :meth:`call_peer` RPCs, served by leaders and followers.
         """
         self._leader_requests.register_handler(kind, handler, any_role=True)
+
+    def create_spool_file(self) -> SpoolFile:
+        """Create a temporary file on the data disk, for a backup."""
+        return self._persistence.create_spool_file()
 
     def best_leadership_successor(self) -> int:
         """

@@ -23,13 +23,14 @@ from kvd.raft.messages import Entry, HardState, SnapshotMeta
 from kvd.replica.node.disk_budget import DiskUsage, snapshot_spare_bytes
 from kvd.replica.node.interfaces import SnapshotReader
 from kvd.replica.storage.data_dir import (
+    TEMPORARY,
     DataDir,
     Identity,
     StorageSettings,
     storage_error_from,
 )
 from kvd.replica.storage.directory_identity import DirectoryIdentity
-from kvd.replica.storage.disk import DISK_FULL, Disk
+from kvd.replica.storage.disk import DISK_FULL, AppendFile, Disk
 from kvd.replica.storage.records import RaftStateRecord, SnapshotReference
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,
@@ -79,6 +80,7 @@ class Storage:
         self._random_bytes = random_bytes
         self._failure = ""
         self._closed = False
+        self._spools = 0
         self.is_out_of_space = False
         self.space = SpaceManager(disk, data, snapshots, settings.reserve_bytes)
 
@@ -110,7 +112,7 @@ class Storage:
     def read_entries(self, first: int, last: int) -> Deferred[list[Entry]]:
         # Unlike other jobs, a failed read leaves the storage usable.
         index = self._require_wal().index
-        return self._submit_disk_job(partial(index.read, self._disk, first, last))
+        return self.submit(partial(index.read, self._disk, first, last))
 
     def write_sync_marker(self) -> Deferred[None]:
         wal = self._require_wal()
@@ -125,6 +127,11 @@ class Storage:
 
     def receive_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotFileWriter:
         return SnapshotFileWriter(self, meta, size, own=False)
+
+    def create_spool_file(self) -> TemporarySpoolFile:
+        self._spools += 1
+        path = f"{self._data.snap_dir}/spool.{self._spools}{TEMPORARY}"
+        return TemporarySpoolFile(self, self._disk, path)
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
         return self.run_cleanup_job(
@@ -213,11 +220,10 @@ class Storage:
 
     def run(self, job: Callable[..., T], *args: object) -> Deferred[T]:
         """Run a job on the disk thread. Once a job has failed, all later jobs fail."""
-        return self._submit_disk_job(
-            partial(self._run_unless_storage_failed, job, args)
-        )
+        return self.submit(partial(self._run_unless_storage_failed, job, args))
 
-    def _submit_disk_job(self, job: Callable[[], T]) -> Deferred[T]:
+    def submit(self, job: Callable[[], T]) -> Deferred[T]:
+        """Run a job on the disk thread. Its failure leaves the storage usable."""
         return self._worker.call(self._track_worker_load(job))
 
     def _track_worker_load(self, job: Callable[[], T]) -> Callable[[], T]:
@@ -271,7 +277,7 @@ class Storage:
 
     def run_cleanup_job(self, job: Callable[[], None]) -> Deferred[None]:
         """Run a cleanup job even after a storage failure, and ignore its I/O errors."""
-        done = self._submit_disk_job(job)
+        done = self.submit(job)
         done.addErrback(_ignore_cleanup_failure)
         return done
 
@@ -530,3 +536,55 @@ class SnapshotFileReader:
                 "checksum mismatch in the snapshot's contents", path=file.path
             )
         return data
+
+
+class TemporarySpoolFile:
+    """Implements :class:`kvd.replica.node.interfaces.SpoolFile` on the disk thread."""
+
+    def __init__(self, storage: Storage, disk: Disk, path: str) -> None:
+        self._storage = storage
+        self._disk = disk
+        self._path = path
+        self._file: AppendFile | None = None
+        self._is_deleted = False
+        self._offsets = [0]  # Block n lies between offsets n and n + 1.
+        self._crcs: list[int] = []
+
+    def append(self, block: bytes) -> Deferred[int]:
+        return Deferred.fromCoroutine(self._make_space_and_append(block))
+
+    def read(self, number: int) -> Deferred[bytes]:
+        return self._storage.submit(partial(self._read, number))
+
+    def delete(self) -> None:
+        self._storage.run_cleanup_job(self._delete)
+
+    async def _make_space_and_append(self, block: bytes) -> int:
+        await self._storage.run(self._storage.make_space, len(block))
+        return await self._storage.submit(partial(self._append, block))
+
+    def _append(self, block: bytes) -> int:
+        if self._is_deleted:
+            raise StorageError("the file has been deleted", path=self._path)
+        file = self._file = self._file or self._disk.create(self._path)
+        file.append(block)
+        # Otherwise, an fsync of the WAL might have to wait for the whole file.
+        file.sync()
+        self._storage.space.temporary_bytes += len(block)
+        self._offsets.append(self._offsets[-1] + len(block))
+        self._crcs.append(crc32(block))
+        return len(self._crcs) - 1
+
+    def _read(self, number: int) -> bytes:
+        start, end = self._offsets[number], self._offsets[number + 1]
+        block = self._disk.read(self._path, start, end - start)
+        if crc32(block) != self._crcs[number]:
+            raise StorageError("checksum mismatch", path=self._path, offset=start)
+        return block
+
+    def _delete(self) -> None:
+        self._is_deleted = True
+        self._storage.space.temporary_bytes -= self._offsets[-1]
+        if self._file is not None:
+            self._file.close()
+            self._disk.remove(self._path)

@@ -175,11 +175,11 @@ def no_sync(self):
     self.disk.called("sync", self.path)
 
 
-def resume_unsynced(self, replay):
+def resume_unsynced(self, *arguments):
     """A planted bug that resumes the WAL without first fsyncing it."""
     sync, FakeFile.sync = FakeFile.sync, no_sync
     try:
-        resume(self, replay)
+        resume(self, *arguments)
     finally:
         FakeFile.sync = sync
 

@@ -386,6 +386,31 @@ def test_raft_write_on_a_full_disk_can_be_retried(free_space, installed, is_retr
     assert (index in indexes) is is_retried
 
 
+def test_spool_file_returns_its_blocks_until_they_are_corrupt():
+    machine = started()
+    file = machine.persistence.create_spool_file()
+    assert [machine.do(file.append(block)) for block in (b"a", b"bc")] == [0, 1]
+    assert machine.do(file.read(1)) == b"bc"
+    assert machine.do(machine.persistence.enforce_budget(0)).snapshot_bytes == 3
+    machine.disk.truncate(f"{SNAP}/spool.1.tmp", 2)
+    assert "checksum" in str(storage_error_of(machine, file.read(1)))
+    machine.save(None, entries(4, 4))
+    assert machine.reopen().disk.list(SNAP) == [], "a restart deletes it"
+
+
+@pytest.mark.parametrize("blocks", [0, 1])
+def test_spool_file_that_is_deleted_during_an_append_stays_deleted(blocks):
+    machine = started()
+    file = machine.persistence.create_spool_file()
+    for _ in range(blocks):
+        machine.do(file.append(b"a"))
+    appending = file.append(b"b")
+    file.delete()
+    storage_error_of(machine, appending)
+    assert machine.disk.list(SNAP) == []
+    assert machine.do(machine.persistence.enforce_budget(0)).snapshot_bytes == 0
+
+
 def test_obsolete_wal_over_budget_is_deleted_long_before_the_reserve_is_reached():
     machine = with_obsolete_files()
     before = machine.do(machine.persistence.enforce_budget(0))
@@ -610,7 +635,7 @@ def test_hard_state_and_entries_are_saved_atomically():
 
 
 def test_planted_bug_saving_hard_state_after_entries_is_caught(monkeypatch):
-    def two_records(self, save):
+    def two_records(self, save, **_):
         self._write(RecordType.SAVE, encode_record_body(save._replace(hard_state=None)))
         self._write(
             RecordType.SAVE,

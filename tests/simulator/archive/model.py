@@ -18,6 +18,7 @@ from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.archive.encryption import EncryptingStore
 from kvd.replica.archive.replay import ReplayedState
 from kvd.replica.archive.source import BackupSource
+from kvd.replica.archive.spool import Spooler
 from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ArchiveUnreachable
 from kvd.replica.archive.uploader import Uploader
 from kvd.store.membership.feature_level import NEWEST
@@ -153,7 +154,9 @@ class Member:
         self.process = SimulatedProcess(cluster.timeline, self.clock, crashed=None)
         self.driver = SimpleNamespace(is_apply_in_progress=False)
         self.compactor = SimpleNamespace(archived_index=None)
+        self.disk_space = SimpleNamespace(usage=None)
         self.handlers = {}
+        scheduler = SimpleNamespace(current_flow=None)  # Only a file needs more.
         source = BackupSource(
             node=self,
             log=cluster.log,
@@ -161,6 +164,7 @@ class Member:
             cluster=state.cluster,
             v2=state.v2,
             v3=state.v3,
+            spooler=Spooler(self, state.v2, state.v3, self.process, scheduler),
             clock=self.process,
             wall_time_ns=self.wall_time_ns,
         )

@@ -10,7 +10,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import encoded_size
-from kvd.frontend.v3.incremental_stream import IncrementalResponseStream
+from kvd.frontend.v3.incremental_stream import IncrementalResponseStream, ResponseSteps
 from kvd.frontend.v3.kv.responses import (
     encode_nested_response,
     range_response,
@@ -59,7 +59,7 @@ class RangeStream(IncrementalResponseStream):
     ]
     _chunk_bytes: int
 
-    def prepare_responses(self, request: RangeRequest) -> Deferred[Iterator[None]]:
+    def prepare_responses(self, request: RangeRequest) -> Deferred[ResponseSteps]:
         """
         Validate and evaluate the range request, and return a generator that sends it.
         """

@@ -15,7 +15,6 @@ from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.maintenance.snapshot_stream import SnapshotStream
-from kvd.frontend.v3.pinned_reads import RevisionPinningReads
 from kvd.net.admission.principals import Principal
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc import rpc_errors
@@ -47,8 +46,6 @@ class Maintenance:
         self._hashes_of: WeakValueDictionary[Principal, DeferredLock] = (
             WeakValueDictionary()
         )
-        context = self._context
-        self._pinned = RevisionPinningReads(context.store, context.clock)
 
     async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
         if request.action == request.GET:
@@ -162,5 +159,4 @@ class Maintenance:
             database=start_export,
             scheduler=self._context.scheduler,
             context=self._context,
-            track=self._pinned.track_export,
         )

@@ -11,9 +11,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.incremental_stream import IncrementalResponseStream
+from kvd.frontend.v3.incremental_stream import IncrementalResponseStream, ResponseSteps
 from kvd.frontend.v3.long_responses import AutoReleasedMemory
-from kvd.store.bbolt.bolt_file import BoltFile
+from kvd.replica.archive.spool import Spool, SpoolAborted
+from kvd.store.bbolt.bolt_file import PAGE_BYTES, BoltFile
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.protobuf.messages import SnapshotRequest, SnapshotResponse
 
@@ -22,10 +23,10 @@ _TOO_SLOW: Final = Rejection(
 )
 BLOB_BYTES: Final = 32 << 10
 SECONDS_MAX: Final = 3600
-"""Timeout for a snapshot, which keeps compacted history in memory while it runs."""
+"""Timeout for a snapshot, which takes disk space or memory while it runs."""
 
-# An export holds a batch of pages, and an index entry for each page of the file.
-_BATCH_BYTES: Final = 2 << 20
+# An export holds a few batches of pages, and an index entry for each page of the file.
+_BATCH_BYTES: Final = 4 << 20
 _INDEX_DIVISOR: Final = 32
 
 
@@ -37,33 +38,49 @@ class SnapshotStream(IncrementalResponseStream):
     It waits for its memory like any large response.
 
     :param database: starts the copy.
-    :param track: receives a Deferred that fires when the call ends. If the Deferred
-        that it returns fails, the call is aborted.
     """
 
     _database: Callable[[], BoltFile]
     _context: ServiceContext
-    _track: Callable[[Deferred[None]], Deferred[None]]
-    _finished: Deferred[None] = attrs.field(factory=Deferred, init=False)
+    _spool: Spool | None = attrs.field(default=None, init=False)
+    _size: int = attrs.field(default=0, init=False)
     # The timer that aborts a slow snapshot, or None if none is in progress.
     _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
 
     # The request is ignored, because SnapshotRequest has no fields.
-    def prepare_responses(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002
+    def prepare_responses(self, request: SnapshotRequest) -> Deferred[ResponseSteps]:  # noqa: ARG002
         """Start the export, and fire with a generator that sends it."""
         size = _BATCH_BYTES + self._context.store.size // _INDEX_DIVISOR
-        measured = self._context.long_responses.evaluate_within_budget(
-            size, self._start
-        )
-        return measured.addCallback(lambda result: self._send_file(*result))
+        evaluate = self._context.long_responses.evaluate_within_budget
+        waited = Deferred.fromCoroutine(self._context.quota.spooler.wait_for_space())
+        flow = self._scheduler.current_flow
 
-    def _start(self) -> Generator[None, None, BoltFile]:
-        file = self._database()
-        clock = self._context.clock
-        self._time_limit = clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
-        self._track(self._finished).addErrback(self._on_failure)
-        yield from file.compute_layout()
-        return file
+        def start(_: None) -> Deferred[ResponseSteps]:
+            previous = self._scheduler.switch_flow(flow)
+            started = evaluate(size, self._start)
+            self._scheduler.switch_flow(previous)
+            return started.addCallback(lambda result: self._send_file(*result))
+
+        return waited.addCallback(start)
+
+    def _start(self) -> Generator[None, None, Spool]:
+        context = self._context
+        self._time_limit = context.clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
+        spool = self._spool = context.quota.spooler.open(
+            self._encode(self._database()), self._on_abort
+        )
+        yield
+        return spool
+
+    def _encode(self, file: BoltFile) -> Iterator[bytes]:
+        for _ in file.compute_layout():
+            yield b""
+        self._size = file.size
+        yield from map(_strip_padding, file.pages())
+
+    def _on_abort(self, error: SpoolAborted) -> None:
+        text = f"etcdserver: {error}; request it again"
+        self.end(Rejection(Status.RESOURCE_EXHAUSTED, text))
 
     def stop(self) -> None:
         """Stop the export and cancel its timeout, because the call has ended."""
@@ -71,31 +88,43 @@ class SnapshotStream(IncrementalResponseStream):
         limit, self._time_limit = self._time_limit, None
         if limit is not None and limit.active():
             limit.cancel()
-        if not self._finished.called:
-            self._finished.callback(None)
+        if self._spool is not None:
+            self._spool.close()
 
-    def _send_file(self, file: BoltFile, _memory: AutoReleasedMemory) -> Iterator[None]:
-        """
-        Send the database file in equal-sized messages, yielding after each batch of
-        pages.
-
-        The last message of the file may be shorter.
-        """
-        left, unsent, checksum = file.size, b"", hashlib.sha256()
-        for pages in file.pages():
-            data = unsent + pages
-            whole = len(data) - len(data) % BLOB_BYTES
-            for at in range(0, whole, BLOB_BYTES):
-                blob = data[at : at + BLOB_BYTES]
-                left -= BLOB_BYTES
-                checksum.update(blob)
-                self._send(SnapshotResponse(remaining_bytes=left, blob=blob))
-            unsent = data[whole:]
-            yield
-        if unsent:
-            checksum.update(unsent)
-            self._send(SnapshotResponse(blob=unsent))
+    def _send_file(self, spool: Spool, _memory: AutoReleasedMemory) -> ResponseSteps:
+        """Send the database file in equal-sized messages; the last may be shorter."""
+        sent, blob, checksum = 0, b"", hashlib.sha256()
+        for chunk in spool:
+            if isinstance(chunk, Deferred):
+                yield chunk
+                continue
+            for page in _restore_padding(chunk):
+                blob, sent = blob + page, sent + PAGE_BYTES
+                if len(blob) == BLOB_BYTES or sent == self._size:
+                    checksum.update(blob)
+                    left = self._size - sent
+                    self._send(SnapshotResponse(remaining_bytes=left, blob=blob))
+                    blob = b""
+                    yield None
+            yield None
         self._send(SnapshotResponse(blob=checksum.digest()))
 
     def _send(self, response: SnapshotResponse) -> None:
         self._outlet.send(response.SerializeToString())
+
+
+def _strip_padding(pages: bytes) -> bytes:
+    """Encode each page as ``length:2 content``. Padding can be half of the file."""
+    parts: list[bytes] = []
+    for at in range(0, len(pages), PAGE_BYTES):
+        content = pages[at : at + PAGE_BYTES].rstrip(b"\0")
+        parts += len(content).to_bytes(2), content
+    return b"".join(parts)
+
+
+def _restore_padding(data: bytes) -> Iterator[bytes]:
+    end = 0
+    while end < len(data):
+        start = end + 2
+        end = start + int.from_bytes(data[end:start])
+        yield data[start:end].ljust(PAGE_BYTES, b"\0")

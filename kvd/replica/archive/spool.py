@@ -1,0 +1,246 @@
+"""
+Spools a captured state to a temporary file, so that its reader pins no history. ::
+
+    encoder --> pending chunks --> blocks, in memory until written --> reader
+
+The reader takes the oldest data, wherever it is. With a full or frozen disk it thus
+drives the encoder itself, and is aborted if writes need the space of the history.
+"""
+
+# Relax mypy, because Twisted has no type annotations for Failure.
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from kvd.net.admission.scheduler import Scheduler
+from kvd.replica.archive.stores import ArchiveError
+from kvd.replica.node.disk_budget import DiskUsage
+from kvd.replica.node.interfaces import SpoolFile
+from kvd.replica.node.node import Node
+from kvd.store.mvcc.machine import V3
+from kvd.store.v2.machine import V2
+
+CHECK_SECONDS: Final = 0.1
+"""How often a spool is checked. A reader that finishes sooner needs no file."""
+BLOCK_BYTES: Final = 512 << 10
+FILES_MAX: Final = 8
+WAIT_SECONDS_MAX: Final = 60.0
+"""How long a download waits for other readers' files, before it does without one."""
+
+
+class SpoolAborted(ArchiveError):
+    """Writes needed the memory or disk space of a spool, or its file is unreadable."""
+
+
+@attrs.define(eq=False, slots=False)
+class Spooler:
+    """Shares the readers' part of the disk budget among a member's spools."""
+
+    node: Node
+    v2: V2
+    v3: V3
+    clock: IReactorTime
+    scheduler: Scheduler
+
+    def __attrs_post_init__(self) -> None:
+        self._reserved: dict[Spool, int] = {}
+        self._evicted_on: DiskUsage | None = None
+
+    def open(
+        self,
+        chunks: Iterator[bytes],
+        on_abort: Callable[[SpoolAborted], object] = lambda _: None,
+    ) -> Spool:
+        """
+        Spool a state that has just been captured. The caller must close the result.
+
+        :param chunks: the encoder. The caller must keep no reference to it.
+        :param on_abort: notifies a reader that is not reading at the moment.
+        """
+        spool = Spool(self, chunks, on_abort)
+        spool.start()
+        return spool
+
+    async def wait_for_space(self) -> None:
+        """Before a capture, wait while other readers use the space that it needs."""
+        deadline = self.clock.seconds() + WAIT_SECONDS_MAX
+        while self._reserved and not self._fits() and self.clock.seconds() < deadline:
+            await deferLater(self.clock, CHECK_SECONDS)
+
+    def reserve(self, spool: Spool) -> bool:
+        """Reserve disk space for a spool if possible; return whether it has some."""
+        if spool not in self._reserved and self._fits():
+            self._reserved[spool] = self._snapshot_bytes()
+        return spool in self._reserved
+
+    def release(self, spool: Spool) -> None:
+        """Release a spool's disk space, if it has any."""
+        self._reserved.pop(spool, None)
+
+    def evict_if_short(self) -> None:
+        """Abort the newest spool, once per measurement, if the member needs space."""
+        usage = self.node.disk_space.usage
+        if self._reserved and usage and usage is not self._evicted_on:
+            self._evicted_on = usage
+            if self._spare_bytes(usage) < 0:
+                next(reversed(self._reserved)).abort("the member needs its disk space")
+
+    def _snapshot_bytes(self) -> int:
+        return self.v2.encoded_size + self.v3.encoded_size
+
+    def _spare_bytes(self, usage: DiskUsage) -> int:
+        if self.node.snapshots.is_out_of_space:
+            return -1
+        available = usage.data_free_bytes + usage.obsolete_bytes
+        return available - usage.reserve_bytes - usage.margin_bytes // 2
+
+    def _fits(self) -> bool:
+        usage, size = self.node.disk_space.usage, self._snapshot_bytes()
+        return (
+            usage is not None
+            and len(self._reserved) < FILES_MAX
+            and size + sum(self._reserved.values()) <= usage.spool_budget_bytes(size)
+            and size <= self._spare_bytes(usage)
+        )
+
+
+@attrs.define(eq=False)
+class _Block:
+    """Joined chunks. ``data`` is empty while they are only in the file."""
+
+    data: bytes
+    number: int = 0
+
+
+@attrs.define(eq=False, slots=False)
+class Spool:
+    """
+    Iterates over an encoder's chunks, of which adjacent ones may be joined.
+
+    An item can also be a Deferred, which never fails. The reader must wait for it.
+    Iterating raises :class:`SpoolAborted`, or whatever the encoder has raised.
+    """
+
+    _spooler: Spooler
+    _chunks: Iterator[bytes] | None  # None once no history is pinned.
+    _on_abort: Callable[[SpoolAborted], object]
+
+    def __attrs_post_init__(self) -> None:
+        self._flow = self._spooler.scheduler.current_flow
+        self._compacted = self._spooler.v3.compacted_revision
+        self._pending = bytearray()
+        self._blocks: deque[_Block] = deque()
+        self._file: SpoolFile | None = None
+        self._is_filling = False
+        self._error: Exception | None = None
+        self._timer: IDelayedCall | None = None
+        self._harmless_at = self._spooler.clock.seconds()
+
+    def start(self) -> None:
+        """Reserve disk space, and start the periodic check."""
+        self._spooler.reserve(self)
+        self._timer = self._spooler.clock.callLater(CHECK_SECONDS, self._check)
+
+    def __iter__(self) -> Spool:
+        return self
+
+    def __next__(self) -> bytes | Deferred[None]:
+        if self._error is not None:
+            raise self._error
+        if self._blocks and self._file:
+            block = self._blocks[0]
+            if block.data:
+                return self._blocks.popleft().data
+            return self._file.read(block.number).addBoth(self._on_read, block)
+        if self._pending:
+            return self._take_pending()
+        if self._chunks is None:
+            raise StopIteration
+        return next(self._chunks)
+
+    def close(self) -> None:
+        """Release the captured state, and delete the file."""
+        self._error = self._error or SpoolAborted("the snapshot was canceled")
+        self._chunks = None
+        self._blocks.clear()
+        self._pending.clear()
+        self._spooler.release(self)
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        file, self._file = self._file, None
+        if file is not None:
+            file.delete()
+
+    def abort(self, reason: str) -> None:
+        """Close the spool and notify its reader, unless it is closed already."""
+        if self._error is None:
+            self._error = SpoolAborted(f"the snapshot was aborted because {reason}")
+            self.close()
+            self._on_abort(self._error)
+
+    def _on_read(self, result: bytes | Failure, block: _Block) -> None:
+        if isinstance(result, Failure):
+            self.abort("its temporary file is unreadable")
+        else:
+            block.data = result
+
+    def _take_pending(self) -> bytes:
+        data = bytes(self._pending)
+        self._pending.clear()
+        return data
+
+    def _check(self) -> None:
+        spooler, store = self._spooler, self._spooler.v3
+        self._timer = spooler.clock.callLater(CHECK_SECONDS, self._check)
+        spooler.evict_if_short()
+        if self._chunks is None:
+            return
+        if self._file is None and spooler.reserve(self):
+            self._file, self._is_filling = spooler.node.create_spool_file(), True
+            spooler.scheduler.queue_task(self._fill, self._flow)
+        now = spooler.clock.seconds()
+        # Writes may wait for the local disk, but not until they time out.
+        patience = spooler.node.request_timeout_seconds / 2 if self._is_filling else 0
+        is_outdated = self._compacted < store.compacted_revision
+        if not (is_outdated and store.watchers.needs_space):
+            self._harmless_at = now
+        elif now - self._harmless_at >= patience:
+            self.abort(
+                "it kept a compaction from freeing space below quota-backend-bytes"
+            )
+
+    def _fill(self) -> None:
+        """Encode one chunk ahead of the reader, and write a block if it is complete."""
+        if self._chunks is None or self._file is None:
+            return
+        try:
+            self._pending += next(self._chunks)
+        except StopIteration:
+            self._chunks = None
+        except Exception as error:  # noqa: BLE001 -- raised to the reader
+            self._error = error
+            self.close()
+        else:
+            if len(self._pending) < BLOCK_BYTES:
+                self._spooler.scheduler.queue_task(self._fill, self._flow)
+                return
+            block = _Block(self._take_pending())
+            self._blocks.append(block)
+            self._file.append(block.data).addBoth(self._on_written, block)
+
+    def _on_written(self, result: int | Failure, block: _Block) -> None:
+        if isinstance(result, Failure):
+            self._is_filling = False
+        elif self._chunks is not None:
+            block.data, block.number = b"", result
+            self._spooler.scheduler.queue_task(self._fill, self._flow)
