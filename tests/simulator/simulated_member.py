@@ -76,6 +76,7 @@ class Tuning:
     watch_matches_max: int = MATCHES_MAX
     promote_learners: bool = True
     quota_bytes: int = 0
+    wal_disk_bytes: int = 0
 
     @property
     def election_seconds(self) -> float:
@@ -215,6 +216,12 @@ class Run:
             self.owner.factories,
             self.owner.tuning,
         )
+        # Some members get a small WAL disk. On the others, faults fill the WAL's disk.
+        if tuning.wal_disk_bytes and machine.member_id % 2:
+            machine.disk.separate = "wal"
+            machine.disk.separate_capacity = tuning.wal_disk_bytes
+        elif tuning.wal_disk_bytes:
+            machine.disk.separate = "data"
         storage = await factories.open_storage(
             disk=machine.disk,
             worker=factories.worker(self.process, machine.disk, machine.random),

@@ -51,6 +51,7 @@ FEATURE_SHARES = {
     "has_replica": 1 / 8,
     "has_quota": 1 / 8,
     "has_short_log": 1 / 7,
+    "has_wal_disk": 1 / 4,
 }
 """
 The probability of each flag of :class:`SeedPlan`.
@@ -89,6 +90,7 @@ class SeedPlan:
     :ivar has_quota: whether a client writes many times a small storage quota. In a
         rolling upgrade from kvd 2.0 or earlier, the old members never compact.
     :ivar has_short_log: whether members keep only a few applied entries in memory.
+    :ivar has_wal_disk: whether the WAL has a file system of its own.
     """
 
     seed: int
@@ -114,6 +116,7 @@ class SeedPlan:
     has_replica: bool = False
     has_quota: bool = False
     has_short_log: bool = False
+    has_wal_disk: bool = False
     forced: str = ""
 
 
@@ -232,6 +235,8 @@ class Simulation:
         self.plan, tuning = plan, plan.tuning
         if plan.has_quota:
             tuning = attrs.evolve(tuning, quota_bytes=QUOTA_BYTES)
+        if plan.has_wal_disk:
+            tuning = attrs.evolve(tuning, wal_disk_bytes=4 * tuning.disk_reserve_bytes)
         if plan.has_short_log:
             tuning = attrs.evolve(tuning, memory_log_bytes=2048)
         self.cluster = CheckedCluster(

@@ -165,7 +165,12 @@ class SpaceClient(RandomClient):
         def have_new_snapshots() -> bool:
             for disk in [run.machine.disk for run in runs]:
                 disk.capacity = disk.used + free_bytes
-            newest = [run.node.snapshots.newest for run in runs]
+            # Of two disks, the low one may never have held the compacted data.
+            newest = [
+                run.node.snapshots.newest
+                for run in runs
+                if not run.machine.disk.separate or run.machine.disk.used > reserve // 3
+            ]
             return all(meta is not None and meta.index > before for meta in newest)
 
         self._wait("a snapshot that frees a low disk", have_new_snapshots)
