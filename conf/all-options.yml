@@ -33,7 +33,8 @@ election-timeout: 1000
 # are kept only while all fit in 64 MiB
 max-snapshots: 5
 
-# maximum number of WAL segment files to keep; 0 keeps all
+# maximum number of WAL segment files to keep, or fewer on a small disk; 0
+# keeps all
 max-wals: 5
 
 # URLs to listen on for client traffic; the host must be an IP address or
@@ -179,7 +180,7 @@ max-txn-ops: 128
 
 # storage quota in bytes for the keys of both APIs, the v3 history and leases;
 # leases may use a quarter of it; 0 means 2 GiB, or less to fit
-# memory-limit-bytes, and a negative value means no limit
+# memory-limit-bytes and the disk, and a negative value means no limit
 quota-backend-bytes: 0
 
 # compact the oldest v3 history when the store nears quota-backend-bytes,
@@ -358,7 +359,8 @@ tls-reload-interval: 10000
 # are used
 name-servers: ""
 
-# size in bytes at which a WAL segment file is closed and a new one is started
+# size in bytes at which a WAL segment file is closed and a new one is
+# started; a small disk lowers it
 segment-bytes: 67108864
 
 # bytes of disk space to preallocate in the WAL, which makes fsync faster; 0

@@ -143,7 +143,8 @@ class Config:
     max_wals: int = etcd_option(
         5,
         Integer(0, 10_000),
-        "maximum number of WAL segment files to keep; 0 keeps all",
+        "maximum number of WAL segment files to keep, or fewer on a small disk; 0 "
+        "keeps all",
     )
     listen_client_urls: tuple[str, ...] = etcd_option(
         ("http://localhost:2379",),
@@ -389,7 +390,7 @@ class Config:
         Integer(-(10**18) + 1, 10**18 - 1),
         "storage quota in bytes for the keys of both APIs, the v3 history and leases; "
         "leases may use a quarter of it; 0 means 2 GiB, or less to fit "
-        "memory-limit-bytes, and a negative value means no limit",
+        "memory-limit-bytes and the disk, and a negative value means no limit",
         difference=(
             "The quota applies to the data in memory; in etcd it applies to the "
             "database file"
@@ -688,7 +689,8 @@ class Config:
     segment_bytes: int = kvd_option(
         64 << 20,
         bytes_type(1 << 16, 4 * _GIBIBYTE),
-        "size in bytes at which a WAL segment file is closed and a new one is started",
+        "size in bytes at which a WAL segment file is closed and a new one is started; "
+        "a small disk lowers it",
     )
     segment_preallocate_bytes: int = kvd_option(
         4 << 20,

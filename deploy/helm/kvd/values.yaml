@@ -56,6 +56,7 @@ clusterDomain: cluster.local
 
 # Kubernetes does not allow changing these after the installation.
 persistence:
+  # The default quota is at most a sixth of this: about 1.3 GiB, or 2 GiB from 13Gi.
   size: 8Gi
   # Empty selects the default StorageClass.
   storageClass: ""
