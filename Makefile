@@ -212,6 +212,10 @@ upgrade: $(TESTS) ## upgrade clusters of earlier releases under load, member by 
 memory-limit: $(TESTS) ## write 20 times the quota to members in 512 MiB cgroups; needs root
 	@$(PYTEST) -s tests/integration/memory_cgroup.py
 
+# Scale it down with, for example, MEMORY_MIB=384 QUOTAS=3.
+disk-budget: $(TESTS) ## overwrite a nearly full store during backups and restarts; needs root and weed
+	@$(PYTEST) -s tests/integration/disk_budget.py
+
 large-queue: $(TESTS) ## fill and drain a queue of 100,000 items, and one of 500 MB
 	@$(PYTEST) -s tests/integration/large_queue.py
 

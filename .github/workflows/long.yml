@@ -69,7 +69,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [release fresh, memory-limit, kubernetes ELECTION_TIMEOUT=5000]
+        target: [release fresh, memory-limit, disk-budget, kubernetes ELECTION_TIMEOUT=5000]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -40,7 +40,8 @@ TIMEOUT_SECONDS = 120
 class Cgroup:
     """A memory cgroup. With cgroup v1, it is a child of this process's own."""
 
-    def __init__(self, name):
+    def __init__(self, name, limit_bytes=LIMIT_BYTES):
+        self._limit_bytes = limit_bytes
         mount = Path("/sys/fs/cgroup")
         self._is_v1 = (mount / "memory").is_dir()
         if self._is_v1:
@@ -51,7 +52,7 @@ class Cgroup:
     def __enter__(self):
         self._path.mkdir()
         limit = "memory.limit_in_bytes" if self._is_v1 else "memory.max"
-        (self._path / limit).write_text(str(LIMIT_BYTES))
+        (self._path / limit).write_text(str(self._limit_bytes))
         return self
 
     def __exit__(self, *_):
