@@ -116,7 +116,7 @@ def start(monkeypatch, store, latency):
     """Start a cluster that backs up to ``store``. Options are fields of ``Config``."""
 
     class Worker:
-        def __init__(self, reactor, *, name, daemon):
+        def __init__(self, reactor, *, name):
             self.call = lambda job: deferLater(reactor, latency[name], job)
             self.stop = lambda: succeed(None)
 
