@@ -157,9 +157,9 @@ class Wal:
         else:
             invariant(save == self.deferred, "a WAL record overtook a deferred one")
         self.deferred = save if may_defer else None
-        segment, start = self._segments[-1], self._size
+        start = self._size
         self._write(RecordType.SAVE, encode_record_body(save))
-        self.deferred = None
+        segment, self.deferred = self._segments[-1], None
         self.index.add(save, segment.path, self._salt, start, self._size)
         if save is not EMPTY_SAVE:
             self._record_synced_position()

@@ -16,6 +16,7 @@ from kvd.replica.storage.records import (
     RecordType,
     encode_record_body,
 )
+from kvd.replica.storage.segments import BufferedFile
 from kvd.replica.storage.wal import Wal
 from tests.replica.storage.fakes import (
     IDENTITY,
@@ -409,6 +410,14 @@ def test_spool_file_that_is_deleted_during_an_append_stays_deleted(blocks):
     storage_error_of(machine, appending)
     assert machine.disk.list(SNAP) == []
     assert machine.do(machine.persistence.enforce_budget(0)).snapshot_bytes == 0
+
+
+def test_reader_of_a_live_segment_accepts_that_a_partial_write_is_undone():
+    machine = started()
+    (path,) = machine.segments()
+    file = BufferedFile(machine.disk, path, may_shrink=True)
+    machine.disk.truncate(path, 10)
+    assert len(file.read_at(0, 20)) == file.size == 10
 
 
 def test_obsolete_wal_over_budget_is_deleted_long_before_the_reserve_is_reached():

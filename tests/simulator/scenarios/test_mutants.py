@@ -250,6 +250,11 @@ def test_simulator_finds_log_trimmed_before_snapshot_is_durable():  # S11
 
             return NotYet()
 
+        def enforce_budget(self, applied_index):
+            return self._real.enforce_budget(applied_index).addCallback(
+                attrs.evolve, newest_index=applied_index
+            )
+
     expect(
         "that no durable snapshot covers|no snapshot file was found|no snapshot "
         "covers that index|newest snapshot",
