@@ -114,7 +114,8 @@ discovery-user: ""
 discovery-password: ""
 
 # origins that may read and write through cross-origin (CORS) requests; * lets
-# any origin read; empty allows none
+# any origin read, but not with a certificate, cookie or password; empty
+# allows none
 cors: ""
 
 # Host header values accepted over plain HTTP; * or empty accepts all

@@ -262,3 +262,21 @@ def _guarded_http_client_factory(header_bytes_max: int) -> Callable[..., object]
             return Connection(self._quiescentCallback)
 
     return Factory
+
+
+def transport_of_request(request: Any) -> object:
+    """
+    Return the transport on which a ``twisted.web`` request arrived.
+
+    Over HTTP/2, ``request.transport`` is None, and no public API leads to the client's
+    certificate.
+
+    :raises ConfigError: a name is missing. The request must then fail, because its
+        credentials are unknown.
+    """
+    if request.clientproto != b"HTTP/2" or request.transport is not None:
+        return request.transport
+    stream = request.channel
+    if not hasattr(stream, "_conn"):
+        _require_twisted_internals(type(stream), "HTTP/2 on a site", "_conn")
+    return stream._conn.transport

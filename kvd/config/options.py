@@ -274,7 +274,8 @@ class Config:
         (),
         StringList(),
         "origins that may read and write through cross-origin (CORS) requests; * lets "
-        "any origin read; empty allows none",
+        "any origin read, but not with a certificate, cookie or password; empty "
+        "allows none",
         difference=(
             "The default in etcd is *, and an empty list also allows all origins"
         ),

@@ -13,12 +13,13 @@ from twisted.web.resource import IResource, Resource
 from twisted.web.server import NOT_DONE_YET
 from zope.interface import implementer
 
+from kvd.base.twisted_compat import transport_of_request
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import ClientIdentity, Response
 from kvd.net.http.response_framing import LENGTH_MAX, REASONS
-from kvd.net.tls.port import peer_names
+from kvd.net.tls.port import has_peer_certificate, peer_names
 from kvd.server.service import KvdService
 
 if TYPE_CHECKING:
@@ -75,8 +76,7 @@ class MemberResource(Resource):
 
     def render(self, request: Request) -> int:
         """Submit a request with any HTTP method to the member."""
-        names = peer_names(request.transport) if self._client_cert_auth else ()
-        client = ClientIdentity(getattr(request.getClientAddress(), "host", ""), names)
+        client = self._identify_client(request)
         writer = WebRequestResponseWriter(request)
         writer.call = call = Call(_convert_web_request(request, client), writer)
         # Cancel the member's handling of the request once the request is over: either
@@ -84,6 +84,15 @@ class MemberResource(Resource):
         request.notifyFinish().addBoth(lambda _: call.cancel())
         self._port.submit(call)
         return NOT_DONE_YET
+
+    def _identify_client(self, request: Request) -> ClientIdentity:
+        address = getattr(request.getClientAddress(), "host", "")
+        transport = transport_of_request(request)
+        return ClientIdentity(
+            address,
+            peer_names(transport) if self._client_cert_auth else (),
+            login="certificate" if has_peer_certificate(transport) else "",
+        )
 
 
 @implementer(IPushProducer)

@@ -32,12 +32,20 @@ from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.gateway.handler import PREFIXES as GATEWAY_PREFIXES
 from kvd.frontend.v3.gateway.handler import Gateway
 from kvd.net.http.common_responses import NOT_FOUND
-from kvd.net.http.exchange import AnyResponse, ClientIdentity, Handler, Request
+from kvd.net.http.exchange import (
+    AnyResponse,
+    ClientIdentity,
+    Handler,
+    Request,
+    as_value_or_deferred,
+)
 from kvd.net.http.headers import HeaderBlock
-from kvd.net.http.port import HttpPort, empty, not_found, reject_cross_origin_write
+from kvd.net.http.origins import has_ambient_credentials, make_private
+from kvd.net.http.port import HttpPort, empty, not_found, reject_cross_origin
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import RequestLine
 from kvd.net.http2.connection import Http2Connection
+from kvd.net.tls.port import has_peer_certificate
 
 if TYPE_CHECKING:
     from twisted.web import server
@@ -48,6 +56,8 @@ _BELOW_PREFIX: Final = f"{PREFIX}/"
 _BELOW_IMPORT: Final = "/v2/import/"
 _TOKENS: Final = "/new"
 _PATHS_OF_V2: Final = ("/v2/", _TOKENS)
+# Any site may link to these pages, which are the same for all users.
+_LINK_TARGETS: Final = ("/", "/ui", "/ui/", "/health", "/metrics", "/version")
 
 # Maximum length of a URL path that contains no key. The longest such paths contain the
 # name of a user or a role.
@@ -135,7 +145,7 @@ class ClientPort(HttpPort):
         self._audited = _without_audit if audit is None else audit.wrap_handler
         self.keys = self._audited(self._keys.handle, is_for_keys=True)
         self._render_audited = self._audited(self.render)
-        self._reject_cross_origin_write = self._audited(reject_cross_origin_write)
+        self._reject_cross_origin = self._audited(reject_cross_origin)
 
     def request_latencies(self) -> list[Histogram]:
         """
@@ -153,7 +163,11 @@ class ClientPort(HttpPort):
         self, client: ClientIdentity, transport: object
     ) -> ClientIdentity:
         """Return the client with the names from its TLS certificate added."""
-        return ClientIdentity(client.address, self._certificate_names_of(transport))
+        return ClientIdentity(
+            client.address,
+            self._certificate_names_of(transport),
+            login="certificate" if has_peer_certificate(transport) else "",
+        )
 
     @property
     def is_auth_enabled(self) -> bool:
@@ -180,15 +194,22 @@ class ClientPort(HttpPort):
         """Create the HTTP/2 connection that serves a client's gRPC and HTTP calls."""
         return Http2Connection(self, client, self.services.receiver_for)
 
-    def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
+    def route(
+        self,
+        line: RequestLine,
+        fields: HeaderBlock,
+        web_request: server.Request | None = None,
+    ) -> tuple[str, Handler, int]:
         """
         Return the cleaned path, the handler, and the maximum body size (0 for no body).
 
         The checks follow etcd's order: Host, OPTIONS, ``*``, path cleaning, routes. The
-        origin is checked just before the routes.
+        origin is checked last.
 
         Keys and the JSON gateway take the fast path, which calls the operations behind
         their Klein routes directly. ``docs/design/http.rst`` has the measurements.
+
+        :param web_request: see :meth:`route_embedded_request`.
         """
         path = line.path
         # Skip the Host check in the usual case that all hosts are allowed. The method
@@ -205,15 +226,26 @@ class ClientPort(HttpPort):
             return path, path_handler, 0
         if not self._has_v2 and path.startswith(_PATHS_OF_V2):
             return path, not_found, 0
-        if fields.origin and self._is_cross_origin_write(line, fields):
-            return path, self._reject_cross_origin_write, 0
         if path.startswith(_BELOW_PREFIX) or path == PREFIX:
-            return path, self.keys, self.form_bytes_max(line, fields)
-        if path.startswith(GATEWAY_PREFIXES) and self.gateway is not None:
+            handler, limit = self.keys, self.form_bytes_max(line, fields)
+        elif path.startswith(GATEWAY_PREFIXES) and self.gateway is not None:
+            handler = self.gateway.handle
             limit = self.gateway.body_bytes_max(line.method, path)
-            return path, self.gateway.handle, limit
-        # The web UI is audited too, because it can be used to guess passwords.
-        return path, self._render_audited, self.routes.body_bytes_max(line, fields)
+        else:
+            # The web UI is audited too, because it can be used to guess passwords.
+            handler = self._render_audited
+            limit = self.routes.body_bytes_max(line, fields)
+        if web_request is not None:
+            # The keys API and the JSON gateway write their own audit records.
+            render = partial(self.render, web_request=web_request)
+            is_audited = handler is self._render_audited
+            handler = self._audited(render) if is_audited else render
+        if fields.is_from_browser:
+            is_foreign = self._is_from_foreign_page(line, fields)
+            if is_foreign and not self._is_open_to_foreign_pages(line, fields):
+                return path, self._reject_cross_origin, 0
+            handler = partial(self._serve_browser, handler, is_foreign=is_foreign)
+        return path, handler, limit
 
     def form_bytes_max(self, line: RequestLine, fields: HeaderBlock) -> int:
         """Return the body limit of a v2 key request. As in Go, only forms are read."""
@@ -229,15 +261,7 @@ class ClientPort(HttpPort):
         Unlike :meth:`route`, this never bypasses Klein, and it reuses the site's
         request object.
         """
-        path, handler, limit = self.route(line, fields)
-        render = partial(self.render, web_request=web_request)
-        if handler is self._render_audited:
-            handler = self._audited(render)
-        elif handler is self.keys or (self.gateway and handler == self.gateway.handle):
-            # Requests to the keys API and the JSON gateway are not audited here,
-            # because their handlers write their own audit records.
-            handler = render
-        return path, handler, limit
+        return self.route(line, fields, web_request)
 
     def render(
         self, request: Request, web_request: server.Request | None = None
@@ -266,22 +290,37 @@ class ClientPort(HttpPort):
         """The Klein application that serves this port."""
         return self._make_routes(self)
 
-    def _is_cross_origin_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
-        """
-        Return whether to reject a request as a possible cross-site request forgery.
-
-        A cross-origin write is allowed only if it has an ``Authorization`` header that
-        will be verified. A client certificate is not enough, because a browser sends it
-        on behalf of any page.
-        """
-        path = line.path
-        if line.method in {"GET", "HEAD"} and path != _TOKENS:
+    def _is_from_foreign_page(self, line: RequestLine, fields: HeaderBlock) -> bool:
+        """Return whether a page that ``cors`` does not name has caused a request."""
+        is_link = not fields.origin and fields.get(b"sec-fetch-mode") == b"navigate"
+        if is_link and line.path in _LINK_TARGETS:
             return False
-        if path.startswith(GATEWAY_PREFIXES) and (
-            self.gateway is None or not self.gateway.may_write(path)
-        ):
-            return False
-        is_checked = self.authorization.writes_require_auth
-        return not (is_checked and fields.authorization) and self.is_cross_origin(
-            line, fields
+        host = fields.host if line.host is None else line.host
+        # Chromium omits Sec-Fetch-Site for WebSockets. Any other request that lacks it
+        # has left the browser as plain HTTP, even if a load balancer then used TLS.
+        is_https = line.secure and fields.requests_websocket()
+        return self.origins.is_cross_origin(
+            fields.origin, host or b"", fields.fields, is_https=is_https
         )
+
+    def _is_open_to_foreign_pages(self, line: RequestLine, fields: HeaderBlock) -> bool:
+        """Return whether any page may send a request, if it borrows no credentials."""
+        path = line.path
+        if not path.startswith(GATEWAY_PREFIXES):
+            return line.method in {"GET", "HEAD"} and path != _TOKENS
+        if fields.requests_websocket() and "*" not in self.settings.cors:
+            return False  # Browsers do not apply CORS to WebSockets.
+        return self.gateway is None or not self.gateway.may_write(path)
+
+    def _serve_browser(
+        self, handler: Handler, request: Request, *, is_foreign: bool
+    ) -> AnyResponse | Deferred[AnyResponse]:
+        """Serve a request, unless a foreign page borrows the browser's credentials."""
+        if not has_ambient_credentials(request.client, request.headers.fields):
+            return as_value_or_deferred(handler(request))
+        if is_foreign:
+            return as_value_or_deferred(self._reject_cross_origin(request))
+        response = as_value_or_deferred(handler(request))
+        if isinstance(response, Deferred):
+            return response.addCallback(make_private)
+        return make_private(response)

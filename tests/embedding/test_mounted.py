@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import base64
 import re
+import runpy
+import sys
+from unittest.mock import MagicMock
 
 import pytest
+from h2.connection import H2Connection
+from h2.events import ResponseReceived
 from klein import Klein
 from twisted.internet.error import ConnectionDone
 from twisted.internet.task import Clock
@@ -17,6 +22,7 @@ from kvd.embedding.mounted import MemberResource
 from kvd.net.http.call_queue import CallQueue
 from tests.embedding.mounted_helpers import (
     MountedMember,
+    Transport,
     _request,
 )
 
@@ -362,6 +368,26 @@ def test_client_certificates_authenticate_users_only_when_enabled(
     assert outer.request_site("GET", "/v2/auth/users").startswith(
         b"HTTP/1.1 %b " % status
     )
+
+
+def test_certificate_names_its_user_over_http2(monkeypatch):
+    # Twisted needs this optional package only to order the bodies of responses.
+    monkeypatch.setitem(sys.modules, "priority", MagicMock())
+    server = runpy.run_module("twisted.web._http2")["H2Connection"](Clock())
+    outer, transport, client = MountedMember(place=""), Transport(), H2Connection()
+    monkeypatch.setattr("kvd.embedding.mounted.peer_names", {transport: ("root",)}.get)
+    outer.users()
+    outer.web.resource = MemberResource(outer.site, client_cert_auth=True)
+    server.requestFactory, server.site, server.factory = Request, outer.web, outer.web
+    server.makeConnection(transport)
+    client.initiate_connection()
+    target = {":scheme": "https", ":authority": "kvd", ":path": "/v2/auth/users"}
+    client.send_headers(1, [(":method", "GET"), *target.items()], end_stream=True)
+    server.dataReceived(client.data_to_send())
+    outer.port.settle()
+    events = client.receive_data(transport.value())
+    (response,) = (event for event in events if isinstance(event, ResponseReceived))
+    assert (b":status", b"200") in response.headers
 
 
 def test_request_body_above_the_size_limit_is_not_read():

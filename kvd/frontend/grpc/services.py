@@ -17,7 +17,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.life_cycle import ServedMethod
 from kvd.net.http.exchange import ClientIdentity
-from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
+from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, has_ambient_credentials
 from kvd.net.http2.request_headers import TIMEOUT
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 from kvd.store.mvcc.rpc_errors import Rejection, Status
@@ -80,7 +80,10 @@ class Services:
         if (
             (origin := fields.get(b"origin"))
             and self._origins.is_cross_origin(origin, headers.authority, headers.fields)
-            and not headers.is_read_only
+            and (
+                not headers.is_read_only
+                or has_ambient_credentials(client, headers.fields)
+            )
         ):
             return _CallRejecter(_CROSS_ORIGIN)
         encoding = fields.get(b"grpc-encoding")

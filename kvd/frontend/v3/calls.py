@@ -22,7 +22,7 @@ READ_ONLY_TRAITS: Final = frozenset(("reads", "signs-in"))
 """
 The annotations (``traits.proto``) that mark an RPC method as read-only.
 
-Cross-origin requests may call such methods.
+Cross-origin requests without ambient credentials may call such methods.
 """
 
 

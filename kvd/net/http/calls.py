@@ -303,7 +303,7 @@ class Call:
         request.client = call.client
         if call.client.flow is None:
             request.client = ClientIdentity(
-                call.client.address, call.client.names, self._flow
+                call.client.address, call.client.names, self._flow, call.client.login
             )
         if block.expects_other:
             return lambda _: common_responses.EXPECTATION_FAILED, request

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, Literal, NamedTuple, Protocol, TypeAlias
 
 from twisted.internet.defer import Deferred
 
@@ -14,6 +14,8 @@ from kvd.net.http.headers import HeaderBlock
 
 SWITCHING_PROTOCOLS: Final = 101
 """Status 101: a response that upgrades its HTTP/1 connection to another protocol."""
+
+Login: TypeAlias = Literal["", "certificate"]
 
 
 class ClientIdentity:
@@ -26,14 +28,20 @@ class ClientIdentity:
         user.
     :ivar flow: tracks its connection's CPU time and memory; None without a
         connection.
+    :ivar login: how the client was admitted, even if that names no user.
     """
 
     def __init__(
-        self, address: str = "", names: tuple[str, ...] = (), flow: Flow | None = None
+        self,
+        address: str = "",
+        names: tuple[str, ...] = (),
+        flow: Flow | None = None,
+        login: Login = "",
     ) -> None:
         self.address = address
         self.names = names
         self.flow = flow
+        self.login = login
         self.authenticated: object = None
 
 

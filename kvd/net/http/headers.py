@@ -82,6 +82,7 @@ class HeaderBlock(ValueClass):
     :ivar form: whether the body is a URL-encoded form.
     :ivar form_problem: the error message for an invalid ``Content-Type``, or "".
     :ivar authorization: the client's unverified credentials, which ``repr`` omits.
+    :ivar is_from_browser: whether a browser may have sent the request.
     """
 
     __slots__ = (
@@ -97,6 +98,7 @@ class HeaderBlock(ValueClass):
         "form_problem",
         "fields",
         "authorization",
+        "is_from_browser",
     )
 
     def __init__(
@@ -113,6 +115,7 @@ class HeaderBlock(ValueClass):
         form_problem: str,
         fields: tuple[tuple[bytes, bytes], ...],
         authorization: bytes = b"",
+        is_from_browser: bool = False,
     ) -> None:
         self.length: Final = length
         self.chunked: Final = chunked
@@ -126,6 +129,7 @@ class HeaderBlock(ValueClass):
         self.form_problem: Final = form_problem
         self.fields: Final = fields
         self.authorization: Final = authorization
+        self.is_from_browser: Final = is_from_browser
 
     def __repr__(self) -> str:
         return f"HeaderBlock(length={self.length}, {len(self.fields)} fields)"
@@ -136,6 +140,10 @@ class HeaderBlock(ValueClass):
             if field_name == name:
                 return value
         return b""
+
+    def requests_websocket(self) -> bool:
+        """Return whether the client wants to upgrade its connection to a WebSocket."""
+        return self.get(b"upgrade").lower() == b"websocket"
 
     def requests_certificate_auth(self) -> bool:
         """
@@ -233,6 +241,11 @@ def _interpret_fields(
     awaits_continue = b"100-continue" in expectations
     expects_other = bool(expectations) and not awaits_continue
     form, form_problem = _parse_content_type(values.get(b"content-type", b""))
+    is_from_browser = (
+        b"origin" in values
+        or b"sec-fetch-site" in values
+        or values.get(b"user-agent", b"").startswith(b"Mozilla/")
+    )
     return HeaderBlock(
         length,
         coding is not None,
@@ -246,6 +259,7 @@ def _interpret_fields(
         form_problem,
         tuple(fields),
         values.get(b"authorization", b""),
+        is_from_browser,
     )
 
 

@@ -197,11 +197,6 @@ class HttpPort(BasePort):
             None if _host_name(host or b"") in self._hosts else _reject_disallowed_host
         )
 
-    def is_cross_origin(self, line: RequestLine, fields: HeaderBlock) -> bool:
-        """Return whether a request comes from another origin that may not write."""
-        host = fields.host if line.host is None else line.host
-        return self.origins.is_cross_origin(fields.origin, host or b"", fields.fields)
-
     def path_redirect_handler(self, line: RequestLine) -> Handler | None:
         """
         Return a handler that redirects a non-normalized path, or responds to the
@@ -239,10 +234,10 @@ empty = constant_handler(common_responses.EMPTY)
 not_found = constant_handler(common_responses.NOT_FOUND)
 """The handler that responds with 404, for example to requests for a disabled API."""
 
-reject_cross_origin_write = constant_handler(
+reject_cross_origin = constant_handler(
     common_responses.plain_error(403, CROSS_ORIGIN_MESSAGE)
 )
-"""Handler for a cross-origin write that :class:`OriginPolicy` does not allow."""
+"""Handler for a cross-origin request that the ``cors`` option does not allow."""
 
 _empty_star = constant_handler(common_responses.EMPTY_STAR)
 _bad_star = constant_handler(common_responses.BAD_STAR)

@@ -426,12 +426,21 @@ class _ConnectionCreator:
     clientConnectionForTLS = serverConnectionForTLS
 
 
+def _tls_connection(transport: object) -> SSL.Connection | None:
+    handle = transport.getHandle() if ISystemHandle.providedBy(transport) else None
+    return handle if isinstance(handle, SSL.Connection) else None
+
+
+def has_peer_certificate(transport: object) -> bool:
+    """Return whether the peer presented a certificate, with or without a name."""
+    handle = _tls_connection(transport)
+    return handle is not None and handle.get_peer_certificate() is not None
+
+
 def peer_names(transport: object) -> tuple[str, ...]:
     """Return the common name in the peer's certificate, if it presented one."""
-    if not ISystemHandle.providedBy(transport):
-        return ()
-    handle = transport.getHandle()
-    if not isinstance(handle, SSL.Connection):
+    handle = _tls_connection(transport)
+    if handle is None:
         return ()
     try:
         presented = handle.get_peer_certificate(as_cryptography=True)

@@ -9,6 +9,7 @@ from typing import Any, cast
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
+from twisted.web import server
 
 from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.client_port import ClientPort
@@ -85,8 +86,13 @@ class MemorySite(ClientPort):
             super().add_certificate_names(client, transport), transport
         )
 
-    def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
-        path, handler, limit = super().route(line, fields)
+    def route(
+        self,
+        line: RequestLine,
+        fields: HeaderBlock,
+        web_request: server.Request | None = None,
+    ) -> tuple[str, Handler, int]:
+        path, handler, limit = super().route(line, fields, web_request)
         return path, partial(self._handle_with_faults, handler), limit
 
     def _handle_with_faults(

@@ -1,4 +1,4 @@
-"""Cross-origin requests from an operator's browser cannot write (issue 15)."""
+"""Cross-origin requests from an operator's browser cannot write or use its login."""
 
 from __future__ import annotations
 
@@ -15,6 +15,14 @@ from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 EVIL = "Origin: http://evil.example\r\n"
 OWN = "Origin: http://kvd\r\n"
+LINK = "Sec-Fetch-Site: cross-site\r\nSec-Fetch-Mode: navigate\r\n"
+AMBIENT_CREDENTIALS = [
+    pytest.param("", id="certificate"),
+    pytest.param("Cookie: session=1\r\n", id="cookie"),
+    pytest.param("Authorization: Basic YTpi\r\n", id="basic"),
+    pytest.param("Authorization: Negotiate YTpi\r\n", id="kerberos"),
+    pytest.param("Grpc-Metadata-Token: t\r\nAuthorization: Digest a\r\n", id="both"),
+]
 WRITES = [
     ("PUT", "/v2/keys/a"),
     ("POST", "/v2/keys/a"),
@@ -102,13 +110,12 @@ def test_link_or_image_on_another_site_cannot_create_a_token(port, header, statu
 
 
 class TestWithAuthentication:
-    def test_correct_password_authorizes_a_cross_origin_write(self, port):
+    def test_password_does_not_authorize_a_cross_origin_write(self, port):
+        """A browser adds a password that it remembers to the forms of any page."""
         enable_auth(port)
-        root = f"{EVIL}{basic_auth_header('root')}\r\n"
-        assert port.request("PUT", "/v2/keys/a", "value=1", root).status == 201
-        assert port.request("DELETE", "/v2/members/99", headers=root).status == 404
-        wrong = f"{EVIL}{basic_auth_header('root', 'no')}\r\n"
-        assert port.request("PUT", "/v2/keys/a", "value=1", wrong).status == 401
+        root = f"{basic_auth_header('root')}\r\n"
+        assert port.request("PUT", "/v2/keys/a", "value=1", root + EVIL).status == 403
+        assert port.request("PUT", "/v2/keys/a", "value=1", root + OWN).status == 201
 
     def test_certificate_does_not_authorize_a_cross_origin_write(self, port):
         enable_auth(port)
@@ -122,7 +129,59 @@ class TestWithAuthentication:
         headers = f"{EVIL}{basic_auth_header('any')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", headers).status == 403
         enable_auth(port)
-        assert port.request("PUT", "/config/local/log", "", headers).status == 401
+        assert port.request("PUT", "/config/local/log", "", headers).status == 403
+
+
+@pytest.mark.parametrize("credential", AMBIENT_CREDENTIALS)
+class TestAmbientCredentials:
+    @pytest.fixture
+    def port(self, credential):
+        port = GrpcPort(cors=("*", "http://named.example"))
+        if not credential:
+            port.site.add_certificate_names = lambda *_: ClientIdentity(
+                login="certificate"
+            )
+        return port
+
+    @pytest.mark.parametrize(
+        ("page", "status"),
+        [
+            (EVIL, 403),
+            ("Origin: null\r\n", 403),
+            ("Sec-Fetch-Site: same-site\r\n", 403),
+            (LINK, 403),
+            (OWN, 200),
+            ("Origin: http://named.example\r\nSec-Fetch-Site: cross-site\r\n", 200),
+            ("Sec-Fetch-Site: same-origin\r\n", 200),
+            ("Sec-Fetch-Site: none\r\n", 200),
+            ("", 200),
+        ],
+    )
+    def test_only_own_and_named_origins_may_read(self, port, credential, page, status):
+        for read in ("GET /v2/keys", "GET /v2/members", "POST /v3/kv/range"):
+            response = port.request(*read.split(), headers=credential + page)
+            assert response.status == status, read
+
+    def test_foreign_page_cannot_read_by_grpc(self, port, credential):
+        fields = [
+            tuple(line.lower().split(": ")) for line in (credential + EVIL).splitlines()
+        ]
+        response = port.client().call(RANGE, pb.RangeRequest(key=b"a"), *fields)
+        assert grpc_status(response)[0] == 7
+
+    def test_foreign_page_may_link_to_metrics_but_not_fetch_them(
+        self, port, credential
+    ):
+        assert port.request("GET", "/metrics", headers=credential + LINK).status == 200
+        assert port.request("GET", "/metrics", headers=credential + EVIL).status == 403
+
+    @pytest.mark.parametrize("query", ["", "?quorum=true", "?wait=true"])
+    def test_response_cannot_be_cached_or_embedded(self, port, credential, query):
+        """Over plain HTTP, nothing shows which page has requested an image."""
+        headers = f"{credential}User-Agent: Mozilla/5.0\r\n"
+        response = port.request("GET", f"/v2/keys{query}", headers=headers)
+        assert response["Cache-Control"] == "no-store"
+        assert response["Cross-Origin-Resource-Policy"] == "same-origin"
 
 
 class TestV3:
@@ -136,13 +195,13 @@ class TestV3:
         assert port.request("POST", f"{prefix}kv/put", body, OWN).status == 200
         assert len(port.requests) == 2
 
-    def test_token_authorizes_a_cross_origin_write_only_with_v3_auth(self):
+    @pytest.mark.parametrize("token", ["t.1", "Bearer t.1"])
+    def test_foreign_page_with_a_token_may_read_but_not_write(self, token):
         port = GrpcPort()
-        headers = f"{EVIL}Authorization: token\r\n"
-        assert port.request("POST", "/v3/kv/put", "{}", headers).status == 403
         port.v3.accounts.enabled = True
-        assert port.request("POST", "/v3/kv/put", "{}", headers).status == 200
-        assert port.request("POST", "/v3/kv/put", "{}", EVIL).status == 403
+        headers = f"{EVIL}Authorization: {token}\r\n"
+        assert port.request("POST", "/v3/kv/range", "{}", headers).status == 200
+        assert port.request("POST", "/v3/kv/put", "{}", headers).status == 403
 
     def test_cross_origin_write_to_a_disabled_gateway_is_404(self):
         port = GrpcPort(enable_grpc_gateway=False)

@@ -50,11 +50,6 @@ PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
 _METADATA: Final = b"grpc-metadata-"
 _AUTHORIZATION: Final = b"authorization"
 _BEARER: Final = b"Bearer"
-_CROSS_ORIGIN: Final = common_responses.plain_error(
-    403,
-    "Cross-origin WebSockets are not allowed. To allow a site, add its origin to the "
-    "cors option.",
-)
 
 _WEB_UI_READS: Final = ("kv/range", "watch", "lease/leases", "lease/timetolive")
 _METHODS: Final = {
@@ -96,8 +91,7 @@ class Gateway:
             return common_responses.plain_error(404, "Not Found")
         if request.method == "POST":
             return self._dispatch_call(method, request)
-        is_upgrade = request.headers.get(b"upgrade").lower() == b"websocket"
-        if request.method == "GET" and is_upgrade:
+        if request.method == "GET" and request.headers.requests_websocket():
             return self._upgrade_to_websocket(method, request)
         return common_responses.plain_error(405, "Method Not Allowed")
 
@@ -165,14 +159,6 @@ class Gateway:
         """
         Open a WebSocket, and treat its first message as the request body of the call.
         """
-        # Check the origin even for read-only methods, because browsers do not apply
-        # CORS to WebSockets.
-        block = request.headers
-        is_public = "*" in self._port.settings.cors and not self.may_write(request.path)
-        if not is_public and self._port.origins.is_cross_origin(
-            block.origin, block.host or b"", block.fields
-        ):
-            return _CROSS_ORIGIN
 
         def start_call(
             socket: WebSocket, body: bytes
@@ -184,7 +170,7 @@ class Gateway:
                 request.body = b""
 
         admission = self._port.admission
-        token = _subprotocol_token(request) or block.authorization
+        token = _subprotocol_token(request) or request.headers.authorization
         admission.attribute_to_token(admission.scheduler.current_flow, token)
         socket = WebSocket(
             request,

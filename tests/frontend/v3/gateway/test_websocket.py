@@ -178,3 +178,13 @@ def test_websocket_upgrade_without_a_dedicated_connection_returns_not_implemente
     port.site.submit(Call(request, sink))
     port.settle()
     assert sink.status == 501
+
+
+@pytest.mark.parametrize(
+    ("origin", "status"), [("https://kvd", 101), ("http://kvd", 403)]
+)
+def test_plain_http_page_cannot_open_a_websocket_over_tls(origin, status):
+    port = GrpcPort(cors=())
+    route = port.site.route
+    port.site.route = lambda line, fields: route(line._replace(secure=True), fields)
+    assert Socket(port, "watch", {"Origin": origin}).status == status
