@@ -24,12 +24,12 @@ from kvd.client.connections import ConnectionPool
 from kvd.client.limits import Limits
 from kvd.client.tls import TLS, ClientTlsPolicy
 from kvd.net.client_core import (
+    CLIENT_CERTIFICATE_OPTION,
     HEARTBEAT_HEADER,
     Verdict,
     classify_response,
     parse_endpoint,
 )
-from kvd.net.http.headers import CLIENT_CERTIFICATE_OPTION
 from kvd.net.http_client import (
     RequestNotSentError,
     ResponseLostError,

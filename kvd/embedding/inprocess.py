@@ -23,14 +23,11 @@ from kvd.client.endpoints import normalize_endpoint
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED, Call, CallRequest, split_header_lines
 from kvd.net.http.exchange import ClientIdentity, Response
-from kvd.net.http.headers import CLIENT_CERTIFICATE_OPTION
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.store.v2.accounts import ROOT
 
 ENDPOINT: Final = "http://localhost:80"
-# The user is passed like the name in a client certificate, which the v3 API heeds only
-# on request.
-_HEADERS: Final = {"Host": "localhost", "Connection": CLIENT_CERTIFICATE_OPTION}
+_HEADERS: Final = {"Host": "localhost"}
 _NOT_SERVING = "the embedded member is not serving requests yet"
 _WRONG_ENDPOINT = "an in-process client can only reach the embedded member"
 

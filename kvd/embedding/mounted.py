@@ -18,6 +18,7 @@ from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import ClientIdentity, Response
+from kvd.net.http.headers import CREDENTIAL_FIELDS
 from kvd.net.http.response_framing import LENGTH_MAX, REASONS
 from kvd.net.tls.port import has_peer_certificate, peer_names
 from kvd.server.service import KvdService
@@ -29,10 +30,16 @@ if TYPE_CHECKING:
 # read the body. They also differ between requests, which would defeat the member's
 # cache of parsed headers.
 _FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
+_FRAMING_AND_CREDENTIALS: Final = _FRAMING.union(CREDENTIAL_FIELDS)
 _CONNECTION: Final = b"connection"
 
 
-def resource(service: KvdService, *, client_cert_auth: bool = False) -> IResource:
+def resource(
+    service: KvdService,
+    *,
+    user: str | bytes | None = None,
+    client_cert_auth: bool = False,
+) -> IResource:
     """
     Return a member's HTTP API, a Klein application, as a ``twisted.web`` resource.
 
@@ -47,15 +54,35 @@ def resource(service: KvdService, *, client_cert_auth: bool = False) -> IResourc
     ``twisted.web`` buffers request bodies of any size, using a temporary file above 100
     kB. The member rejects a body that exceeds its own limit without reading it.
 
+    :param user: the kvd user as whom all requests act, because your application has
+        logged that user in. Bytes, such as a cred avatar ID, must be UTF-8. The member
+        then ignores passwords, tokens and certificates. **The user's roles apply only
+        if authentication is enabled.** With None, requests bring their own credentials.
     :param client_cert_auth: treat the common name of a client's TLS certificate as a
         user name. Enable this only if the site verifies certificates against a CA
         that you trust to name kvd users. The member does not verify them again.
+    :raises TypeError: ``user`` is not a name, such as cred's ``ANONYMOUS``.
+    :raises ValueError: ``user`` is empty, or is not valid UTF-8.
 
     .. versionadded:: 1.0
     .. versionchanged:: 2.0
        Added ``client_cert_auth``.
+    .. versionchanged:: 27.1
+       Added ``user``.
     """
-    return MemberResource(service.calls, client_cert_auth=client_cert_auth)
+    name = None if user is None else _user_name(user)
+    return MemberResource(service.calls, user=name, client_cert_auth=client_cert_auth)
+
+
+def _user_name(user: object) -> str:
+    if not isinstance(user, str | bytes):
+        raise TypeError(f"user must be str, bytes or None, not {type(user).__name__}")
+    if not user:
+        raise ValueError("user must not be empty; pass None if nobody is logged in")
+    try:
+        return (user.encode() if isinstance(user, str) else user).decode()
+    except UnicodeError:
+        raise ValueError(f"user must be valid UTF-8, not {user!r}") from None
 
 
 class MemberResource(Resource):
@@ -69,9 +96,16 @@ class MemberResource(Resource):
 
     isLeaf = True
 
-    def __init__(self, port: CallQueue, *, client_cert_auth: bool = False) -> None:
+    def __init__(
+        self,
+        port: CallQueue,
+        *,
+        user: str | None = None,
+        client_cert_auth: bool = False,
+    ) -> None:
         super().__init__()
         self._port = port
+        self._user = user
         self._client_cert_auth = client_cert_auth
 
     def render(self, request: Request) -> int:
@@ -87,6 +121,8 @@ class MemberResource(Resource):
 
     def _identify_client(self, request: Request) -> ClientIdentity:
         address = getattr(request.getClientAddress(), "host", "")
+        if self._user is not None:
+            return ClientIdentity(address, (self._user,), login="host")
         transport = transport_of_request(request)
         return ClientIdentity(
             address,
@@ -192,10 +228,11 @@ def _convert_web_request(request: Request, client: ClientIdentity) -> CallReques
         content.seek(0)
         return None if size > bytes_max else content.read()
 
+    hidden = _FRAMING_AND_CREDENTIALS if client.login == "host" else _FRAMING
     fields = [
         (name, value)
         for name, values in request.requestHeaders.getAllRawHeaders()
-        if name.lower() not in _FRAMING
+        if name.lower() not in hidden
         for value in values
     ]
     if request.clientproto == b"HTTP/2" and request.getHeader(b"host") is None:

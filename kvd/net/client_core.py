@@ -21,6 +21,9 @@ HEARTBEAT_HEADER: Final = "Kvd-Heartbeat"
 HEARTBEAT_SECONDS: Final = 4.0
 """The interval between heartbeats, which are empty lines in the response body."""
 
+CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
+"""The ``Connection`` option that kvd up to 26.12 needs for a v3 certificate login."""
+
 CLIENT_PORT: Final = 2379
 """The port of an endpoint that is given without a scheme and a port."""
 

@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
+from kvd.embedding import resource
 from kvd.embedding.mounted import MemberResource
 from kvd.net.http.call_queue import CallQueue
 from tests.embedding.mounted_helpers import (
@@ -388,6 +389,21 @@ def test_certificate_names_its_user_over_http2(monkeypatch):
     events = client.receive_data(transport.value())
     (response,) = (event for event in events if isinstance(event, ResponseReceived))
     assert (b":status", b"200") in response.headers
+
+
+@pytest.mark.parametrize(
+    ("user", "error"),
+    [
+        ((), TypeError),
+        (True, TypeError),
+        ("", ValueError),
+        (b"\xff", ValueError),
+        ("\udcff", ValueError),
+    ],
+)
+def test_resource_rejects_an_invalid_user(user, error):
+    with pytest.raises(error, match="user must"):
+        resource(None, user=user)
 
 
 def test_request_body_above_the_size_limit_is_not_read():

@@ -8,8 +8,6 @@ from itertools import count
 
 import pytest
 
-from kvd.cli.kvctl import transport
-from kvd.net.http import headers
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
@@ -83,10 +81,6 @@ def enable_v3_auth(run, flags=""):
         "auth enable",
     ):
         run(f"{flags} {line}")
-
-
-def test_kvctl_and_the_server_use_the_same_name_for_the_client_certificate_option():
-    assert transport.CLIENT_CERTIFICATE_OPTION == headers.CLIENT_CERTIFICATE_OPTION
 
 
 def test_kvctl_operates_a_cluster_with_v2_disabled(start, tmp_path):

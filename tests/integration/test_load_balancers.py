@@ -34,6 +34,53 @@ def test_documented_load_balancer_commands_work(reader):
     reader.follow(steps(PAGE))
 
 
+def test_certificate_of_the_documented_balancer_grants_no_write(reader):
+    for step in steps(PAGE):
+        if isinstance(step, File):
+            reader.do(step)
+    reader.terminal.type(
+        "kvctl certificates --client haproxy && echo secret > password && "
+        "cat certificates/client-haproxy.{pem,key} > certificates/haproxy.pem"
+    )
+    for number in "123":
+        flags = "--root-password-file password --bcrypt-cost 4"
+        reader.run(Line(f"kvd --config conf/tls/etcd-{number}.yml {flags}"))
+    reader.run(Line("haproxy -f haproxy.cfg -f members-tls.cfg"))
+    port = reader.ports[HAPROXY]
+
+    def run(words: str) -> str:
+        return reader.terminal.type(reader.remap_ports(etcdctl(HAPROXY, words)))
+
+    until(
+        lambda: "root" in run("--user root:secret user list").split(), lambda: "no root"
+    )
+    key = {"key": "YQ=="}
+    for method, message in {
+        "kv/range": key,
+        "kv/put": key,
+        "kv/deleterange": key,
+        "kv/txn": {"success": [{"request_put": key}]},
+        "kv/compaction": {"revision": 1},
+        "lease/grant": {"TTL": 60},
+        "lease/revoke": {"ID": 1},
+        "auth/disable": {},
+        "auth/user/add": {"name": "haproxy", "password": "x"},
+        "auth/user/changepw": {"name": "haproxy", "password": "x"},
+        "cluster/member/add": {"peerURLs": ["https://127.0.0.1:1"], "isLearner": True},
+        "maintenance/alarm": {"action": "ACTIVATE", "alarm": "NOSPACE"},
+        "maintenance/defragment": {},
+    }.items():
+        _, body = send_request(port, "POST", f"/v3/{method}", json.dumps(message))
+        assert "permission denied" in body or "user name not found" in body, method
+    assert send_request(port, "PUT", "/v2/keys/a", "value=1")[0] == 401
+    assert "permission denied" in run("put a 1")
+
+    # The upgrade notes warn of a certificate that does name a user.
+    run("--user root:secret user add haproxy:x")
+    run("--user root:secret user grant-role haproxy root")
+    assert send_request(port, "POST", "/v3/kv/put", json.dumps(key))[0] == 200
+
+
 class LongPollWatcher(threading.Thread):
     """A thread that follows a v2 key with consecutive long polls."""
 

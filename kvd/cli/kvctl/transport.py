@@ -33,18 +33,11 @@ from kvd.cli.kvctl.errors import (
     TimedOut,
 )
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.net.client_core import Endpoint, Verdict
+from kvd.net.client_core import CLIENT_CERTIFICATE_OPTION, Endpoint, Verdict
 from kvd.net.keepalive import enable_keepalive
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
-CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
-"""
-A ``BlockingConnection`` header option that tells the member to treat kvctl's TLS client
-certificate as the caller's identity, rather than a proxy's.
-
-This copies a constant in :mod:`kvd.net.http.headers`, which is slow to import.
-"""
 
 _READ_BYTES: Final = 1 << 20
 _PASSWORD_METHODS: Final = ("/authenticate", "/auth/user/add", "/auth/user/changepw")

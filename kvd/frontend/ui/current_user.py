@@ -126,7 +126,7 @@ def describe_current_user(
     patterns = viewer.v2_patterns() if config.enable_v2 else []
     ranges = viewer.v3_ranges() if config.enable_grpc_gateway else []
     roots = ["v2"] * config.enable_v2 + ["v3"] * (bool(ranges) or not config.enable_v2)
-    by = "password" if headers.authorization else "certificate"
+    by = "password" if headers.authorization else request.client.login or "certificate"
     return {
         "member": config.name,
         "member_id": f"{member.node.member_id:x}",

@@ -481,7 +481,7 @@ class Http1Connection:
         self._is_large = True
         memory, parser = self._request_memory, self._parser
         if memory.size < parser.expected_bytes:
-            self._port.admission.attribute_to_token(self._flow, parser.authorization)
+            self._port.admission.attribute_to_token(self._flow, parser.token)
             # The first two reads are part of the connection's fixed cost.
             memory.resize(max(parser.received_bytes - 2 * _READ_AHEAD_MAX, 0))
         if not memory.request(parser.expected_bytes, self.resume):

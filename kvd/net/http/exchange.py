@@ -15,15 +15,16 @@ from kvd.net.http.headers import HeaderBlock
 SWITCHING_PROTOCOLS: Final = 101
 """Status 101: a response that upgrades its HTTP/1 connection to another protocol."""
 
-Login: TypeAlias = Literal["", "certificate"]
+Login: TypeAlias = Literal["", "certificate", "host"]
 
 
 class ClientIdentity:
     """
-    The identity of an HTTP client: its address and the names in its certificate.
+    The identity of an HTTP client, which is decided before its requests are routed.
 
     :ivar address: the client's IP address, or "" if it has none.
-    :ivar names: the common names of its verified certificate chains. Empty without TLS.
+    :ivar names: the user that the host application or a verified certificate has named,
+        if any. On every API, a request without a password or token is from that user.
     :ivar authenticated: the credentials last accepted on this connection, and their
         user.
     :ivar flow: tracks its connection's CPU time and memory; None without a

@@ -22,15 +22,12 @@ HOST: Final = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;='\[\]_~]*")
 HEADER_COUNT_MAX: Final = 500
 """Maximum number of header fields in a request."""
 
-CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
-"""
-A ``Connection`` header option with which a client asks to be authenticated by its TLS
-certificate.
-
-Browsers present their certificate on behalf of any page, and proxies on behalf of any
-client. Scripts may not set ``Connection`` (Fetch standard, "forbidden request-header"),
-and proxies must remove it (RFC 9110 7.6.1), although HAProxy does not.
-"""
+CREDENTIAL_FIELDS: Final = (
+    b"grpc-metadata-token",
+    b"grpc-metadata-authorization",
+    b"authorization",
+)
+"""The fields that carry a password or a token. The v3 API prefers earlier ones."""
 
 # llhttp gets this request line instead of the real one, because it rejects unescaped
 # UTF-8 in the target, which curl sends and etcd accepts.
@@ -82,6 +79,8 @@ class HeaderBlock(ValueClass):
     :ivar form: whether the body is a URL-encoded form.
     :ivar form_problem: the error message for an invalid ``Content-Type``, or "".
     :ivar authorization: the client's unverified credentials, which ``repr`` omits.
+    :ivar token: the credentials for the v3 API. They differ only if a client sends both
+        a password, for a Basic guard, and a token.
     :ivar is_from_browser: whether a browser may have sent the request.
     """
 
@@ -98,6 +97,7 @@ class HeaderBlock(ValueClass):
         "form_problem",
         "fields",
         "authorization",
+        "token",
         "is_from_browser",
     )
 
@@ -115,6 +115,7 @@ class HeaderBlock(ValueClass):
         form_problem: str,
         fields: tuple[tuple[bytes, bytes], ...],
         authorization: bytes = b"",
+        token: bytes = b"",
         is_from_browser: bool = False,
     ) -> None:
         self.length: Final = length
@@ -129,6 +130,7 @@ class HeaderBlock(ValueClass):
         self.form_problem: Final = form_problem
         self.fields: Final = fields
         self.authorization: Final = authorization
+        self.token: Final = token
         self.is_from_browser: Final = is_from_browser
 
     def __repr__(self) -> str:
@@ -145,24 +147,13 @@ class HeaderBlock(ValueClass):
         """Return whether the client wants to upgrade its connection to a WebSocket."""
         return self.get(b"upgrade").lower() == b"websocket"
 
-    def requests_certificate_auth(self) -> bool:
-        """
-        Return whether the client asks, in its ``Connection`` header, to be
-        authenticated by its TLS certificate.
-
-        A browser or proxy that presents a certificate on behalf of someone else does
-        not send this option.
-        """
-        options = _parse_tokens(_join_values(self.fields, b"connection"))
-        return CLIENT_CERTIFICATE_OPTION.encode("ascii") in options
-
 
 class HeaderBlockCache:
     """
     Parses request header blocks, and caches the results by their bytes.
 
     :ivar known: the cache of HTTP/1.1 blocks. All connections share it, so it holds no
-        block with an ``Authorization`` field.
+        block with credentials.
     """
 
     def __init__(self) -> None:
@@ -241,6 +232,7 @@ def _interpret_fields(
     awaits_continue = b"100-continue" in expectations
     expects_other = bool(expectations) and not awaits_continue
     form, form_problem = _parse_content_type(values.get(b"content-type", b""))
+    token = find_token(values)
     is_from_browser = (
         b"origin" in values
         or b"sec-fetch-site" in values
@@ -258,9 +250,18 @@ def _interpret_fields(
         form,
         form_problem,
         tuple(fields),
-        values.get(b"authorization", b""),
+        values.get(b"authorization") or token,
+        token,
         is_from_browser,
     )
+
+
+def find_token(values: dict[bytes, bytes]) -> bytes:
+    """Return the v3 credentials among a request's header fields, or ``b""``."""
+    for name in CREDENTIAL_FIELDS:
+        if token := values.get(name):
+            return token
+    return b""
 
 
 def _join_values(fields: Sequence[tuple[bytes, bytes]], name: bytes) -> bytes:

@@ -143,9 +143,9 @@ class RequestParser:
         return self._body is not None
 
     @property
-    def authorization(self) -> bytes:
+    def token(self) -> bytes:
         """The unverified credentials of the request whose body is arriving, if any."""
-        return b"" if self._body is None else self._body.request.headers.authorization
+        return b"" if self._body is None else self._body.request.headers.token
 
     @property
     def received_bytes(self) -> int:

@@ -14,6 +14,7 @@ from typing import Final
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.admission.principals import Flow
+from kvd.net.http.headers import find_token
 from kvd.net.http2.frames import WINDOW_BYTES
 from kvd.net.http2.stream import Http2Stream
 
@@ -79,7 +80,7 @@ class RequestBodies:
             stream.request_memory = memory
             if not self._flow.user:
                 fields = dict(stream.headers.fields)
-                token = fields.get(b"token") or fields.get(b"authorization", b"")
+                token = fields.get(b"token") or find_token(fields)
                 self._admission.attribute_to_token(self._flow, token)
         self.incomplete[stream] = missing
         memory.record_bytes_transferred(size)

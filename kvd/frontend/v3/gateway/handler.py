@@ -21,7 +21,7 @@ from kvd.frontend.v3.calls import (
     Caller,
     parse_grpc_timeout,
 )
-from kvd.frontend.v3.gateway.call import GatewayCall
+from kvd.frontend.v3.gateway.call import HEADERS, GatewayCall
 from kvd.frontend.v3.gateway.errors import error_response
 from kvd.frontend.v3.gateway.json_body import LONG_BYTES
 from kvd.frontend.v3.gateway.streams import GatewayStream, MoreInput
@@ -29,11 +29,8 @@ from kvd.frontend.v3.life_cycle import ServedMethod
 from kvd.net.admission.timing import RequestTiming
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
-from kvd.net.http.exchange import (
-    AnyResponse,
-    ClientIdentity,
-    Request,
-)
+from kvd.net.http.exchange import AnyResponse, Request, Response
+from kvd.net.http.headers import CREDENTIAL_FIELDS
 from kvd.net.http.port import HttpPort
 from kvd.net.http.websocket import WebSocket
 from kvd.store.mvcc.rpc_errors import (
@@ -48,10 +45,11 @@ PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
 """The gateway's path prefixes. Older clients use ``/v3beta/`` and ``/v3alpha/``."""
 
 _METADATA: Final = b"grpc-metadata-"
-_AUTHORIZATION: Final = b"authorization"
 _BEARER: Final = b"Bearer"
 
-_WEB_UI_READS: Final = ("kv/range", "watch", "lease/leases", "lease/timetolive")
+# The response to Authenticate for a user whom the host has logged in. The password is
+# the host's, so the member cannot check it. The token is not valid anywhere.
+_ALREADY_LOGGED_IN: Final = Response(200, HEADERS, b'{"header":{},"token":"unused"}')
 _METHODS: Final = {
     route: method for method in METHODS.values() for route in method.routes
 }
@@ -98,9 +96,11 @@ class Gateway:
     def _dispatch_call(
         self, method: Method, request: Request, more: MoreInput | None = None
     ) -> AnyResponse | Deferred[AnyResponse]:
+        if request.client.login == "host" and "signs-in" in method.traits:
+            return _ALREADY_LOGGED_IN
         try:
             served = self._find_served(method)
-            caller = Caller(self._client_identity(request), _read_metadata(request))
+            caller = Caller(request.client, _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body_is_intact(request)
         except RequestRejected as error:
@@ -127,26 +127,6 @@ class Gateway:
         call.set_deadline(seconds)
         return call.http_response
 
-    def _client_identity(self, request: Request) -> ClientIdentity:
-        """
-        Return the client's identity, by default without its TLS certificate's names.
-
-        As in etcd, a client certificate alone does not authenticate a gateway request.
-        A client can request that with an option in its ``Connection`` header. A page
-        cannot set that header, so the web UI's reads are recognized by their origin.
-        """
-        client, headers = request.client, request.headers
-        uses_certificate = client.names and (
-            headers.requests_certificate_auth()
-            or (
-                headers.get(b"sec-fetch-site") == b"same-origin"
-                and _strip_prefix(request.path) in _WEB_UI_READS
-                and self._port.settings.ui != "off"
-            )
-        )
-        names = client.names if uses_certificate else ()
-        return ClientIdentity(client.address, names, client.flow)
-
     def _find_served(self, method: Method) -> ServedMethod:
         served = self._served.get(method.path)
         if served is None:
@@ -170,7 +150,7 @@ class Gateway:
                 request.body = b""
 
         admission = self._port.admission
-        token = _subprotocol_token(request) or request.headers.authorization
+        token = _subprotocol_token(request) or request.headers.token
         admission.attribute_to_token(admission.scheduler.current_flow, token)
         socket = WebSocket(
             request,
@@ -195,14 +175,15 @@ def _read_metadata(request: Request) -> dict[str, bytes]:
     """
     metadata = {}
     for field, value in request.headers.fields:
-        if field == _AUTHORIZATION:
-            metadata["authorization"] = value
-        elif field.startswith(_METADATA):
+        if field.startswith(_METADATA) and field not in CREDENTIAL_FIELDS:
             name = field[len(_METADATA) :].decode("latin-1")
             metadata[name] = (
                 _decode_binary_header(name, value) if name.endswith("-bin") else value
             )
-    if request.method == "GET" and (token := _subprotocol_token(request)):
+    token = request.headers.token
+    if request.method == "GET":
+        token = _subprotocol_token(request) or token
+    if token:
         metadata["authorization"] = token
     return metadata
 

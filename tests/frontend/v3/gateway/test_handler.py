@@ -273,63 +273,37 @@ def test_disconnect_at_any_stage_of_a_large_gateway_response_frees_its_memory(
     assert_nothing_is_charged(port.admission)
 
 
-def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
-    """
-    A browser sends its certificate with requests from any page, including hostile ones.
-    """
-    port.site.add_certificate_names = lambda client, _: ClientIdentity(
-        client.address, ("root",)
-    )
-    port.connect("10.0.0.9").send(
-        "POST /v3/kv/range HTTP/1.1\r\nHost: k\r\nContent-Length: 2\r\n\r\n{}"
-    )
-    ((caller, _),) = service.calls
-    assert (caller.client.address, caller.client.names) == ("10.0.0.9", ())
-
-
+@pytest.mark.parametrize("method", ["range", "put"])
 @pytest.mark.parametrize(
-    ("header", "names"),
-    [
-        ("Connection: kvd-client-certificate", ("root",)),
-        ("Connection: keep-alive, KVD-Client-Certificate", ("root",)),
-        ("Connection: keep-alive\r\nConnection: kvd-client-certificate", ("root",)),
-        ("Connection: not-kvd-client-certificate", ()),
-        ("Sec-Fetch-Site: same-origin", ("root",)),
-        ("Sec-Fetch-Site: same-site", ()),
-        ("Sec-Fetch-Site: cross-site", ()),
-        # A script can set these headers, and a proxy forwards them.
-        ("Kvd-Client-Certificate: true", ()),
-        ("Grpc-Metadata-Connection: kvd-client-certificate", ()),
-    ],
+    "headers",
+    ["", "Connection: kvd-client-certificate\r\n", "Sec-Fetch-Site: same-origin\r\n"],
 )
-def test_gateway_authenticates_by_certificate_only_if_the_client_opts_in(
-    port, service, header, names
-):
-    port.site.add_certificate_names = lambda client, _: ClientIdentity(
-        client.address, ("root",)
-    )
-    call(port, "/v3/kv/range", "{}", f"{header}\r\n")
+def test_client_certificate_names_the_caller(port, service, method, headers):
+    port.site.add_certificate_names = lambda *_: ClientIdentity("10.0.0.9", ("root",))
+    call(port, f"/v3/kv/{method}", "{}", headers)
     ((caller, _),) = service.calls
-    assert caller.client.names == names
+    assert (caller.client.address, caller.client.names) == ("10.0.0.9", ("root",))
 
 
-def test_browser_certificate_does_not_authenticate_a_write(port, service):
-    port.site.add_certificate_names = lambda client, _: ClientIdentity(
-        client.address, ("root",)
-    )
-    call(port, "/v3/kv/put", "{}", "Sec-Fetch-Site: same-origin\r\n")
-    ((caller, _),) = service.calls
-    assert caller.client.names == ()
+@pytest.mark.parametrize("name", ["Grpc-Metadata-Token", "Grpc-Metadata-Authorization"])
+class TestTokenInMetadata:
+    def test_it_outranks_the_password_for_a_guard(self, port, service, name):
+        call(port, "/v3/kv/put", "{}", f"{name}: t.1\r\nAuthorization: Basic YTpi\r\n")
+        ((caller, _),) = service.calls
+        assert caller.metadata == {"authorization": b"t.1"}
 
+    def test_it_stays_out_of_the_shared_header_cache(self, port, name):
+        call(port, "/v3/kv/put", "{}", f"{name}: t.1\r\n")
+        assert not port.site.blocks.known
 
-def test_browser_certificate_is_ignored_without_the_web_ui(make_port, service):
-    port = make_port(rpcs={RANGE: Rpc(RANGE, unary=service)}, ui="off")
-    port.site.add_certificate_names = lambda client, _: ClientIdentity(
-        client.address, ("root",)
-    )
-    call(port, "/v3/kv/range", "{}", "Sec-Fetch-Site: same-origin\r\n")
-    ((caller, _),) = service.calls
-    assert caller.client.names == ()
+    def test_large_request_is_charged_to_its_user(self, port, name):
+        port.admission.user_of_token = {b"t.1": "ann"}.get
+        client = port.connect().send(
+            "POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nAuthorization: Basic YTpi\r\n"
+            f"{name}: t.1\r\nContent-Length: 1000000\r\n\r\n{' ' * 200_000}"
+        )
+        port.settle()
+        assert client.protocol.flow.user == "ann"
 
 
 def test_grpc_metadata_is_read_from_http_headers(port, service):
