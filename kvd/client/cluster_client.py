@@ -73,7 +73,8 @@ class ClusterClient:
             reactor=self._reactor,
             limits=self._limits,
             tls=self._tls,
-            auth=self._auth if self._sends_password else None,
+            auth=self._auth,
+            sends_password=self._sends_password,
             http=self._http,
         )
         self.retries = Retries(self.clock, self._limits.release_seconds)

@@ -9,8 +9,8 @@ Its errors distinguish a request that was never sent from one whose response was
 
 from __future__ import annotations
 
-import base64
 import json
+from collections import deque
 from collections.abc import Callable
 from math import inf
 from typing import Any, Final, Literal, Protocol
@@ -28,6 +28,8 @@ from kvd.net.client_core import (
     HEARTBEAT_HEADER,
     Verdict,
     classify_response,
+    credential_headers,
+    is_basic_challenge,
     parse_endpoint,
 )
 from kvd.net.http_client import (
@@ -59,8 +61,7 @@ class ClientRequest:
     :ivar idempotent: True if the request is safe to repeat. A GET is always safe.
     :ivar changes: True if the request modifies data even though it is idempotent. Its
         outcome is then unknown if it was sent and no response arrives.
-    :ivar authorization: an ``Authorization`` header to send instead of the client's
-        own.
+    :ivar authorization: the v3 auth token, if any.
     :ivar response_seconds: a timeout for each endpoint, used if shorter than the
         client's.
     :ivar read_body: a function that consumes the body of a 200 response as it arrives.
@@ -140,6 +141,7 @@ class HttpTransport:
 
     :param http: a replacement HTTP client. If None, the transport opens connections.
     :param auth: a user name and password for Basic authentication.
+    :param sends_password: False to send them only to endpoints that demand them.
     :ivar attempts_min: how many attempts a request deserves even with one endpoint,
         because each new connection may reach another member.
     """
@@ -151,14 +153,16 @@ class HttpTransport:
         limits: Limits,
         tls: TLS | None,
         auth: tuple[str, str] | None,
+        sends_password: bool,
         http: HttpClientLike | None,
     ) -> None:
         self._reactor = reactor
         self._limits = limits
         self._headers = {"User-Agent": "kvd-client", "Accept": JSON}
-        if auth is not None:
-            credentials = base64.b64encode(":".join(auth).encode()).decode("ascii")
-            self._headers["Authorization"] = f"Basic {credentials}"
+        self._auth = auth
+        self._sends_password = sends_password
+        # The endpoints that have sent a Basic challenge.
+        self._guarded: deque[str] = deque(maxlen=limits.endpoints_max)
         if tls is not None and tls.certificate:
             self._headers["Connection"] = CLIENT_CERTIFICATE_OPTION
         self._http = http
@@ -168,12 +172,28 @@ class HttpTransport:
 
     async def send(self, endpoint: str, request: ClientRequest) -> RawResponse:
         """
-        Send a request to one endpoint, without retrying.
+        Send a request to one endpoint. Only a Basic challenge causes a retry.
 
         :raises RequestNotSentError: the request did not reach the server.
         :raises ResponseLostError: the response is missing, truncated or late.
         :raises ResponseTooLargeError: the response exceeds ``Limits.body_bytes_max``.
         """
+        has_sent_password = self._basic_auth(endpoint) is not None
+        response = await self._send_once(endpoint, request)
+        if (
+            self._auth is None
+            or has_sent_password
+            or not is_basic_challenge(response.status, response.headers)
+        ):
+            return response
+        if endpoint not in self._guarded:
+            self._guarded.append(endpoint)
+        return await self._send_once(endpoint, request)
+
+    def _basic_auth(self, endpoint: str) -> tuple[str, str] | None:
+        return self._auth if self._sends_password or endpoint in self._guarded else None
+
+    async def _send_once(self, endpoint: str, request: ClientRequest) -> RawResponse:
         if self._http is not None:
             return await self._exchange(self._http, endpoint, request)
         pool, start_seconds = self._pool_for(endpoint), self._reactor.seconds()
@@ -210,12 +230,11 @@ class HttpTransport:
             )
         return self._pools[endpoint]
 
-    def _request_headers(self, request: ClientRequest) -> dict[str, str]:
-        headers = dict(self._headers)
+    def _request_headers(self, endpoint: str, request: ClientRequest) -> dict[str, str]:
+        basic = self._basic_auth(endpoint)
+        headers = self._headers | credential_headers(basic, request.authorization)
         if request.content_type:
             headers["Content-Type"] = request.content_type
-        if request.authorization:
-            headers["Authorization"] = request.authorization
         if request.long_poll:
             headers.update(_WATCH_HEADERS)
         return headers
@@ -228,7 +247,7 @@ class HttpTransport:
         pending = http.request(
             request.method,
             endpoint + request.target,
-            headers=self._request_headers(request),
+            headers=self._request_headers(endpoint, request),
             data=request.body or None,
             allow_redirects=False,
             unbuffered=True,
@@ -265,6 +284,6 @@ class HttpTransport:
 
 def _response_headers_as_dict(response: IResponse) -> dict[str, str]:
     return {
-        name.decode("latin-1").lower(): values[-1].decode("latin-1")
+        name.decode("latin-1").lower(): b", ".join(values).decode("latin-1")
         for name, values in response.headers.getAllRawHeaders()
     }

@@ -38,6 +38,7 @@ _API_PATHS: Final = ("/v2", "/v2/keys", "/v3")
 _FIRST_BACKOFF_SECONDS: Final = 0.05
 _BACKOFF_SECONDS_MAX: Final = 2.0
 _UNAUTHENTICATED: Final = 16
+_BASIC_CHALLENGE: Final = re.compile(r"(?:^|,) *+basic(?: |,|$)", re.IGNORECASE)
 _DISK_STALLED: Final = b"disk is stalled; use another member"
 
 
@@ -132,6 +133,30 @@ def parse_endpoint(text: str, *, has_tls: bool = False) -> Endpoint:
         return endpoint._replace(host=endpoint.host.encode("idna").decode("ascii"))
     except UnicodeError:
         raise invalid from None
+
+
+def is_basic_challenge(status: int, headers: Mapping[str, str]) -> bool:
+    """
+    Return whether a guard in front of the member demands a password (RFC 7617).
+
+    The request has then had no effect. A v3 client must wait for this challenge,
+    because etcd 3.4 rejects a Basic password and writes it to its log.
+
+    :param headers: the response's headers by lowercase name, with repeated ones joined.
+    """
+    challenges = headers.get("www-authenticate", "")
+    return status == 401 and _BASIC_CHALLENGE.search(challenges) is not None
+
+
+def credential_headers(basic: tuple[str, str] | None, token: str) -> dict[str, str]:
+    """Return the headers for a user name and password, a v3 token, both or neither."""
+    headers = {}
+    if basic is not None:
+        encoded = b64encode(":".join(basic).encode("utf-8", "surrogateescape"))
+        headers["Authorization"] = f"Basic {encoded.decode('ascii')}"
+    if token:
+        headers["Grpc-Metadata-Token" if basic else "Authorization"] = token
+    return headers
 
 
 class ErrorKind(Enum):

@@ -193,9 +193,9 @@ class Cluster:
         """
         Send a GET, or a POST with a JSON body, to one endpoint, and accept any status.
 
-        This is used to query a member about itself. The request carries no credentials:
-        it needs none, and whatever listens at an advertised URL must not receive a
-        password.
+        This is used to query a member about itself. The request carries no credentials,
+        except for the guard of a configured endpoint: it needs none, and whatever
+        listens at an advertised URL must not receive a password.
 
         :raises ClusterError: if the endpoint does not respond.
         """

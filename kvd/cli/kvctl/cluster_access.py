@@ -38,7 +38,9 @@ def connect(
     debug_log = context.warn if context.is_set("debug") else None
     endpoints = configured_endpoints(context)
     transport = BlockingTransport(
-        request_settings or build_settings(context), debug_log=debug_log
+        request_settings or build_settings(context),
+        configured=endpoints,
+        debug_log=debug_log,
     )
     context.closing.callback(transport.close)
     cluster = Cluster(

@@ -7,7 +7,6 @@ endpoint. After the command's deadline, the command fails.
 
 from __future__ import annotations
 
-import base64
 import select
 import socket
 import ssl
@@ -29,11 +28,18 @@ from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.errors import (
     DeadlineExceeded,
     EndpointFailed,
+    ErrorResponse,
     InvalidResponse,
     TimedOut,
 )
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.net.client_core import CLIENT_CERTIFICATE_OPTION, Endpoint, Verdict
+from kvd.net.client_core import (
+    CLIENT_CERTIFICATE_OPTION,
+    Endpoint,
+    Verdict,
+    credential_headers,
+    is_basic_challenge,
+)
 from kvd.net.keepalive import enable_keepalive
 
 FORM: Final = "application/x-www-form-urlencoded"
@@ -69,7 +75,7 @@ class ClientRequest(NamedTuple):
         timeout.
     :ivar streamed: True if a 200 response is an endless stream of lines.
     :ivar may_idle: False if the command timeout applies to each line of the stream.
-    :ivar anonymous: True to send no credentials.
+    :ivar anonymous: True to send no credentials, unless a guard demands them.
     :ivar token: the auth token of a v3 request, or an empty string.
     """
 
@@ -207,6 +213,8 @@ class BlockingTransport:
     """
     A thread-safe blocking HTTP client that reuses idle connections.
 
+    :param configured: the endpoints that the user chose. Only they can obtain the
+        password with a Basic challenge.
     :param debug_log: if given, called with each request formatted as a curl command
         line.
     :ivar auth: the user name and password, or None.
@@ -216,6 +224,7 @@ class BlockingTransport:
         self,
         settings: TransportSettings,
         *,
+        configured: Iterable[Endpoint] = (),
         debug_log: DebugLog | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -226,39 +235,60 @@ class BlockingTransport:
         self._idle: dict[str, list[BlockingConnection]] = {}
         self._tls: ssl.SSLContext | None = None
         self.auth = settings.auth
+        # Whether each configured endpoint has sent a Basic challenge, by URL.
+        self._is_guarded = {endpoint.url: False for endpoint in configured}
 
-    def _credential_headers(self, request: ClientRequest) -> dict[str, str]:
+    def _credential_headers(
+        self, endpoint: Endpoint, request: ClientRequest
+    ) -> dict[str, str]:
         """
         Return the headers that identify the caller of a request.
 
         The v2 API takes the password itself. The v3 API takes a token, or else the
         client certificate if no user name was given.
         """
+        if self._is_guarded.get(endpoint.url):
+            token = "" if request.anonymous else request.token
+            return credential_headers(self.auth, token)
         if request.anonymous:
             return {}
-        if request.token:
-            return {"Authorization": request.token}
         is_v3 = request.target.startswith("/v3/")
-        if self.auth is None:
-            is_identity = is_v3 and self._settings.files.certificate
-            return {"Connection": CLIENT_CERTIFICATE_OPTION} if is_identity else {}
-        if is_v3:
-            return {}
-        named = ":".join(self.auth).encode("utf-8", "surrogateescape")
-        return {"Authorization": f"Basic {base64.b64encode(named).decode('ascii')}"}
+        if is_v3 and self.auth is None and self._settings.files.certificate:
+            return {"Connection": CLIENT_CERTIFICATE_OPTION}
+        return credential_headers(None if is_v3 else self.auth, request.token)
 
     def send(
         self, endpoint: Endpoint, request: ClientRequest, deadline: float | None
     ) -> EndpointResponse:
         """
-        Send a request once. A redirect is an error, because members never send one.
+        Send a request, and repeat it only for a Basic challenge.
+
+        A redirect is an error, because members never send one.
 
         :param deadline: the command's deadline on the transport's clock, or None for no
             deadline.
         :raises EndpointFailed: if the connection fails or the header timeout expires.
         :raises InvalidResponse: if the response exceeds the size limit.
+        :raises ErrorResponse: if a guard in front of the member denies the request.
         :raises DeadlineExceeded: if the deadline passes.
         """
+        sent = self._credential_headers(endpoint, request)
+        response = self._send_once(endpoint, request, deadline)
+        if not is_basic_challenge(response.status, response.headers):
+            return response
+        if self.auth is not None and endpoint.url in self._is_guarded:
+            self._is_guarded[endpoint.url] = True
+            if self._credential_headers(endpoint, request) != sent:
+                return self.send(endpoint, request, deadline)
+        raise ErrorResponse(
+            f"{endpoint.url} requires a valid user name and password; list it in "
+            "--endpoints, and check --user",
+            response.status,
+        )
+
+    def _send_once(
+        self, endpoint: Endpoint, request: ClientRequest, deadline: float | None
+    ) -> EndpointResponse:
         if self._debug_log is not None:
             self._debug_log(curl_command(endpoint, request))
         now = self._clock()
@@ -291,7 +321,7 @@ class BlockingTransport:
             self._idle.setdefault(endpoint.url, []).append(connection)
         else:
             connection.close()
-        headers = {name.lower(): text for name, text in response.getheaders()}
+        headers = {name.lower(): response.getheader(name, "") for name in response.msg}
         if 300 <= response.status < 400:
             where = quote(headers.get("location", "").encode("latin-1"))
             raise EndpointFailed(
@@ -391,7 +421,7 @@ class BlockingTransport:
     def _send_request(
         self, connection: BlockingConnection, endpoint: Endpoint, request: ClientRequest
     ) -> HTTPResponse:
-        headers = {"User-Agent": "kvctl", **self._credential_headers(request)}
+        headers = {"User-Agent": "kvctl", **self._credential_headers(endpoint, request)}
         if request.content_type:
             headers["Content-Type"] = request.content_type
         target = endpoint.prefix + request.target

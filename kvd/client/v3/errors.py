@@ -6,7 +6,7 @@ from typing import Final
 
 from kvd.client.errors import RequestRejected
 from kvd.client.http_transport import RawResponse
-from kvd.net.client_core import ErrorKind, error_kind, parse_error
+from kvd.net.client_core import ErrorKind, error_kind, is_basic_challenge, parse_error
 
 
 class Compacted(RequestRejected):
@@ -76,6 +76,11 @@ def make_request_error(status: int, message: str, code: int = 0) -> RequestRejec
 
 def parse_error_response(response: RawResponse) -> RequestRejected:
     """Parse an error response, which is JSON or plain text."""
+    if is_basic_challenge(response.status, response.headers):
+        return AuthenticationFailed(
+            response.status,
+            "the endpoint requires a valid user name and password (check auth=)",
+        )
     message, code = parse_error(response.body)
     if code:
         return make_request_error(response.status, message, code)

@@ -141,6 +141,7 @@ def describe_current_user(
         # while it has no authentication of its own.
         "v2_login": bool(viewer.v2.user) if member.auth.enabled else viewer.is_root,
         "v3_login": bool(viewer.v3) if has_v3_auth else viewer.is_root,
+        "v3_needs_token": has_v3_auth and by == "password",
         "read": {
             "v2": patterns,
             "v3": [

@@ -26,7 +26,7 @@ export function basicAuthorization() {
   return who ? { Authorization: "Basic " + btoa(unescape(encodeURIComponent(`${who.user}:${who.password}`))) } : {};
 }
 
-const promptSignIn = (detail) => dispatchEvent(new CustomEvent("kvd-sign-in", { detail }));
+export const promptSignIn = (detail) => dispatchEvent(new CustomEvent("kvd-sign-in", { detail }));
 
 // The error for a path that the user may not read. A guest is prompted to sign in.
 export function forbidden(root, path) {
@@ -52,8 +52,8 @@ export async function requestPublic(path, options) {
 }
 
 // Call one of the web UI's own endpoints.
-export async function api(name, params = {}, { signal, headers = basicAuthorization() } = {}) {
-  const response = await request(`api/${name}?${query(params)}`, { headers, signal });
+export async function api(name, params = {}, { signal } = {}) {
+  const response = await request(`api/${name}?${query(params)}`, { headers: basicAuthorization(), signal });
   if (response.ok) return response.json();
   const data = await response.json().catch(() => ({}));
   if (response.status === 401) promptSignIn(data.error);

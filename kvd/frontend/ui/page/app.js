@@ -82,6 +82,7 @@ function Changes({ me, until, setUntil }) {
 
 function UserMenu({ me, signOut, signIn }) {
   if (me.by === "certificate") return html`<span class="wide dim">${me.user} (client certificate)</span>`;
+  if (me.by === "host") return html`<span class="wide dim">${me.user}</span>`;
   if (me.user && credentials.get()) {
     return html`<button class="button plain wide" popovertarget="who">${me.user}</button>
       <div popover id="who" class="panel"><button class="button" onClick=${signOut}>Sign out</button></div>`;
@@ -218,7 +219,7 @@ function App() {
     let stopped = false;
     const poll = async () => {
       try {
-        const status = await api("status", {}, { signal: AbortSignal.timeout(SILENCE_MS), headers: {} });
+        const status = await api("status", {}, { signal: AbortSignal.timeout(SILENCE_MS) });
         if (stopped) return;
         setFigures((session.status = status));
         setGone(null);

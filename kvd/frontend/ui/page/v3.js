@@ -2,7 +2,7 @@
 //
 // Keys are "binary strings" here, with one character per byte, which sort like the store. A range
 // is [start, end], with an `end` of null for no limit.
-import { ApiError, credentials, forbidden, HEARTBEATS, readLines, requestPublic, session } from "./api.js";
+import { ApiError, basicAuthorization, credentials, forbidden, HEARTBEATS, promptSignIn, readLines, requestPublic, session } from "./api.js";
 import { binaryOf, changeOf, describeBinary, previewOf, textOf } from "./bytes.js";
 
 const PAGE = 200;
@@ -20,6 +20,11 @@ let login = null;
 // Return a token for the signed-in user, or nothing if v3 needs none.
 async function token(rejected) {
   const { user, password, token: known } = credentials.get() ?? {};
+  // A script cannot read the password that the browser sends to a Basic guard.
+  if (!user && session.me.v3_needs_token) {
+    promptSignIn("Sign in to read v3 keys.");
+    throw new ApiError(403, "forbidden", "Permission denied", { root: "v3" });
+  }
   if (!user || !session.me.v3_login) return undefined;
   if (known && known !== rejected) return known;
   login ??= post("auth/authenticate", JSON.stringify({ name: user, password }), { anonymous: true })
@@ -38,7 +43,9 @@ function errorOf(status, data) {
 
 async function post(method, body, { signal, headers, anonymous, rejected } = {}) {
   const used = anonymous ? undefined : await token(rejected);
-  const response = await requestPublic(`v3/${method}`, { method: "POST", body, signal, headers: { ...headers, ...(used && { Authorization: used }) } });
+  // The password is for a Basic guard, if there is one. The member prefers the token.
+  const identity = session.me.v3_login && { ...basicAuthorization(), ...(used && { "Grpc-Metadata-Token": used }) };
+  const response = await requestPublic(`v3/${method}`, { method: "POST", body, signal, headers: { ...headers, ...identity } });
   if (response.ok) return response;
   const error = errorOf(response.status, await response.json().catch(() => ({})));
   // Tokens expire, and a member forgets them when it restarts.
