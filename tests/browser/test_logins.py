@@ -93,6 +93,7 @@ def secure(tmp_path_factory, named):
     files = CertificateDirectory(tmp_path_factory.mktemp("files"))
     (member,) = tls_cluster(tmp_path_factory.mktemp("member"), files, 1)
     member.options |= {"cors": f"*,{named}", "ui": "edit", "bcrypt-cost": 4}
+    member.options["ui-title"] = "orders, production"
     start_all([member])
     yield populate(member), files
     kill_all([member])
@@ -159,3 +160,30 @@ def test_user_follows_a_link_to_the_ui_and_edits_a_v3_key(logged_in, login, fore
     page.get_by_role("button", name="Save").click()
     expect(page.locator("#keys .lines")).to_have_text(login)
     assert page.wait_for_event("response", lambda it: "api/status" in it.url).ok
+
+
+@pytest.mark.parametrize("login", ["certificate"])
+def test_user_name_fits_on_one_line(logged_in):
+    page, url, _ = logged_in
+    page.goto(f"{url}/ui/")
+    expect(page.locator(".health")).to_be_visible()
+    user = page.get_by_text("anna (client certificate)")
+    for width in (1280, 800, 390):
+        page.set_viewport_size({"width": width, "height": 740})
+        expect(user).to_be_in_viewport(ratio=0.99)
+        assert user.bounding_box()["height"] < 25
+        assert user.evaluate("(it) => it.scrollWidth <= it.clientWidth")
+
+
+def test_phone_can_enable_editing_and_sign_out(visit, site):
+    page = visit(site.url, "#/v3/anna/a", viewport={"width": 360, "height": 740}).page
+    page.get_by_label("User name").fill("anna")
+    page.get_by_label("Password").fill("secret")
+    page.get_by_label("Password").press("Enter")
+    page.get_by_role("button", name="Read-only").click()
+    page.get_by_role("button", name="Enable editing").click()
+    page.get_by_role("button", name="Edit").click()
+    assert page.evaluate("document.documentElement.scrollWidth") <= 360
+    page.get_by_role("banner").get_by_role("button", name="anna").click()
+    page.get_by_role("button", name="Sign out").click()
+    expect(page.get_by_label("User name")).to_be_visible()

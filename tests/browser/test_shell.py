@@ -82,3 +82,17 @@ def test_keyboard_shortcuts_switch_screens_and_can_be_disabled(visit, members):
     page.keyboard.press("g")
     page.keyboard.press("k")
     expect(page.locator("main#events")).to_be_visible()
+
+
+def test_each_healthy_member_has_a_filled_dot(visit, members):
+    page = visit(members[0].url).page
+    expect(page.locator(".health")).to_have_text("3 of 3 healthy")
+    for number in range(3):
+        dot = page.locator(".dots i").nth(number)
+        expect(dot).not_to_have_css("background-color", "rgba(0, 0, 0, 0)")
+
+
+def test_v3_screens_suggest_kvctl_commands(visit, members):
+    opened = visit(members[0].url, "#/v3/web/title")
+    expect(opened.page.locator("main")).to_contain_text("kvctl get web/title")
+    expect(opened.go("#/events?root=v3").locator("main")).to_contain_text("kvctl watch")

@@ -6,9 +6,10 @@ import contextlib
 import os
 import secrets
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
-from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
+from kvd.frontend.checks.findings import Finding, Level, finding_factories_for_topic
+from kvd.frontend.checks.formatting import join_names
 from kvd.frontend.checks.observations import Observation, format_bytes
 
 ok, warning, problem = finding_factories_for_topic("disk")
@@ -110,7 +111,12 @@ def file_system_type(directory: str, mounts: str) -> str:
 
 
 def check_members_disks(observations: Sequence[Observation]) -> Iterator[Finding]:
-    """Rate each member's disk by its p99 WAL fsync latency since startup."""
+    """
+    Rate each member's disk by its p99 WAL fsync latency since startup.
+
+    Slow disks with the same rating share one finding.
+    """
+    slow: dict[Level, list[_Latency]] = {}
     for observation in observations:
         name = observation.member.display_name
         # The fsync latency histogram, as cumulative counts by bucket upper bound.
@@ -118,12 +124,36 @@ def check_members_disks(observations: Sequence[Observation]) -> Iterator[Finding
         count = max(buckets.values(), default=0)
         if count >= PROBE_WRITES:
             wanted = count * 99 / 100
-            slow = min(float(to) for to, got in buckets.items() if got >= wanted)
-            bound = "" if slow == float("inf") else "at most "
-            message = f"{name}: p99 WAL fsync latency is {bound}{_format_ms(slow)}"
-            yield _latency_finding(message, slow)
+            high = min(float(to) for to, got in buckets.items() if got >= wanted)
+            low = max((to for to in map(float, buckets) if to < high), default=0.0)
+            message = f"{name}: p99 WAL fsync latency is at most {_format_ms(high)}"
+            finding = _latency_finding(message, high)
+            if finding.level is Level.OK:
+                yield finding
+            else:
+                slow.setdefault(finding.level, []).append(_Latency(name, low, high))
         elif count:
             yield ok(f"{name}: too few WAL fsyncs so far to measure their latency")
+    yield from map(_slow_disks_finding, slow.values())
+
+
+class _Latency(NamedTuple):
+    """The bounds of the histogram bucket that holds a member's p99 fsync latency."""
+
+    member: str
+    low_seconds: float
+    high_seconds: float
+
+
+def _slow_disks_finding(latencies: Sequence[_Latency]) -> Finding:
+    names = join_names([latency.member for latency in latencies])
+    low = min(latency.low_seconds for latency in latencies)
+    high = max(latency.high_seconds for latency in latencies)
+    return _latency_finding(
+        f"{names}: p99 WAL fsync latency is high, "
+        f"from {_format_ms(low)} to {_format_ms(high)}",
+        high,
+    )
 
 
 def _latency_finding(seen: str, seconds: float) -> Finding:

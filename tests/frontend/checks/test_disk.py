@@ -142,6 +142,20 @@ def test_member_fsync_latency_is_rated_by_its_histogram_bucket(counts, level, wo
     assert words in finding.message
 
 
+def test_slow_disks_share_one_finding_with_a_lower_bound():
+    fast, slow = fsyncs(100, 100, 100, 100), fsyncs(0, 0, 100, 100)
+    findings = check_members_disks(
+        [
+            healthy_observation(name, metrics=metrics)
+            for name, metrics in (("m1", slow), ("m2", fast), ("m3", slow))
+        ]
+    )
+    assert [finding.message for finding in findings] == [
+        "m2: p99 WAL fsync latency is at most 1.0 ms",
+        "m1 and m3: p99 WAL fsync latency is high, from 16.0 ms to 128.0 ms",
+    ]
+
+
 def test_too_few_fsync_samples_raise_no_warning():
     """A slow fsync among the first ten is normal in a new cluster."""
     (finding,) = check_members_disks(

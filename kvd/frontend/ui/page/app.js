@@ -54,9 +54,8 @@ function Health({ figures }) {
   if (!figures?.members) return null;
   const { members, well, leader, verdict } = figures;
   const look = { broken: "health trouble", watch: "health watch" }[verdict?.state] ?? "health";
-  const dot = (at) => (at >= well ? "gone" : leader && at === 0 ? "lead" : "");
   return html`<a class=${look} href="#/cluster" title=${verdict?.title}>
-    <span class="dots" aria-hidden="true">${Array.from({ length: members }, (_, at) => html`<i class=${dot(at)}></i>`)}</span>
+    <span class="dots" aria-hidden="true">${Array.from({ length: members }, (_, at) => html`<i class=${at < well ? "" : "gone"}></i>`)}</span>
     <span>${leader ? `${well} of ${members} healthy` : `${well} of ${members}, no leader`}</span>
   </a>`;
 }
@@ -71,7 +70,7 @@ function Changes({ me, until, setUntil }) {
       Writable for ${format.duration(seconds > 60 ? Math.ceil(seconds / 60) * 60 : Math.max(0, seconds))}
     </button>`;
   }
-  return html`<button class="button wide" popovertarget="allow" title="Enable editing">
+  return html`<button class="button" popovertarget="allow" title="Enable editing">
       <${Icon} name="lock" />Read-only
     </button>
     <div popover id="allow" class="panel">
@@ -81,10 +80,12 @@ function Changes({ me, until, setUntil }) {
 }
 
 function UserMenu({ me, signOut, signIn }) {
-  if (me.by === "certificate") return html`<span class="wide dim">${me.user} (client certificate)</span>`;
-  if (me.by === "host") return html`<span class="wide dim">${me.user}</span>`;
+  if (me.by === "certificate" || me.by === "host") {
+    const label = me.by === "host" ? me.user : `${me.user} (client certificate)`;
+    return html`<span class="user dim" title=${label}>${label}</span>`;
+  }
   if (me.user && credentials.get()) {
-    return html`<button class="button plain wide" popovertarget="who">${me.user}</button>
+    return html`<button class="button plain" popovertarget="who"><span class="user">${me.user}</span></button>
       <div popover id="who" class="panel"><button class="button" onClick=${signOut}>Sign out</button></div>`;
   }
   return me.authentication ? html`<button class="button" onClick=${() => signIn("")}>Sign in</button>` : null;
@@ -275,8 +276,10 @@ function App() {
       ${me && [
         html`<${Find} root=${route.root} roots=${me.roots} />`,
         html`<${Health} figures=${gone ? null : figures} />`,
-        html`<${Changes} me=${me} until=${until} setUntil=${setUntil} />`,
-        html`<${UserMenu} me=${me} signOut=${signOut} signIn=${setSigning} />`,
+        html`<div class="account">
+          <${Changes} me=${me} until=${until} setUntil=${setUntil} />
+          <${UserMenu} me=${me} signOut=${signOut} signIn=${setSigning} />
+        </div>`,
       ]}
       <${Theme} />
     </header>

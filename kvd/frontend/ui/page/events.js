@@ -273,7 +273,7 @@ function EventFilters({ params, roots, held, waiting, turn, earlier }) {
 const terminal = ({ root, below }, index) =>
   root === "v2"
     ? `kvctl --api 2 watch --recursive --forever --after-index ${index} ${quoted(below)}`
-    : `etcdctl watch --prefix --rev ${index + 1} ${quoted(below)}`;
+    : `kvctl watch --prefix --rev ${index + 1} ${quoted(below)}`;
 
 function Busiest({ root, rows }) {
   const counts = new Map();

@@ -227,7 +227,7 @@ export function Command({ text }) {
 }
 
 function commands(root, path, dir) {
-  if (root === "v3") return [`etcdctl get ${dir ? "--prefix --keys-only " : ""}${quoted(path)}`];
+  if (root === "v3") return [`kvctl get ${dir ? "--prefix --keys-only " : ""}${quoted(path)}`];
   const address = base + `v2/keys${link.keys(root, path).slice("#/keys".length)}`;
   return [`kvctl --api 2 ${dir ? "ls" : "get"} ${quoted(path)}`, `curl ${quoted(address)}`];
 }
