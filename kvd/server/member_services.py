@@ -178,6 +178,8 @@ class RaftService(Service):
         node = self._member.node
         served = node.applied_index
         while node.saved_index < served and self._node_stopped is None:
+            if node.driver.is_wal_full:  # Space may never come. A quorum has the rest.
+                break
             await deferLater(self._member.environment.reactor, _POLL_SECONDS)
         await self._stop_node()
         await self._loading

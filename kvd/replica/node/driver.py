@@ -139,7 +139,7 @@ class Driver:
         # Fires when the WAL write in flight completes. Set only while stop() waits.
         self._save_finished: Deferred[None] | None = None
         self._saving_since = 0.0
-        self._is_wal_full = False
+        self.is_wal_full = False  # Whether the write in flight waits for space.
         self._restoring: Deferred[None] | None = None
         self._leader = 0
         self.stopped = False
@@ -340,7 +340,6 @@ class Driver:
         )
         self._saving = persist
         self._saving_since = self._clock.seconds()
-        self._is_wal_full = False
         self._save(persist)
 
     def _save(self, persist: PersistRequest) -> None:
@@ -354,6 +353,7 @@ class Driver:
     def _on_wal_write_done(self, failure: Failure | None) -> None:
         if failure is not None and self._retry_if_disk_is_full(failure):
             return
+        self.is_wal_full = False
         persist, self._saving = self._saving, None
         finished, self._save_finished = self._save_finished, None
         if failure is not None:
@@ -367,8 +367,8 @@ class Driver:
         """Keep the WAL write in flight, so that a full disk counts as a stalled one."""
         if self.stopped or not isinstance(failure.value, InsufficientDiskSpace):
             return False
-        if not self._is_wal_full:
-            self._is_wal_full = True
+        if not self.is_wal_full:
+            self.is_wal_full = True
             _log.error("waiting for disk space: {error}", error=failure.value)
         self._clock.callLater(FULL_DISK_RETRY_SECONDS, self._save, self._saving)
         return True
