@@ -22,7 +22,7 @@ import platform
 import random
 import shutil
 import signal
-import statistics
+import sys
 import tempfile
 import time
 import traceback
@@ -41,6 +41,7 @@ from bench.soak_checker import Violation
 from bench.soak_load import ControlPlane
 from bench.table import align_columns
 from kvd.testing import ServerFailed
+from tests import heap
 from tests.servers import (
     Implementation,
     Server,
@@ -57,9 +58,11 @@ FAULT_SECONDS = 8.0
 AFTER_SECONDS = 4.0  # time for clients to reconnect after a fault
 SAMPLE_SECONDS = 5.0
 ITERATION_MAX_SECONDS = 0.1
-# Memory growth is checked only in runs this long, ignoring their first third.
-LEAK_CHECK_MINUTES = 30
-GROWTH_MAX = 0.1  # tolerated memory growth per hour, as a fraction
+GROWTH_MAX = 0.1  # tolerated growth of the live heap per hour, as a fraction
+HEAP_NOISE_BYTES = 1 << 20
+# In a shorter run, the Raft log in memory has not reached its steady size.
+STEADY_MINUTES = 30
+RAFT_LOG_BYTES = 32 << 20
 OPTIONS: dict[str, object] = {"snapshot-count": 10_000}  # kubeadm's setting
 
 # The Linux syscall numbers of fsync and fdatasync, and ptrace constants.
@@ -112,14 +115,27 @@ def kill(server: Server, seconds: float) -> None:
     server.wait_ready()
 
 
+class MeasuredServer(Server):
+    """A kvd member that samples its own live heap."""
+
+    def _command(self, file: Path) -> list[str]:
+        return [sys.executable, "-P", heap.__file__, "--config-file", str(file)]
+
+    def heap_samples(self, since: float) -> list[tuple[float, int]]:
+        """Return the (monotonic seconds, bytes) samples after a time."""
+        lines = (self.location.directory / "heap").read_text("ascii").splitlines()
+        samples = [(float(at), int(size)) for at, size in map(str.split, lines)]
+        return [sample for sample in samples if sample[0] >= since]
+
+
 class Soak:
     """
     Runs the soak test's rounds on a kvd cluster and an etcd cluster.
 
     :ivar longest_iteration: an upper bound in seconds on any member's longest
         event-loop iteration.
-    :ivar memory: (seconds, bytes) samples of the anonymous memory of the first member,
-        which is never killed.
+    :ivar memory: (seconds, bytes) samples of the live heap of the first member, which
+        is never killed.
     """
 
     def __init__(self, directory: Path, *, minutes: float, seed: int) -> None:
@@ -129,6 +145,11 @@ class Soak:
         self.servers = {
             make: cluster(make, directory / make.value, 3, **OPTIONS) for make in PARTS
         }
+        first, *others = self.servers[Implementation.KVD]
+        self._measured = MeasuredServer(
+            first.implementation, first.location, first.options
+        )
+        self.servers[Implementation.KVD] = [self._measured, *others]
         self.loads: dict[Implementation, ControlPlane] = {}
         self.longest_iteration = 0.0
         self.memory: list[tuple[float, int]] = []
@@ -147,8 +168,10 @@ class Soak:
             await self.loads[Implementation.KVD].warm_up()
             for load in self.loads.values():
                 await load.begin(tasks)
+            started = time.monotonic()
             for number in range(self._rounds):
                 await self._round(number)
+            self.memory = self._measured.heap_samples(started)
             for task in asyncio.all_tasks() - {asyncio.current_task()}:
                 task.cancel()
 
@@ -184,7 +207,6 @@ class Soak:
     async def _watch_members(self) -> None:
         servers = self.servers[Implementation.KVD]
         while True:
-            self.memory.append((time.monotonic(), servers[0].anonymous_bytes()))
             for server in servers:
                 with suppress(ServerFailed):  # it was killed
                     if server.pid and not server.running:
@@ -233,19 +255,21 @@ class Soak:
 
 def check_memory(samples: Sequence[tuple[float, int]], minutes: float) -> str:
     """
-    Describe the trend of a member's memory.
+    Compare the smallest live heap in the last third of a run with that in the second.
+
+    The heap rises and falls with the Raft log, but only a leak raises its minimum.
 
     :param samples: (seconds, bytes) pairs at regular intervals.
     :param minutes: the requested duration of the run, which can end slightly earlier.
     :raises Violation: if memory grows by more than ``GROWTH_MAX`` per hour.
     """
-    if minutes < LEAK_CHECK_MINUTES:
-        return f"not checked in runs of less than {LEAK_CHECK_MINUTES} minutes"
-    times, sizes = zip(*samples[len(samples) // 3 :], strict=True)
-    growth = statistics.linear_regression(times, sizes).slope * 3600
-    mean = statistics.fmean(sizes)
-    text = f"{mean / 2**20:.0f} MiB, {growth / 2**20:+.1f} MiB per hour"
-    if growth > GROWTH_MAX * mean:
+    third = len(samples) // 3
+    before = min(size for _, size in samples[third : 2 * third])
+    growth = min(size for _, size in samples[2 * third :]) - before
+    hours = (samples[2 * third][0] - samples[third][0]) / 3600
+    noise = HEAP_NOISE_BYTES if minutes >= STEADY_MINUTES else RAFT_LOG_BYTES
+    text = f"{before / 2**20:.0f} MiB, {growth / hours / 2**20:+.1f} MiB per hour"
+    if growth > max(GROWTH_MAX * before * hours, noise):
         raise Violation(f"the first member leaks memory: {text}")
     return text
 
@@ -284,7 +308,7 @@ def main() -> int:
     try:
         asyncio.run(soak.run())
         trend = check_memory(soak.memory, arguments.minutes)
-        log(f"memory of the first member: {trend}")
+        log(f"live heap of the first member: {trend}")
     except* (Violation, ServerFailed) as broken:
         status = 1
         for error in broken.exceptions:

@@ -6,6 +6,7 @@ import pytest
 
 from bench.soak import check_memory
 from bench.soak_checker import Violation
+from tests.heap import heap_bytes
 
 MIB = 1 << 20
 SECONDS = range(0, 1790, 5)  # a run of 30 minutes that ends slightly early
@@ -20,3 +21,22 @@ def test_steady_memory_growth_is_reported_as_a_leak():
 def test_memory_growth_in_the_first_third_of_a_run_is_not_a_leak():
     samples = [(now, min(now, 500) * MIB // 5) for now in SECONDS]
     assert check_memory(samples, minutes=30) == "100 MiB, +0.0 MiB per hour"
+
+
+def test_raft_log_that_grows_between_snapshots_is_not_a_leak():
+    samples = [(now, 100 * MIB + now % 600 * MIB // 20) for now in SECONDS]
+    assert check_memory(samples, minutes=30) == "100 MiB, +0.0 MiB per hour"
+
+
+def test_short_run_reports_a_leak_that_the_raft_log_cannot_explain():
+    check_memory([(now, now * MIB // 10) for now in range(300)], minutes=5)
+    with pytest.raises(Violation):
+        check_memory([(now, now * MIB // 2) for now in range(300)], minutes=5)
+
+
+@pytest.mark.parametrize("size", [30, 5000, MIB])
+def test_live_heap_shrinks_although_freed_memory_is_fragmented(size):
+    blocks = [bytes(size) for _ in range(16 * MIB // (size + 34))]
+    full = heap_bytes()
+    del blocks[::2]
+    assert full - heap_bytes() > 6 * MIB

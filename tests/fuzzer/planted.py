@@ -1,4 +1,4 @@
-"""Bugs that kvd once had. Planting them shows that the search finds their classes."""
+"""Bugs, most of which kvd once had. Planting them shows that the fuzzer finds them."""
 
 from __future__ import annotations
 
@@ -89,12 +89,24 @@ def _backlog_blocks_connection() -> None:
     UnaryMethod.call = call_unless_full
 
 
+def _put_leaks() -> None:
+    """Each put leaves 256 KiB behind."""
+    leaked = []
+
+    def leak(_method, stream, _body) -> None:
+        if stream.headers.path.endswith(b"/Put"):
+            leaked.append(bytes(256 << 10))
+
+    _after(UnaryMethod, "call", leak)
+
+
 BUGS = {
     "free-end-stream": (_free_end_stream, "iteration"),
     "watcher-keeps-request": (_watcher_keeps_request, "unaccounted"),
     "limit-only-at-headers": (_limit_only_at_headers, "retained"),
     "event-charged-per-stream": (_event_charged_per_stream, "failed"),
     "backlog-blocks-connection": (_backlog_blocks_connection, "unfinished"),
+    "put-leaks": (_put_leaks, "leaked"),
 }
 """For each bug, the function that plants it and the limit that it breaks."""
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import operator
 import os
 import pickle
 import resource
 import signal
-import sys
 import time
 import traceback
 from collections.abc import Callable
@@ -25,6 +23,7 @@ from tests.fuzzer.cases import V2_PATHS, Encoder, crowd_of, request_step
 from tests.fuzzer.clients import Http1Client, Http2Client, Requests
 from tests.fuzzer.crowd import Crowd
 from tests.fuzzer.member import BUDGET_BYTES, Member, Socket
+from tests.heap import heap_bytes
 
 LIMITS = {
     "iteration": 0.1,  # CPU seconds of the longest reactor iteration
@@ -46,8 +45,10 @@ STORE = {"a": (4000, 8), "b": (200, 2 << 10), "c": (8, 200 << 10), "d": (1, 1 <<
 _CONNECTION_BYTES = 64 << 10  # what a connection may use outside the budget
 _STREAM_STEP_BYTES = 64 << 10  # The ledger rounds a connection's streams down to this.
 _CLIENT_STREAM_BYTES = 220  # what the attacker itself needs for each open stream
-_OBJECT_BYTES = 64  # the typical size of a block of Python's small-object allocator
-_STORED_BYTES_PER_WAL_BYTE = 200  # deep v2 paths create a directory with two bytes
+# A write is kept on the simulated disk, in the Raft log, and in the v2 event history,
+# where a character can take four bytes.
+_STORED_BYTES_PER_WAL_BYTE = 7
+_ENTRY_BYTES = 512  # the objects of a Raft entry, apart from its data
 _SENT_BYTES_MAX = 64 << 20
 # A case ends before it causes a snapshot, which would free the Raft log's memory.
 _WAL_BYTES_MAX = 64 << 20
@@ -63,32 +64,6 @@ _HUNG_SECONDS = 60  # the CPU time of one reactor iteration
 _CASE_SECONDS = 900
 _STUCK_SECONDS = 20.0  # the member's time for which a crowd waits without any data
 _PROBE = b"PUT /v2/keys/probe?value=1 HTTP/1.1\r\nHost: kvd\r\n\r\n"
-
-
-class _MallocInfo(ctypes.Structure):
-    """glibc's ``struct mallinfo2``."""
-
-    _fields_ = (
-        ("unused", ctypes.c_size_t * 4),
-        ("hblkhd", ctypes.c_size_t),
-        ("unused_too", ctypes.c_size_t * 2),
-        ("uordblks", ctypes.c_size_t),
-        ("unused_last", ctypes.c_size_t * 2),
-    )
-
-
-_mallinfo = ctypes.CDLL(None).mallinfo2
-_mallinfo.restype = _MallocInfo
-
-
-def heap_bytes() -> int:
-    """
-    Return the memory in use, according to the allocators.
-
-    tracemalloc would miss protobuf's messages, and RSS does not shrink.
-    """
-    info = _mallinfo()
-    return info.uordblks + info.hblkhd + sys.getallocatedblocks() * _OBJECT_BYTES
 
 
 def _allowed_bytes(connection: object) -> int:
@@ -326,9 +301,13 @@ class Run:
         return Outcome(scores | crowd_scores, error, self._seconds)
 
     def _stored_bytes(self) -> int:
-        """Return a generous bound for the memory of the stores, log and disk."""
-        v3_bytes = 2 * self._member.parts.v3.size
-        return self._wal_bytes() * _STORED_BYTES_PER_WAL_BYTE + v3_bytes
+        """Return a bound for the memory of the stores, log and disk."""
+        parts = self._member.parts
+        return (
+            2 * (parts.v2.size + parts.v3.size)
+            + self._wal_bytes() * _STORED_BYTES_PER_WAL_BYTE
+            + parts.node.last_index * _ENTRY_BYTES
+        )
 
     def _wal_bytes(self) -> int:
         return sum([inode.size for inode in self._member.disk._all_inodes()])

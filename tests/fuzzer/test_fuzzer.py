@@ -79,6 +79,27 @@ def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
         assert re.search(f"(?m)^{limit}: .*{limit}", result.stdout), result.stdout
 
 
+def test_leak_is_not_excused_by_the_data_that_a_case_stores(tmp_path):
+    puts = calls("KV/Put", [["key", 1, text("e")], ["value", 1, text("", 10_000)]], 200)
+    result = fuzz(
+        "--plant=put-leaks", "--replay", save_steps(tmp_path / "puts", [puts])
+    )
+    assert "puts: leaked\n" in result.stdout, result.stdout + result.stderr
+
+
+def test_stored_data_does_not_count_as_leaked(tmp_path):
+    """Two bytes of a deep v2 path create a whole directory."""
+    unique = text("e") | {"unique": True}
+    v2 = {"api": "v2", "verb": "PUT", "path": "", "query": {}, "filler": "x"}
+    cases = {
+        "deep": request_step("v2", key=unique, depth=400, value=1, count=200, **v2),
+        "history": request_step("v2", key=text("e"), value=10**6, count=25, **v2),
+        "v3": calls("KV/Put", [["key", 1, unique], ["value", 1, text("", 10**6)]], 25),
+    }
+    result = fuzz("--replay", *(save_steps(tmp_path / it, [cases[it]]) for it in cases))
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
 def test_history_that_is_compacted_during_a_case_does_not_count_as_retained(tmp_path):
     """Each put stores a copy of a 1 MiB value, which counts against the quota."""
     copies = calls("KV/Put", [["key", 1, text("d")], ["ignore_value", 1, 1]], 80)
