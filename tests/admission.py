@@ -32,6 +32,9 @@ def assert_nothing_is_charged(admission: AdmissionControl) -> None:
     for pool in ledger._pools:
         assert not (pool.waiting or pool.held or pool.lapsed or pool.owned_bytes)
     assert not (admission.apply_budget._admitted or admission.apply_budget._waiting)
+    assert not (
+        admission.backpressure._waiting or admission.backpressure.expected_bytes
+    )
     assert not admission.scheduler.root.queue
     assert admission.scheduler.current is None
     for principal in admission.principals:

@@ -212,9 +212,11 @@ class Crowd:
         is_watch = genes["action"] == "watch"
         watches = [self._start(client, "watch") for client in callers if is_watch]
         yield False
-        self._start(self._connect(), "put")
+        puts = genes.get("puts", 1)
+        for _ in range(puts):
+            self._start(self._connect(), "put")
         for watch in watches:
-            watch.goal_bytes = watch.size + genes["size"]
+            watch.goal_bytes = watch.size + puts * genes["size"]
         yield False
         for client in () if is_watch else callers:
             self._start(client, genes["action"])

@@ -139,6 +139,20 @@ def test_well_behaved_clients_of_every_kind_are_served(tmp_path):
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+def test_reading_watchers_are_not_shed_for_a_burst_of_events(tmp_path):
+    """Without backpressure, each burst exceeds the memory budget."""
+    crowds = {
+        "grpc": {"streams": 400, "paused": 5},
+        "batch": {"streams": 350, "size": 2000, "puts": 12, "addresses": 1},
+        "gateway": {"api": "gateway", "streams": 250},
+        "v2": {"api": "v2", "streams": 400},
+    }
+    common = {"http2": True, "connections": 3, "size": 15_000}
+    paths = [save_crowd(tmp_path / name, **common | crowds[name]) for name in crowds]
+    result = fuzz("--replay", *paths)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
 def test_fuzzer_detects_injected_bugs_that_harm_well_behaved_clients(tmp_path):
     paths = {
         "failed": save_crowd(tmp_path / "failed", connections=20, slow=True),

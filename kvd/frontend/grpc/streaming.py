@@ -37,6 +37,7 @@ class StreamingMethod(GrpcMethod):
 
     def on_open(self, stream: Http2Stream) -> None:
         """Start a streaming call."""
+        stream.layer.streaming_ids.add(stream.id)
         if self.served.rpc.method.path.endswith("/LeaseKeepAlive"):
             stream.layer.renews_leases = True
         if not self.served.rpc.method.client_streams:

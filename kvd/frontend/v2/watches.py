@@ -111,6 +111,7 @@ class Watches:
         self.watcher_count = 0
         self.scheduler = scheduler
         self.ledger = member.admission.ledger
+        self.backpressure = member.admission.backpressure
         # The most recently rendered event, whose bytes its other watchers reuse.
         self._event: Event | None = None
         self._rendered: Rendered = b""
@@ -339,6 +340,7 @@ class Watch:
     def _can_send_without_yielding(self, rendered: Rendered | None) -> bool:
         return rendered is None or (
             isinstance(rendered, bytes)
+            and not self._watches.backpressure.applies_to(self.flow)
             and self._watches.scheduler.has_time_left(
                 len(rendered) // _SEND_COST_DIVISOR
             )
@@ -382,6 +384,11 @@ class Watch:
         self._is_scheduled = False
         outlet = self._outlet
         if outlet is None or outlet.is_blocked:
+            return
+        backpressure = self._watches.backpressure
+        if self._chunks is None and backpressure.applies_to(self.flow):
+            self._is_scheduled = True
+            backpressure.wait(self.flow, self._write)
             return
         left = STEP_BYTES
         try:
@@ -439,6 +446,7 @@ class Watch:
             self._clear_backlog()
             self._drop_chunks()
             self._memory.close()
+            self._watches.backpressure.cancel(self.flow, self._write)
         self._watches.heartbeats.discard(self)
         self._watches.watcher_count -= 1
         self.flow.watchers -= 1

@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.net.admission.apply_budget import ApplyTimeBudget
+from kvd.net.admission.backpressure import Backpressure
 from kvd.net.admission.deadlines import Deadlines
 from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.principals import FairShareNode, Flow, Principal, client_network
@@ -82,6 +83,7 @@ class AdmissionControl:
             progress_seconds=config.body_timeout / 1000,
             report=self.record_event,
         )
+        self.backpressure: Final = Backpressure(self.scheduler, self.ledger)
         self.apply_budget: Final = ApplyTimeBudget(self.scheduler, self.record_event)
         self.slow_requests: Final = SlowRequestLog(
             self.scheduler, config.warning_unary_request_duration

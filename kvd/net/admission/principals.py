@@ -129,6 +129,7 @@ class Flow(FairShareNode):
     :ivar address: the client's IP address; empty if it has none.
     :ivar user: the user who last authenticated on it; empty if there is none.
     :ivar on_move: called after the flow has moved to another principal.
+    :ivar send_backlog: on an HTTP/2 connection, counts the writes that are queued.
     :ivar tasks: work that waits for CPU time, oldest first.
     :ivar ready_at: while it has tasks, the time since which it has waited for its turn.
     :ivar held: requests that wait for CPU time to start, oldest first.
@@ -144,6 +145,7 @@ class Flow(FairShareNode):
         self.address: Final = address
         self.user = ""
         self.on_move: Task | None = None
+        self.send_backlog: Callable[[], int] | None = None
         self.ready_at = 0.0
         self.tasks: Final[deque[Task]] = deque()
         self.held: Final[dict[Task, None]] = {}

@@ -50,6 +50,7 @@ class FrameSender:
     :param flush: called, possibly very often, when output is produced outside
         :meth:`kvd.net.http2.frame_layer.FrameLayer.receive`.
     :ivar streams: the open streams, by ID.
+    :ivar streaming_ids: those that stream their response, as a watch does.
     :ivar bodies: tracks requests whose bodies span several frames.
     :ivar is_blocked: true while the transport accepts no data.
     :ivar renews_leases: true once the client has renewed a lease on this connection.
@@ -62,9 +63,11 @@ class FrameSender:
     ) -> None:
         self.scheduler: Final = admission.scheduler
         self._ledger: Final = admission.ledger
+        self._backpressure: Final = admission.backpressure
         self.flow: Final = flow
         self.bodies: Final = RequestBodies(admission, flow)
         self.streams: dict[int, Http2Stream] = {}
+        self.streaming_ids: Final[set[int]] = set()
         self._flush = flush
         self._last_id = 0
         self._first_rejected_id = WINDOW_MAX
@@ -91,6 +94,7 @@ class FrameSender:
         self.renews_leases = False
         self.stream_bytes = 0
         self.responses_sent = 0
+        flow.send_backlog = self._send_backlog
 
     def _request_flush(self, more: bool = False) -> None:
         """
@@ -267,6 +271,7 @@ class FrameSender:
         self.is_blocked = True
         self._scheduled.clear()
         self._flush = lambda: None  # Break the reference cycle with the connection.
+        self.flow.send_backlog = None
 
     def drop_stream(self, stream: Http2Stream) -> None:
         """Remove a stream without sending RST_STREAM, and notify its receiver."""
@@ -291,9 +296,22 @@ class FrameSender:
         """
         return len(self._output)
 
+    def _send_backlog(self) -> int:
+        """
+        Count the streams that wait to send, and the full frames in the output.
+
+        A stream without a window does not count, or it would hold up the others. Each
+        unary call is subtracted, or a steady load of them would starve the watchers.
+        """
+        unary_calls = len(self.streams) - len(self.streaming_ids)
+        full_frames = (_BURST_BYTES - self._burst_bytes) // FRAME_BYTES_MAX
+        return len(self._scheduled) + full_frames - unary_calls
+
     def take_output(self) -> bytes:
         """Remove and return the buffered frames, for writing to the transport."""
         self._burst_bytes = _BURST_BYTES
+        if self.flow.watchers:
+            self._backpressure.check(self.flow)
         self._finish_data_frame()
         output = self._output
         if not output:
@@ -440,6 +458,7 @@ class FrameSender:
         # it has stopped counting against the memory budget.
         stream.receiver = _RESPONSE_COMPLETE
         self.stream_bytes -= stream.size
+        self.streaming_ids.discard(stream.id)
         if stream.request_memory is not None:
             self.bodies.release(stream)
 

@@ -173,6 +173,7 @@ class _HttpRequest(StreamReceiver):
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
         """Send the HEADERS frame of a streamed response."""
+        self._stream.layer.streaming_ids.add(self._stream.id)
         # Free the request body's memory now, because a streamed response such as a
         # watch may never end.
         self._stream.layer.bodies.release(self._stream)

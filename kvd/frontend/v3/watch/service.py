@@ -33,6 +33,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
 from kvd.frontend.v3.watch.responses import encode_event, split_into_responses
 from kvd.net.admission.principals import Flow, Principal
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
@@ -131,6 +132,7 @@ class Watches:
         self._progress_seconds = config.watch_progress_seconds
         self.watcher_limit = SharedLimit(config.watchers_max)
         self.ledger = context.admission.ledger
+        self.backpressure = context.admission.backpressure
         self.events_sent = 0
         self.watchers_by_principal: Counter[Principal] = Counter()
         # The owners of lagging watchers for which a catch-up task is scheduled.
@@ -631,6 +633,7 @@ class _OpenWatcher:
         if self._watcher is not None:
             self._service.store.watchers.cancel(self._watcher)
             self._watcher = None
+        self._service.backpressure.cancel(self._call.flow, self.resume)
         encoding, self._encoding = self._encoding, None
         if encoding is not None:
             encoding.cancel()
@@ -733,6 +736,11 @@ class _OpenWatcher:
                 self._call.waiting[self] = None
                 self._call.on_watcher_fell_behind()
                 return False
+            backpressure = self._service.backpressure
+            if backpressure.applies_to(self._call.flow):
+                backpressure.wait(self._call.flow, self.resume)
+                self._call.on_watcher_fell_behind()
+                return False
             self._send(changes, revision)
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
             _log.failure("internal error while sending events to a watcher")
@@ -764,6 +772,7 @@ class _OpenWatcher:
             encoding = _run_protected_from_compaction(
                 service.store.watchers.pin_prev_kv_records(changes[0]), encoding
             )
+        service.backpressure.expected_bytes += STEP_BYTES
         self._encoding = service.scheduler.queue_generator(encoding, self._call.flow)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
 
@@ -793,6 +802,7 @@ class _OpenWatcher:
         return self._service.headers.encode_header_field(revision) + self._id_field
 
     def _on_encoded(self, responses: list[Encoded]) -> None:
+        self._service.backpressure.expected_bytes -= STEP_BYTES
         self._encoding = None
         for response in responses:
             self._call.outlet.send(response)
@@ -801,6 +811,7 @@ class _OpenWatcher:
             self.resume()
 
     def _on_encode_failed(self, failure: Failure) -> None:
+        self._service.backpressure.expected_bytes -= STEP_BYTES
         if self._watcher is not None:
             _log.failure("internal error while encoding watch events", failure)
             self._call.fail()

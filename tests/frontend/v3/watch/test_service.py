@@ -128,6 +128,48 @@ def test_watch_created_response_precedes_all_events(harness):
     assert harness.take_responses() == [(0, "created"), (0, "+a2")]
 
 
+def set_backlog(harness, count):
+    """Give the call's connection a backlog, while memory is short."""
+    service, flow = harness.service, harness.call.flow
+    service.backpressure.expected_bytes = service.ledger.budget_bytes
+    flow.send_backlog = lambda: count
+    service.backpressure.check(flow)
+
+
+@pytest.fixture
+def backlogged(harness):
+    """A watcher that waits for its connection, with revisions 2 to 4 unsent."""
+    harness.watch()
+    set_backlog(harness, 100)
+    for _ in range(3):
+        harness.put(b"a")
+    assert harness.take_responses() == [(0, "created")]
+    return harness
+
+
+def test_watcher_behind_a_backlog_gets_its_events_before_any_progress(backlogged):
+    backlogged.request_progress()
+    backlogged.clock.advance(1)
+    assert backlogged.take_responses() == []
+    set_backlog(backlogged, 0)
+    assert backlogged.take_responses() == [(0, "+a2 +a3 +a4")]
+    backlogged.clock.advance(1)
+    assert backlogged.take_responses() == [(-1, "progress 4")]
+
+
+def test_watcher_behind_a_backlog_is_canceled_once_its_history_is_freed(backlogged):
+    backlogged.compact(4)
+    backlogged.expire_stalled_watchers()
+    backlogged.iterate()
+    set_backlog(backlogged, 0)
+    assert backlogged.take_responses() == [(0, "canceled 4")]
+
+
+def test_watcher_that_is_canceled_behind_a_backlog_is_released(backlogged):
+    backlogged.cancel(0)
+    assert not backlogged.service.backpressure._waiting
+
+
 def test_changes_of_one_revision_arrive_in_one_response(harness):
     harness.watch(b"a", b"\0")
     harness.put(b"b", b"a", b"c")
