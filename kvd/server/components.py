@@ -34,7 +34,7 @@ from kvd.raft.messages import RaftConfig
 from kvd.replica.apply.applier import Applier
 from kvd.replica.archive.encryption import EncryptingStore, load_key
 from kvd.replica.archive.source import BackupSource
-from kvd.replica.archive.stores import ArchiveError, open_store
+from kvd.replica.archive.stores import ArchiveError, DirectoryStore, open_store
 from kvd.replica.archive.uploader import Uploader
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.node import Node
@@ -402,9 +402,11 @@ class Components:
         except ArchiveError as error:
             raise ConfigError(str(error)) from None
         worker = partial(ThreadWorker, self.environment.reactor)
+        store = open_store(self.config.backup_url)
         return Uploader(
             source=self.backup_source,
-            store=EncryptingStore(open_store(self.config.backup_url), key),
+            store=EncryptingStore(store, key),
+            directory=store if isinstance(store, DirectoryStore) else None,
             retention_seconds=self.config.backup_retention / 1000,
             log_worker=worker(name="kvd-backup-log"),
             base_worker=worker(name="kvd-backup-base"),

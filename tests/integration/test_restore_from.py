@@ -46,6 +46,7 @@ def wait_for_log(members, text):
 def members(tmp_path):
     (tmp_path / "secret").write_text("0123456789abcdef")
     (tmp_path / "key").write_text("ab" * 32)
+    (tmp_path / "archive").mkdir()
     servers = cluster(Implementation.KVD, tmp_path, 2)
     for server in servers:
         server.options |= {
@@ -121,6 +122,8 @@ def test_leftover_restore_from_is_not_preferred_to_the_backup_url(members, tmp_p
     lose_all_data(members)
     shutil.rmtree(tmp_path / "archive")
     start(members)
+    wait_for_log(members[-1:], "check that its share is mounted")
+    (tmp_path / "archive").mkdir()
     wait_ready(members)
 
 

@@ -132,10 +132,28 @@ def write_atomically(path: Path, chunks: Iterator[bytes]) -> None:
 
 
 class DirectoryStore:
-    """An :class:`ObjectStore` in a directory, which is created on the first write."""
+    """
+    An :class:`ObjectStore` in a directory, which is created on the first write.
+
+    :ivar is_expected: once the archive is known to exist, recognizes the names of its
+        directories. A root without any is then unreachable instead of empty, because
+        that is what a share looks like while it is not mounted.
+    """
 
     def __init__(self, root: Path) -> None:
-        self._root = root
+        self.root: Final = root
+        self.is_expected: Callable[[str], bool] | None = None
+
+    def _check_mounted(self) -> None:
+        if (is_expected := self.is_expected) is None:
+            return
+        with _convert_file_errors(), suppress(FileNotFoundError):
+            if any(map(is_expected, os.listdir(self.root))):
+                return
+        raise ArchiveUnreachable(
+            f"the archive is missing from {self.root}; check that its share is "
+            "mounted, or run kvctl backup take-over to start a new archive there"
+        )
 
     def list_directories(self) -> list[str]:
         return self.list_objects("")
@@ -143,29 +161,33 @@ class DirectoryStore:
     def list_objects(
         self, directory: str, after: str = "", limit: int | None = None
     ) -> list[str]:
+        names = []
         with _convert_file_errors(), suppress(FileNotFoundError):
-            names = os.listdir(self._root / directory)
-            return sorted(name for name in names if name > after)[:limit]
-        return []
+            names = os.listdir(self.root / directory)
+        if not (directory and names):
+            self._check_mounted()
+        return sorted(name for name in names if name > after)[:limit]
 
     def get(self, directory: str, name: str) -> bytes:
         with _convert_file_errors(), suppress(FileNotFoundError):
-            return (self._root / directory / name).read_bytes()
+            return (self.root / directory / name).read_bytes()
+        self._check_mounted()
         raise ArchiveCorrupt(f"{name} is missing")
 
     def put(self, directory: str, name: str, data: bytes) -> None:
         with _convert_file_errors():
-            if not (self._root / directory).exists():
-                RealDisk().make_directory(str(self._root / directory))
-            write_atomically(self._root / directory / name, iter([data]))
+            if not (self.root / directory).exists():
+                self._check_mounted()
+                RealDisk().make_directory(str(self.root / directory))
+            write_atomically(self.root / directory / name, iter([data]))
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
         with _convert_file_errors():
             for name in names:
-                (self._root / directory / name).unlink(missing_ok=True)
+                (self.root / directory / name).unlink(missing_ok=True)
         # Remove the directory if it is now empty. Otherwise rmdir fails harmlessly.
         with suppress(OSError):
-            (self._root / directory).rmdir()
+            (self.root / directory).rmdir()
 
 
 class BucketStore:

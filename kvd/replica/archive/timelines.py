@@ -223,6 +223,12 @@ def timeline_names(store: ObjectStore) -> list[str]:
     return sorted(filter(_TIMELINE.fullmatch, names))
 
 
+def is_archive_directory(name: str) -> bool:
+    """Return whether a top-level name is that of a timeline or of the claims."""
+    # In an encrypted archive, the ID of the key follows.
+    return name.partition(".")[0] == claims.DIRECTORY or bool(_TIMELINE.match(name))
+
+
 def archive_exists(store: ObjectStore) -> bool:
     """Return whether a store holds any backup, with a single request."""
     return bool(timeline_names(store))

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from kvd.base.timers import Timers
 from kvd.errors import KvdError, Unavailable
 from kvd.replica.archive import timelines
-from kvd.replica.archive.claims import generation_of
+from kvd.replica.archive.claims import NO_CLAIM, generation_of
 from kvd.replica.archive.ownership import (
     NotOwner,
     Tenure,
@@ -29,7 +29,12 @@ from kvd.replica.archive.replay import proposal_time_ns
 from kvd.replica.archive.retention import delete_expired
 from kvd.replica.archive.source import BackupSource
 from kvd.replica.archive.spool import Spool
-from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ObjectStore
+from kvd.replica.archive.stores import (
+    ArchiveCorrupt,
+    ArchiveError,
+    DirectoryStore,
+    ObjectStore,
+)
 from kvd.replica.archive.timelines import (
     CLOCK_TOLERANCE_NS,
     OBJECT_BYTES,
@@ -132,6 +137,7 @@ class Uploader:
     tasks track the leader's progress and check that the archive is the leader's.
 
     :param retention_seconds: how long timelines are kept, or 0 to delete nothing.
+    :param directory: the store underneath ``store``, if the archive is a directory.
     :ivar failures: the number of failed attempts to access the archive.
     """
 
@@ -141,6 +147,7 @@ class Uploader:
     _log_worker: Worker
     _base_worker: Worker
     _randbelow: Callable[[int], int]
+    _directory: DirectoryStore | None = None
 
     def __attrs_post_init__(self) -> None:
         self._node, self._clock = self._source.node, self._source.clock
@@ -290,6 +297,11 @@ class Uploader:
             await self._follow_leader()
             return True
         if not tenure.claim or self._clock.seconds() >= self._check_claim_at:
+            if self._directory and not tenure.claim:
+                await tenure.confirm()  # After a restart, the claims may be unapplied.
+            own_ids = self._source.cluster.archive_claims
+            if own_ids and NO_CLAIM not in own_ids:
+                self._expect_archive()
             await self._claim(tenure)
         await self._upload_entries(tenure)
         return True
@@ -337,6 +349,8 @@ class Uploader:
         if tenure is None:
             return b"the leader has changed; try again"
         self._sync_started_at = self._clock.seconds()
+        if self._directory:
+            self._directory.is_expected, self._check_claim_at = None, 0.0
         try:
             with suppress(NotOwner):
                 await self._claim(tenure)
@@ -355,9 +369,16 @@ class Uploader:
             else:
                 self._resume(await tenure.acquire())
         except NotOwner:
+            self._expect_archive()
             self._set_cursors(None)
             raise
+        self._expect_archive()
         self._check_claim_at = self._clock.seconds() + CLAIM_SECONDS
+
+    def _expect_archive(self) -> None:
+        """Take a missing directory for an unmounted share, and never recreate it."""
+        if self._directory:
+            self._directory.is_expected = timelines.is_archive_directory
 
     def _distrust_timeline(self) -> None:
         """Check everything again, since more than the claim may have changed."""

@@ -18,7 +18,12 @@ from kvd.config import Config
 from kvd.errors import StorageError, Unavailable, UpgradeRequired
 from kvd.replica.archive.encryption import EncryptingStore, load_key
 from kvd.replica.archive.planner import LATEST, Catalog
-from kvd.replica.archive.stores import ArchiveError, ObjectStore, open_store
+from kvd.replica.archive.stores import (
+    ArchiveError,
+    DirectoryStore,
+    ObjectStore,
+    open_store,
+)
 from kvd.replica.archive.timelines import archive_exists
 from kvd.replica.archive.uploader import HEARTBEAT_SECONDS, Uploader
 from kvd.replica.storage.data_dir import replace_file, storage_error_from, take_lock
@@ -61,9 +66,7 @@ class StartupArchives:
         """Return why ``backup-url`` forbids a new cluster, or "" if it does not."""
         url = self._config.backup_url
         try:
-            if not url or not await self._in_thread(
-                lambda: archive_exists(self._open())
-            ):
+            if not url or not await self._in_thread(self._has_backup):
                 return ""
         except ArchiveError as error:
             return f"cannot check backup-url for an earlier cluster's data: {error}"
@@ -72,6 +75,17 @@ class StartupArchives:
             "To restore it, set restore-from to that URL. Otherwise, choose another "
             "backup-url"
         )
+
+    def _has_backup(self) -> bool:
+        if archive_exists(self._open()):
+            return True
+        store = open_store(self._config.backup_url)
+        if isinstance(store, DirectoryStore) and not os.path.isdir(store.root):
+            raise ArchiveError(
+                f"{store.root} does not exist; check that its share is mounted, or "
+                "create the directory if this is a new cluster"
+            )
+        return False
 
     async def stage(self) -> str:
         """Try to download the backup, and return why the process is still waiting."""

@@ -36,3 +36,15 @@ def test_archive_is_taken_over_unless_its_idle_owner_sends_a_heartbeat(
         add_timeline(store, [at(1), at(61, index=1)])
     clock.advance(HEARTBEAT_SECONDS)
     assert (bool(taken), marker.exists()) == (not is_alive, False)
+
+
+def test_new_cluster_is_bootstrapped_only_if_its_archive_directory_exists(
+    tmp_path, monkeypatch
+):
+    worker = SimpleNamespace(call=maybeDeferred, stop=lambda: None)
+    monkeypatch.setattr(archives, "ThreadWorker", lambda *_, **__: worker)
+    config = Config(backup_url=f"file://{tmp_path}/kvd")
+    why_not = archives.StartupArchives(config, Clock()).why_not_bootstrap
+    assert "share is mounted" in Deferred.fromCoroutine(why_not()).result
+    (tmp_path / "kvd").mkdir()
+    assert Deferred.fromCoroutine(why_not()).result == ""
