@@ -6,8 +6,10 @@ from itertools import count
 
 import attrs
 import pytest
-from twisted.application.service import Service
+from twisted.application.internet import TCPServer
+from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred
+from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
 
 from kvd.client.recipes import Lock
@@ -62,6 +64,20 @@ def test_child_of_a_member_without_a_quorum_is_neither_started_nor_stopped(harne
     removed.disownServiceParent()
     harness.stop()
     assert kept.calls == removed.calls == Job(member, "late").calls == []
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_port_of_a_child_that_never_started_is_closed(harness, is_removed):
+    member, group = harness.start(THREE), MultiService()
+    TCPServer(8080, Factory(), reactor=harness.reactor).setServiceParent(group)
+    job = Job(group)
+    group.setServiceParent(member)
+    port = harness.reactor.ports["", 8080]
+    if is_removed:
+        group.disownServiceParent()
+    harness.stop()
+    assert port.closed
+    assert job.calls == []
 
 
 def test_removed_child_is_stopped_only_once(harness):

@@ -16,6 +16,7 @@ from twisted.internet.defer import (
     CancelledError,
     Deferred,
     fail,
+    gatherResults,
     maybeDeferred,
     succeed,
 )
@@ -100,6 +101,8 @@ class PortService(MultiService):
         )
         self._own_services = ServiceStack(reactor)
         self._children = ServiceStack(reactor, child_stop_seconds)
+        # Children that have had privilegedStartService, but not yet startService.
+        self._prepared: list[IService] = []
         self._connection_limits: ConnectionLimits | None = None
         self._exit_status: ExitStatus | None = None
         self._stopping = False
@@ -131,7 +134,8 @@ class PortService(MultiService):
 
     def privilegedStartService(self) -> None:
         """Bind low ports and read key files, before ``twistd --uid`` drops root."""
-        super().privilegedStartService()
+        for child in self:
+            self._prepare_child(child)
         if os.geteuid() == 0:
             read_before_dropping_privileges(self.config.key_files)
         for listeners in self._listeners:
@@ -233,8 +237,8 @@ class PortService(MultiService):
         """
         with self._not_running():
             super().addService(service)
-        if self.running:
-            service.privilegedStartService()
+        if self.running and not self._stopping:
+            self._prepare_child(service)
         self._start_child(service)
 
     def removeService(self, service: IService) -> object:
@@ -245,6 +249,10 @@ class PortService(MultiService):
         """
         with self._not_running():
             super().removeService(service)
+        if service in self._prepared:
+            self._prepared.remove(service)
+            parts = _privileged_parts(service)
+            return gatherResults([maybeDeferred(part.stopService) for part in parts])
         if service not in self._children.services:
             return None
         self._children.services.remove(service)
@@ -259,8 +267,13 @@ class PortService(MultiService):
         finally:
             self.running = running
 
+    def _prepare_child(self, child: IService) -> None:
+        child.privilegedStartService()
+        self._prepared.append(child)
+
     def _start_child(self, child: IService) -> None:
         if self._has_served and not self._stopping:
+            self._prepared = [other for other in self._prepared if other is not child]
             self._children.start(child)
 
     # -- Stopping ----------------------------------------------------------------------
@@ -304,6 +317,8 @@ class PortService(MultiService):
         return completion_of(self._stop_finished)
 
     async def _stop(self) -> None:
+        while self._prepared:
+            self._children.services += _privileged_parts(self._prepared.pop(0))
         await self._children.stop()
         # Let the application's other shutdown triggers send their last requests.
         await deferLater(self.reactor, 0)
@@ -313,3 +328,20 @@ class PortService(MultiService):
         Service.stopService(self)
         self._process.stopped()
         self._log.info("stopped")
+
+
+def _privileged_parts(service: IService) -> Iterator[IService]:
+    """
+    Yield the services of a tree that act in ``privilegedStartService``.
+
+    ``TCPServer`` opens its port there, so it needs a stop even if it was never started.
+    Others, such as ``TimerService``, would fail in such a stop.
+    """
+    method: object = getattr(service.privilegedStartService, "__func__", None)
+    if isinstance(service, MultiService) and (
+        method is MultiService.privilegedStartService
+    ):
+        for child in service:
+            yield from _privileged_parts(child)
+    elif method is not Service.privilegedStartService:
+        yield service
