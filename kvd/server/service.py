@@ -457,6 +457,9 @@ class KvdService(PortService):
         if self._components is not None:
             self._components.site.mark_failed()
 
+    async def _wait_for_last_requests(self) -> None:
+        await self.calls.wait_until_idle(self.reactor)
+
     async def _stop(self) -> None:
         await super()._stop()
         self.calls.close(STOPPED)

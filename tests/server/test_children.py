@@ -8,11 +8,12 @@ import attrs
 import pytest
 from twisted.application.internet import TCPServer
 from twisted.application.service import MultiService, Service
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
 
 from kvd.client.recipes import Lock
+from kvd.client.v3 import prefix
 from kvd.embedding import v3_client
 from tests.server.harness import CONFIG, THREE, MemberHarness, Reactor, recording_log
 
@@ -114,6 +115,37 @@ def test_lock_released_by_a_later_shutdown_trigger_is_free_after_a_restart(harne
     assert again.is_held
     again.release()
     harness.stop()
+
+
+def test_shutdown_triggers_release_more_locks_than_a_client_sends_at_once(harness):
+    member = harness.start()
+    client = v3_client(member)
+    locks = [Lock(client, f"/{number}").acquire() for number in range(70)]
+    all_held = outcome(harness, gatherResults(locks))
+    member.stopService()
+    for held in all_held:
+        held.release()
+    harness.stop()
+    assert not outcome(harness, v3_client(harness.start()).range(prefix("/"))).kvs
+    harness.stop()
+
+
+@pytest.mark.parametrize(("is_polling", "seconds"), [(False, 0.1), (True, 2.5)])
+def test_stop_waits_for_no_watch_and_not_long_for_a_busy_client(
+    harness, is_polling, seconds
+):
+    member = harness.start()
+    client = v3_client(member)
+    watch = client.watch("/a")
+    watch.next().addErrback(lambda _: None)
+    harness.run(1)
+    member.stopService()
+    for _ in range(round(seconds / 0.008)):
+        if is_polling:
+            client.get("/a").addErrback(lambda _: None)
+        harness.reactor.advance(0.008)
+    assert not member.running
+    watch.close()
 
 
 def test_child_that_hangs_or_fails_to_stop_skips_no_other(harness, logged_failures):

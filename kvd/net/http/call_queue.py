@@ -4,8 +4,16 @@ Queues HTTP requests from in-process clients until the member's HTTP server exis
 
 from __future__ import annotations
 
+from typing import Final
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
 from kvd.net.http.calls import STOPPING, Call
 from kvd.net.http.port import HttpPort
+
+_IDLE_WAIT_SECONDS: Final = 2.0
+_POLL_SECONDS: Final = 0.01
 
 
 class CallQueue:
@@ -22,6 +30,7 @@ class CallQueue:
         self._waiting: dict[Call, None] = {}
         self._port: HttpPort | None = None
         self._close_reason = ""
+        self._has_new_request = False
 
     def connect(self, port: HttpPort) -> None:
         """
@@ -33,6 +42,29 @@ class CallQueue:
             # Skip a request that was canceled while an earlier one was submitted.
             if not call.is_finished():
                 port.submit(call)
+
+    async def wait_until_idle(self, clock: IReactorTime) -> None:
+        """
+        Wait until in-process clients have no requests but watches, for at most 2 s.
+
+        A draining server rejects the requests that have yet to start, and these clients
+        have no other member to fail over to.
+        """
+        deadline, pause = clock.seconds() + _IDLE_WAIT_SECONDS, 0.0
+        while clock.seconds() < deadline:
+            self._has_new_request = False
+            await deferLater(clock, pause)
+            if not self._is_busy():
+                return
+            pause = _POLL_SECONDS
+
+    def _is_busy(self) -> bool:
+        if self._port is None or not self._port.is_open:
+            return False
+        # A new request that has already finished can be followed by another.
+        return self._has_new_request or any(
+            call.is_in_process and not call.is_idle for call in self._port.calls
+        )
 
     def close(self, reason: str = STOPPING) -> None:
         """
@@ -53,6 +85,7 @@ class CallQueue:
         if self._close_reason:
             call.reject(self._close_reason)
         elif self._port is not None:
+            self._has_new_request |= call.is_in_process
             self._port.submit(call)
         elif len(self._waiting) >= self._waiting_max:
             call.reject(f"too many requests: {self._waiting_max} are already queued")

@@ -142,6 +142,11 @@ class Call:
         return self._request.client.address
 
     @property
+    def is_in_process(self) -> bool:
+        """Whether the request came neither through a site nor over HTTP/2."""
+        return self._request.web_request is None and self._request.client.flow is None
+
+    @property
     def has_started(self) -> bool:
         """Whether the HTTP server has started to serve this request."""
         return self._server is not None

@@ -316,12 +316,15 @@ class PortService(MultiService):
             Deferred.fromCoroutine(self._stop()).chainDeferred(self._stop_finished)
         return completion_of(self._stop_finished)
 
+    async def _wait_for_last_requests(self) -> None:
+        """Let the application's other shutdown triggers send their requests."""
+        await deferLater(self.reactor, 0)
+
     async def _stop(self) -> None:
         while self._prepared:
             self._children.services += _privileged_parts(self._prepared.pop(0))
         await self._children.stop()
-        # Let the application's other shutdown triggers send their last requests.
-        await deferLater(self.reactor, 0)
+        await self._wait_for_last_requests()
         await self._own_services.stop()
         for listeners in self._listeners:  # Some are bound before any service starts.
             await listeners.close()
