@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
 
 import attrs
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 
 from kvd.client import v3
 from kvd.client.ownership import Held
@@ -105,7 +105,7 @@ class Election(FairLock):
     ) -> T:
         while True:
             held = await self.campaign(name)
-            working = Deferred.fromCoroutine(work(held))
+            working: Deferred[T] = maybeDeferred(work, held)
             held.when_lost().addCallback(_cancel_work_on_lost_leadership, working)
             try:
                 result = await working

@@ -107,6 +107,19 @@ def test_closing_an_observer_ends_its_retries(member, run, election, wire):
     assert not wire.methods
 
 
+def test_lead_resigns_if_its_work_cannot_be_called(run, election, store):
+    async def work_without_a_parameter(): ...
+
+    with pytest.raises(TypeError):
+        run(election.lead("ann", work_without_a_parameter))
+    assert store.values("/elect/") == {}
+
+
+def test_lead_accepts_work_that_returns_a_deferred(run, election, store):
+    assert run(election.lead("ann", lambda _: election.leader())).name == "ann"
+    assert store.values("/elect/") == {}
+
+
 def test_canceling_during_cleanup_after_lost_leadership_does_not_campaign_again(
     member, run, election, store
 ):
