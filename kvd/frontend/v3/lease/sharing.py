@@ -15,6 +15,13 @@ from kvd.store.mvcc.machine import V3
 SLOTS_MAX: Final = 10_000
 """The number of leases that a member remembers. Forgetting one costs a new lease."""
 
+KEYS_MAX: Final = 1000
+"""
+A lease with this many keys is not handed out.
+
+Its keys expire in one revision, which a watcher receives as one message.
+"""
+
 _STEPS_PER_TTL_MIN: Final = 64
 
 
@@ -29,6 +36,7 @@ class Grant(NamedTuple):
 class _Slot(NamedTuple):
     user: str
     deadline_seconds: int
+    shard: int = 0
 
 
 class SharedLeases:
@@ -68,6 +76,9 @@ class SharedLeases:
         # Steps are powers of two, so that different TTLs arrive at the same deadlines.
         step = 1 << max(0, (ttl // _STEPS_PER_TTL_MIN).bit_length() - 1)
         slot = _Slot(user, ceil((now + ttl) / step) * step)
+        # Always start at the first shard, so that leases emptied by overwrites refill.
+        while self._is_full(slot):
+            slot = _Slot(user, slot.deadline_seconds, slot.shard + 1)
         rounded = ceil(slot.deadline_seconds - now)
         if (known := self._grants.get(slot)) is not None:
             left = await self._seconds_left(known.lease_id)
@@ -89,6 +100,11 @@ class SharedLeases:
             for waiter in self._waiting.pop(slot, ()):
                 waiter.callback(None)
         return granted
+
+    def _is_full(self, slot: _Slot) -> bool:
+        known = self._grants.get(slot)
+        lease = self._store.lessor.leases.get(known.lease_id) if known else None
+        return lease is not None and len(lease.keys) >= KEYS_MAX
 
     def _has_other_owner(self, lease_id: int, user: str) -> bool:
         """

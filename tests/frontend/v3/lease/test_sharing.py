@@ -51,6 +51,16 @@ def test_concurrent_puts_share_one_grant(member):
     assert lease_count(member) == 1
 
 
+def test_full_lease_is_not_shared_until_it_has_fewer_keys(member):
+    client, full = member.v3_client(), put(member, "/first", DAY)
+    for batch in range(10):
+        puts = [v3.Put(f"/{batch}/{number}", "", lease=full) for number in range(100)]
+        member.result_of(client.txn(then=puts))
+    assert full != put(member, "/a", DAY) == put(member, "/b", DAY)
+    member.result_of(client.delete(v3.prefix("/0/")))
+    assert put(member, "/c", DAY) == full
+
+
 def test_key_lasts_at_least_its_ttl_and_not_much_longer(member):
     random = Random(1)
     for _ in range(40):
