@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -58,6 +59,7 @@ class FakeMember:
         self.leader = MEMBER_ID
         self.is_leader = True
         self.out_of_space = False
+        self.snapshots = SimpleNamespace(progress_bytes=0)
         self.disk_space = DiskSpaceGuard(0, lambda: None)
         self.is_stalled = False
         self.saved_index = self.last_index = 8

@@ -35,9 +35,9 @@ MEMORY_BYTES = int(os.environ.get("MEMORY_MIB", "512")) << 20
 QUOTAS = float(os.environ.get("QUOTAS", "20"))
 DISK_FACTORS = (1.0, 1.15, 2.0)
 # The percentage of the live data that values of each size take.
-SHARES = {100: 0.5, 1000: 1.5, 10_000: 8, 100_000: 40, 1_000_000: 50}
+SHARES = {100: 0.1, 1000: 0.4, 10_000: 3.5, 100_000: 36, 1_000_000: 60}
 NOISE = os.urandom(1_000_000).hex().encode()
-WRITERS = 3
+WRITERS = 9
 SLOW_BYTES_PER_SECOND = 512 << 10
 TIMEOUT_SECONDS = 1800
 

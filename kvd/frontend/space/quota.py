@@ -44,6 +44,7 @@ _RETRIES_MAX: Final = 256  # waiting writes that are checked in one reactor iter
 _LOG_SECONDS: Final = 60.0  # minimum time between log messages of one kind
 _LEASES_SHARE: Final = 4  # leases may use at most a quarter of the quota
 _LEASES_WARNING_RATIO: Final = 0.8
+_OVERDRAFT_DIVISOR: Final = 4  # bytes saved to a file for each byte of overdraft
 _CHECKS_PER_QUOTA: Final = 64  # checks of the history while one quota is written
 # Eighths of the space that the live data leaves. See the diagram above.
 _KEPT, _LEADER_COMPACTS, _FOLLOWER_COMPACTS = 5, 6, 7
@@ -97,7 +98,9 @@ class Quota:
         self._may_compact: Final = config.compact_near_quota
         self.limit: Final = QuotaLimit(config, member)
         self.collector: Final = GarbageCollector(v2, v3, clock, scheduler)
-        self.spooler: Final = Spooler(member, v2, v3, clock, scheduler)
+        self.spooler: Final = Spooler(
+            member, v2, v3, clock, scheduler, self._longest_wait_seconds
+        )
         self._alarm: Final = NoSpaceAlarm(member, v3, self.limit, clock.seconds)
         self._timers: Final = Timers(
             clock, lambda failure: _log.failure("internal error in the quota", failure)
@@ -235,11 +238,27 @@ class Quota:
         if self._waiting and self._retry is None:
             self._retry = self._clock.callLater(RETRY_SECONDS, self._retry_waiting)
 
+    def _longest_wait_seconds(self) -> float:
+        for write in self._waiting.values():
+            left: float = write.deadline - self._clock.seconds()
+            return self._member.request_timeout_seconds - left
+        return 0.0
+
+    def _overdraft_bytes(self) -> int:
+        """
+        Return how much compacted history may exceed the quota while it is being saved.
+
+        The amount grows with the file, so a slow disk slows writes down instead of
+        stopping them until the file is complete.
+        """
+        saved = max(self.spooler.progress_bytes, self._member.snapshots.progress_bytes)
+        return min(saved // _OVERDRAFT_DIVISOR, self._v3.size - self._v3.readable_size)
+
     def _retry_waiting(self) -> None:
         self._retry = None
-        now = self._clock.seconds()
+        now, overdraft = self._clock.seconds(), self._overdraft_bytes()
         for admitted, write in list(islice(self._waiting.items(), _RETRIES_MAX)):
-            if write.cost < self.free_bytes:
+            if write.cost < self.free_bytes + overdraft:
                 self._finish_waiting(admitted, None)
             elif self._is_full(write.cost):
                 self._raise_alarm()

@@ -44,13 +44,18 @@ class SpoolAborted(ArchiveError):
 
 @attrs.define(eq=False, slots=False)
 class Spooler:
-    """Shares the readers' part of the disk budget among a member's spools."""
+    """
+    Shares the readers' part of the disk budget among a member's spools.
+
+    :ivar write_wait_seconds: returns how long the oldest write has waited for space.
+    """
 
     node: Node
     v2: V2
     v3: V3
     clock: IReactorTime
     scheduler: Scheduler
+    write_wait_seconds: Callable[[], float]
 
     def __attrs_post_init__(self) -> None:
         self._reserved: dict[Spool, int] = {}
@@ -76,6 +81,11 @@ class Spooler:
         deadline = self.clock.seconds() + WAIT_SECONDS_MAX
         while self._reserved and not self._fits() and self.clock.seconds() < deadline:
             await deferLater(self.clock, CHECK_SECONDS)
+
+    @property
+    def progress_bytes(self) -> int:
+        """The most that has been written to a file that is still incomplete."""
+        return max([spool.progress_bytes for spool in self._reserved], default=0)
 
     def reserve(self, spool: Spool) -> bool:
         """Reserve disk space for a spool if possible; return whether it has some."""
@@ -144,7 +154,7 @@ class Spool:
         self._is_filling = False
         self._error: Exception | None = None
         self._timer: IDelayedCall | None = None
-        self._harmless_at = self._spooler.clock.seconds()
+        self.progress_bytes = 0
 
     def start(self) -> None:
         """Reserve disk space, and start the periodic check."""
@@ -208,13 +218,11 @@ class Spool:
         if self._file is None and spooler.reserve(self):
             self._file, self._is_filling = spooler.node.create_spool_file(), True
             spooler.scheduler.queue_task(self._fill, self._flow)
-        now = spooler.clock.seconds()
         # Writes may wait for the local disk, but not until they time out.
         patience = spooler.node.request_timeout_seconds / 2 if self._is_filling else 0
         is_outdated = self._compacted < store.compacted_revision
-        if not (is_outdated and store.watchers.needs_space):
-            self._harmless_at = now
-        elif now - self._harmless_at >= patience:
+        is_in_the_way = is_outdated and store.watchers.needs_space
+        if is_in_the_way and spooler.write_wait_seconds() >= patience:
             self.abort(
                 "it kept a compaction from freeing space below quota-backend-bytes"
             )
@@ -226,7 +234,7 @@ class Spool:
         try:
             self._pending += next(self._chunks)
         except StopIteration:
-            self._chunks = None
+            self._chunks, self.progress_bytes = None, 0
         except Exception as error:  # noqa: BLE001 -- raised to the reader
             self._error = error
             self.close()
@@ -242,5 +250,6 @@ class Spool:
         if isinstance(result, Failure):
             self._is_filling = False
         elif self._chunks is not None:
+            self.progress_bytes += len(block.data)
             block.data, block.number = b"", result
             self._spooler.scheduler.queue_task(self._fill, self._flow)

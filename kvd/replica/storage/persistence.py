@@ -45,6 +45,7 @@ from kvd.replica.storage.worker import Worker, WorkerLoad
 from kvd.store.membership.directory_ids import InitialMembers
 
 T = TypeVar("T")
+_SPOOL_SYNC_BLOCKS = 8
 
 
 class Storage:
@@ -569,7 +570,8 @@ class TemporarySpoolFile:
         file = self._file = self._file or self._disk.create(self._path)
         file.append(block)
         # Otherwise, an fsync of the WAL might have to wait for the whole file.
-        file.sync()
+        if not len(self._crcs) % _SPOOL_SYNC_BLOCKS:
+            file.sync()
         self._storage.space.temporary_bytes += len(block)
         self._offsets.append(self._offsets[-1] + len(block))
         self._crcs.append(crc32(block))

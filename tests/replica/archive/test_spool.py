@@ -2,6 +2,7 @@
 
 import errno
 from base64 import b64decode
+from itertools import repeat
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -117,6 +118,24 @@ def test_slow_snapshot_rpc_equals_a_fast_one_while_clients_write(live):
     live.advance(1)
     assert (slow.ends, slow.responses) == ([None], fast.responses)
     assert not files(live)
+
+
+def test_slow_disk_slows_writes_down_instead_of_aborting_the_reader(live, monkeypatch):
+    append, parts = TemporarySpoolFile.append, live.leader
+
+    def slow_append(file, block):
+        return deferLater(parts.environment.reactor, 1.0, append, file, block)
+
+    monkeypatch.setattr(TemporarySpoolFile, "append", slow_append)
+    overwrite(live)
+    # This encoder pins the history for 10 s.
+    chunks = (bytes(50_000) for _ in repeat(parts.v3._store.pin_history(), 10))
+    spool = parts.quota.spooler.open(chunks)
+    del chunks
+    for _ in range(15):
+        live.run(live.v3.put("key0", "x" * 20_000))
+        assert parts.v3.size <= QUOTA_BYTES + 500_000 // 4
+    assert len(read(live, spool)) == 500_000
 
 
 def fail_to_append(*_):

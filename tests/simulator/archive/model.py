@@ -164,7 +164,9 @@ class Member:
             cluster=state.cluster,
             v2=state.v2,
             v3=state.v3,
-            spooler=Spooler(self, state.v2, state.v3, self.process, scheduler),
+            spooler=Spooler(
+                self, state.v2, state.v3, self.process, scheduler, lambda: 0.0
+            ),
             clock=self.process,
             wall_time_ns=self.wall_time_ns,
         )
