@@ -117,3 +117,13 @@ def test_keys_are_read_and_low_ports_bound_before_root_is_dropped(directory):
     os.kill(int((directory / "first.pid").read_text()), signal.SIGHUP)
     log = directory / "first.log"
     until(lambda: "reloaded the certificate files" in log.read_text())
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_launcher_fails_if_the_data_directory_is_denied_to_the_new_user(directory):
+    (directory / "private").mkdir(0o700)
+    twistd = [f"--uid={NOBODY}", f"--gid={NOBODY}"]
+    done = launch(directory, "first", "--data-dir=private/data", twistd=twistd)
+    assert done.returncode == 1
+    assert "Permission denied" in done.stderr
+    assert not (directory / "first.pid").exists()
