@@ -373,8 +373,7 @@ class RealDisk:
                 # lock directories.
                 pass
             descriptor = lock.acquire(path, os.O_RDWR | os.O_CREAT)
-            os.ftruncate(descriptor, 0)
-            os.write(descriptor, b"%d\n" % os.getpid())
+            _record_process_id(descriptor)
         except OSError as error:
             lock.release()
             error.filename = path
@@ -393,6 +392,16 @@ class RealDisk:
         descriptor = os.open(path, flags, 0o600)
         os.lseek(descriptor, 0, os.SEEK_END)
         return _RealFile(descriptor, path, self._sysfs_dir)
+
+
+def _record_process_id(descriptor: int) -> None:
+    """Name a lock's holder if there is space. Only an error message needs the ID."""
+    try:
+        os.ftruncate(descriptor, 0)
+        os.write(descriptor, b"%d\n" % os.getpid())
+    except OSError as error:
+        if error.errno not in DISK_FULL:
+            raise
 
 
 @contextmanager

@@ -418,6 +418,25 @@ def test_directory_stays_locked_when_the_lock_file_is_deleted(disk, path):
     RealDisk().lock(path).release()
 
 
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EIO])
+def test_lock_does_without_the_process_id_only_on_a_full_disk(
+    disk, path, monkeypatch, code
+):
+    def fail(*_):
+        raise OSError(code, os.strerror(code))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", fail)
+        if code == errno.EIO:
+            with pytest.raises(OSError, match="Input/output"):
+                disk.lock(path)
+            return
+        lock = disk.lock(path)
+    with pytest.raises(BlockingIOError):
+        RealDisk().lock(path)
+    lock.release()
+
+
 def test_lock_works_on_a_file_system_without_directory_locks(disk, path, monkeypatch):
     real = fcntl.flock
 
