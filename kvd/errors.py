@@ -145,6 +145,10 @@ class CorruptionError(StorageError):
     """A file that the member requires is missing or corrupt."""
 
 
+class NoSpaceForSegment(StorageError):
+    """A new WAL segment did not fit. The current one is unchanged and still usable."""
+
+
 class Quarantined(StorageError):
     """The data directory was marked as unsafe, so no member may start from it."""
 

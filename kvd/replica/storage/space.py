@@ -59,7 +59,7 @@ class SpaceManager:
         # No further write may come to seal a segment from before the budget shrank.
         size = min(wal.current_record_bytes, usage.wal_free_bytes)
         if usage.wal_bytes and usage.segment_bytes < size and wal.deferred is None:
-            wal.cut()
+            wal.try_cut()
             return self.measure(wal, applied_index)
         return usage
 

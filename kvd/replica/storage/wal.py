@@ -7,10 +7,17 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from kvd.base.histogram import Histogram, Peak, exponential_bounds
-from kvd.errors import InsufficientDiskSpace, InvariantViolated, StorageError, invariant
+from kvd.errors import (
+    InsufficientDiskSpace,
+    InvariantViolated,
+    NoSpaceForSegment,
+    StorageError,
+    invariant,
+)
 from kvd.raft.messages import HardState
 from kvd.replica.node.settings import required_free_bytes
 from kvd.replica.storage.data_dir import TEMPORARY, Identity, StorageSettings
@@ -152,7 +159,7 @@ class Wal:
         """
         if self.deferred is None:
             if self._size >= self._segment_bytes and not self.is_disk_full():
-                self.cut()
+                self.try_cut()
             self.state.apply_record(save)
         else:
             invariant(save == self.deferred, "a WAL record overtook a deferred one")
@@ -204,6 +211,11 @@ class Wal:
     def _record_synced_position(self) -> None:
         self._saved_sequence = self._segments[-1].sequence
         self._saved_offset = self._size
+
+    def try_cut(self) -> None:
+        """Rotate the WAL, unless space, inodes or a disk quota have run out."""
+        with suppress(NoSpaceForSegment):
+            self.cut()
 
     def cut(self) -> None:
         """
@@ -352,12 +364,25 @@ class Wal:
         )
         data, salt = encode_segment_header(header)
         path = f"{self._directory}/{segment_name(sequence, first_index)}"
-        file = self._disk.create(path + TEMPORARY)
-        file.append(data)
+        file = self._start_segment_file(path + TEMPORARY, data)
         file.sync()
         file.close()
         self._disk.sync_directory(self._directory)
         return Segment(sequence, first_index, path), salt
+
+    def _start_segment_file(self, path: str, header: bytes) -> AppendFile:
+        file: AppendFile | None = None
+        try:
+            file = self._disk.create(path)
+            file.append(header)
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
+            if file is not None:
+                file.close()
+                self._disk.remove(path)
+            raise NoSpaceForSegment(str(error.strerror), path=path) from error
+        return file
 
     def _activate_segment(self, segment: Segment, salt: int) -> None:
         self._disk.rename(segment.path + TEMPORARY, segment.path)

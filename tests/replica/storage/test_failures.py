@@ -12,6 +12,7 @@ from kvd.replica.storage.data_dir import StorageSettings
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.records import (
     EMPTY_SAVE,
+    SEGMENT_HEADER_BYTES,
     RaftStateRecord,
     RecordType,
     encode_record_body,
@@ -418,6 +419,36 @@ def test_reader_of_a_live_segment_accepts_that_a_partial_write_is_undone():
     file = BufferedFile(machine.disk, path, may_shrink=True)
     machine.disk.truncate(path, 10)
     assert len(file.read_at(0, 20)) == file.size == 10
+
+
+@pytest.mark.parametrize("shortage", ["inodes", "disk quota"])
+def test_wal_stays_in_its_segment_while_there_is_no_space_for_another(shortage):
+    """The free space that the file system reports shows neither shortage."""
+    machine = started(segment_bytes=1)
+    disk = machine.disk
+    disk.free_bytes = lambda _: 1 << 40
+    if shortage == "inodes":
+        disk.failing["create"] = OSError(errno.ENOSPC, "No space left on device")
+    else:
+        disk.capacity = disk.used + SEGMENT_HEADER_BYTES - 1
+    names = disk.list(WAL)
+    machine.save(None, ())
+    assert disk.list(WAL) == names
+    disk.failing.clear()
+    disk.capacity = 1 << 40
+    machine.save(None, entries(4, 4))
+    assert len(disk.list(WAL)) == len(names) + 1
+    assert list(machine.reopen().recovered.entries) == list(entries(1, 4))
+
+
+@pytest.mark.parametrize(
+    ("call", "code"), [("create", errno.EIO), ("sync", errno.ENOSPC)]
+)
+def test_other_failures_to_create_a_segment_are_fatal(call, code):
+    machine = started(segment_bytes=1)
+    machine.disk.failing[call] = OSError(code, "failed")
+    storage_error_of(machine, machine.persistence.save(None, entries(4, 4), None))
+    assert machine.persistence.wal.state.last_index == 3
 
 
 def test_obsolete_wal_over_budget_is_deleted_long_before_the_reserve_is_reached():
