@@ -298,7 +298,13 @@ class ClientPort(HttpPort):
         host = fields.host if line.host is None else line.host
         # Chromium omits Sec-Fetch-Site for WebSockets. Any other request that lacks it
         # has left the browser as plain HTTP, even if a load balancer then used TLS.
-        is_https = line.secure and fields.requests_websocket()
+        # Some WebSocket libraries claim an http:// origin even over TLS. A page cannot
+        # pose as one, because it cannot set the headers of a WebSocket.
+        is_https = (
+            line.secure
+            and fields.requests_websocket()
+            and fields.get(b"user-agent").startswith(b"Mozilla/")
+        )
         return self.origins.is_cross_origin(
             fields.origin, host or b"", fields.fields, is_https=is_https
         )

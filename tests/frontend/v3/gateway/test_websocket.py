@@ -181,10 +181,17 @@ def test_websocket_upgrade_without_a_dedicated_connection_returns_not_implemente
 
 
 @pytest.mark.parametrize(
-    ("origin", "status"), [("https://kvd", 101), ("http://kvd", 403)]
+    ("origin", "agent", "status"),
+    [
+        ("https://kvd", "Mozilla/5.0", 101),
+        ("http://kvd", "Mozilla/5.0", 403),
+        ("http://kvd", "a library, not a page", 101),
+        ("http://other", "a library, not a page", 403),
+    ],
 )
-def test_plain_http_page_cannot_open_a_websocket_over_tls(origin, status):
+def test_plain_http_page_cannot_open_a_websocket_over_tls(origin, agent, status):
     port = GrpcPort(cors=())
     route = port.site.route
     port.site.route = lambda line, fields: route(line._replace(secure=True), fields)
-    assert Socket(port, "watch", {"Origin": origin}).status == status
+    headers = {"Origin": origin, "User-Agent": agent}
+    assert Socket(port, "watch", headers).status == status
