@@ -395,11 +395,16 @@ class PersistRequest(ValueClass):
 
 @attrs.frozen
 class WalRead:
-    """A request for the compacted entries ``first`` to ``last``, for a follower."""
+    """
+    A request for the compacted entries ``first`` to ``last``, for a follower.
+
+    :ivar follows_snapshot: the follower has not caught up since it received a snapshot.
+    """
 
     member_id: int
     first: int
     last: int
+    follows_snapshot: bool = False
 
 
 class Ready(ValueClass):

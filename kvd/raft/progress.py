@@ -59,12 +59,15 @@ class Progress:
     :ivar settled: the index up to which the member has recorded on disk that membership
         changes are committed.
     :ivar writable: True if the member reports that its disk works and has free space.
+    :ivar catch_up_index: the index of the last snapshot that was sent to the member, or
+        0 once the whole log has been sent.
     :ivar wal_read: the read of the WAL that is in flight for the member.
     :ivar wal_entries: the result of the last such read, while it is being sent.
     """
 
     __slots__ = (
         "active",
+        "catch_up_index",
         "inflight",
         "inflight_bytes",
         "match",
@@ -105,6 +108,7 @@ class Progress:
         self.round = 0
         self.settled = 0
         self.writable = False
+        self.catch_up_index = 0
         self.wal_read: WalRead | None = None
         self.wal_entries: Log | None = None
 
@@ -147,7 +151,7 @@ class Progress:
     def become_snapshot(self, index: int) -> None:
         """Stop sending appends until the member has received a snapshot."""
         self._reset_state(ProgressState.SNAPSHOT)
-        self.snapshot_index = index
+        self.snapshot_index = self.catch_up_index = index
 
     def on_heartbeat_tick(self) -> None:
         """

@@ -119,6 +119,8 @@ def _send_entries(state: State, progress: Progress) -> bool:
     _queue_append_message(state, progress, log.term(first - 1), entries)
     if last == log.last:
         progress.wal_entries = None
+        if log is state.log:
+            progress.catch_up_index = 0
     if progress.state is ProgressState.REPLICATE:
         progress.record_sent(last, log.bytes_between(first - 1, last))
     else:
@@ -131,7 +133,12 @@ def _request_compacted_entries(state: State, progress: Progress) -> None:
     if progress.next <= state.log.wal_offset:
         _send_snapshot(state, progress)
     elif progress.wal_read is None and progress.recently_active:
-        read = WalRead(progress.member_id, progress.next, state.log.offset)
+        read = WalRead(
+            progress.member_id,
+            progress.next,
+            state.log.offset,
+            follows_snapshot=0 < progress.catch_up_index < progress.next,
+        )
         progress.wal_read = read
         state.wal_reads += (read,)
 

@@ -116,6 +116,21 @@ def test_snapshot_that_predates_the_log_in_memory_is_continued_from_the_wal():
     assert [m.prev_index for m in take_sent(member, AppendEntries)] == [3]
 
 
+def test_wal_reads_follow_a_snapshot_from_its_arrival_until_the_follower_catches_up():
+    member = reading_leader()
+    save_snapshot(member, 3)
+    fail_read(member)
+    member.raft.report_snapshot(2, ok=False)
+    exchange_heartbeats(member)
+    assert not member.wal_reads[0].follows_snapshot
+    fail_read(member)
+    ack(member, 2, index=3)
+    for first in (4, 7):
+        assert member.wal_reads == [WalRead(2, first, 8, follows_snapshot=True)]
+        member.read_wal()
+    assert not member.raft.progress[2].catch_up_index
+
+
 def test_follower_waits_for_a_snapshot_that_includes_an_unreadable_entry():
     member = reading_leader()
     save_snapshot(member, 2)

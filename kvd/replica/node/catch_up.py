@@ -27,7 +27,9 @@ async def read_for_follower(
     persistence, snapshot = context.persistence, context.raft.snapshot
     if snapshot is not None and read.first <= snapshot.index:
         size = await persistence.measure_entries(read.first, snapshot.index)
-        count = snapshot.index - read.first + 1
+        # If a snapshot was outdated on arrival, the next one would be too. The link is
+        # then the bottleneck, so only bytes count.
+        count = 0 if read.follows_snapshot else snapshot.index - read.first + 1
         if size + count * context.settings.entry_cost_bytes > snapshot_bytes:
             return []
     try:

@@ -788,7 +788,10 @@ def large_world():
     return world
 
 
-def test_follower_needs_one_snapshot_although_the_leader_takes_another(large_world):
+@pytest.mark.parametrize("small_writes", [0, 6000])
+def test_follower_needs_one_snapshot_although_the_leader_takes_another(
+    large_world, small_writes
+):
     world, leader, follower = large_world, large_world.leader, large_world.followers[0]
     follower.stop()
     world.run(3.0)
@@ -799,6 +802,8 @@ def test_follower_needs_one_snapshot_although_the_leader_takes_another(large_wor
     follower.start()
     world.run_until(lambda: bool(sent))
     follower.disk.received[sent[0].meta.index] = leader.disk.snapshot
+    for _ in range(small_writes):
+        put(leader, "/0/below-a-key", "x")
     write_until_next_snapshot(world)  # The transfer takes this long.
     world.run(1.0)
     leader.node.snapshot_sent(follower.member_id, ok=True)
