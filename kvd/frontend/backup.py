@@ -48,6 +48,7 @@ class _Capture:
 
     header: bytes
     chunks: Iterator[bytes]
+    address: str
 
 
 class BackupApi:
@@ -71,7 +72,7 @@ class BackupApi:
             if not await self._port.is_from_root(request):
                 return plain_error(401, "a backup needs a user with the root role")
             if not is_checksum:
-                await source.spooler.wait_for_space()
+                await source.spooler.wait_for_space(request.client.address)
             point = await source.current_restore_point()
         except Unavailable as error:
             return plain_error(503, str(error))
@@ -82,7 +83,7 @@ class BackupApi:
         chunks = (
             _checksum_chunks(applier.checksum()) if is_checksum else applier.snapshot()
         )
-        capture = _Capture(json.dumps(header).encode(), chunks)
+        capture = _Capture(json.dumps(header).encode(), chunks, request.client.address)
         self._streams.add(capture)
         writer = partial(self._start_writing, capture)
         return StreamedResponse(200, _HEADERS, writer, cors=False)
@@ -113,7 +114,7 @@ class BackupApi:
             spool.close()
             self._streams.discard(capture)
 
-        spool = self._source.spooler.open(capture.chunks, abort)
+        spool = self._source.spooler.open(capture.chunks, abort, capture.address)
         capture.chunks = iter(())
         lines = self._iter_backup_lines(capture.header, spool)
         writer = BodyWriter(self._port.admission, lines, outlet, held_bytes=_HELD_BYTES)

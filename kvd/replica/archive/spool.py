@@ -22,6 +22,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from kvd.net.admission.principals import client_network
 from kvd.net.admission.scheduler import Scheduler
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.node.disk_budget import DiskUsage
@@ -34,6 +35,8 @@ CHECK_SECONDS: Final = 0.1
 """How often a spool is checked. A reader that finishes sooner needs no file."""
 BLOCK_BYTES: Final = 512 << 10
 FILES_MAX: Final = 8
+CLIENT_FILES: Final = 2
+"""A client with this many files gets another only if one more would still fit."""
 WAIT_SECONDS_MAX: Final = 60.0
 """How long a download waits for other readers' files, before it does without one."""
 
@@ -65,21 +68,27 @@ class Spooler:
         self,
         chunks: Iterator[bytes],
         on_abort: Callable[[SpoolAborted], object] = lambda _: None,
+        address: str = "",
     ) -> Spool:
         """
         Spool a state that has just been captured. The caller must close the result.
 
         :param chunks: the encoder. The caller must keep no reference to it.
         :param on_abort: notifies a reader that is not reading at the moment.
+        :param address: the IP address of the reader, if it is a client.
         """
-        spool = Spool(self, chunks, on_abort)
+        spool = Spool(self, chunks, on_abort, address)
         spool.start()
         return spool
 
-    async def wait_for_space(self) -> None:
+    async def wait_for_space(self, address: str) -> None:
         """Before a capture, wait while other readers use the space that it needs."""
         deadline = self.clock.seconds() + WAIT_SECONDS_MAX
-        while self._reserved and not self._fits() and self.clock.seconds() < deadline:
+        while (
+            self._reserved
+            and not self._fits(address)
+            and self.clock.seconds() < deadline
+        ):
             await deferLater(self.clock, CHECK_SECONDS)
 
     @property
@@ -89,7 +98,7 @@ class Spooler:
 
     def reserve(self, spool: Spool) -> bool:
         """Reserve disk space for a spool if possible; return whether it has some."""
-        if spool not in self._reserved and self._fits():
+        if spool not in self._reserved and self._fits(spool.address):
             self._reserved[spool] = self._snapshot_bytes()
         return spool in self._reserved
 
@@ -114,12 +123,15 @@ class Spooler:
         available = usage.data_free_bytes + usage.obsolete_bytes
         return available - usage.reserve_bytes - usage.margin_bytes // 2
 
-    def _fits(self) -> bool:
+    def _fits(self, address: str) -> bool:
         usage, size = self.node.disk_space.usage, self._snapshot_bytes()
+        held = [client_network(spool.address) for spool in self._reserved]
+        files = 1 if held.count(client_network(address)) < CLIENT_FILES else 2
+        total_bytes = files * size + sum(self._reserved.values())
         return (
             usage is not None
-            and len(self._reserved) < FILES_MAX
-            and size + sum(self._reserved.values()) <= usage.spool_budget_bytes(size)
+            and len(held) + files <= FILES_MAX
+            and total_bytes <= usage.spool_budget_bytes(size)
             and size <= self._spare_bytes(usage)
         )
 
@@ -144,6 +156,7 @@ class Spool:
     _spooler: Spooler
     _chunks: Iterator[bytes] | None  # None once no history is pinned.
     _on_abort: Callable[[SpoolAborted], object]
+    address: str
 
     def __attrs_post_init__(self) -> None:
         self._flow = self._spooler.scheduler.current_flow

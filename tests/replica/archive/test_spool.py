@@ -12,6 +12,7 @@ from kvd.frontend.v3.calls import Caller
 from kvd.replica.archive import spool as spools
 from kvd.replica.archive import uploader
 from kvd.replica.archive.spool import SpoolAborted
+from kvd.replica.node.disk_budget import DiskUsage
 from kvd.replica.storage.persistence import TemporarySpoolFile
 from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.outlet import Outlet
@@ -181,12 +182,30 @@ def test_corrupt_spool_file_fails_the_backup_but_not_the_member(live):
     overwrite(live, 1)
 
 
+@pytest.mark.parametrize("limit", ["files", "bytes"])
+def test_stalled_downloads_of_one_client_leave_a_file_for_another_reader(
+    live, monkeypatch, limit
+):
+    if limit == "files":
+        monkeypatch.setattr(spools, "FILES_MAX", 4)
+    else:
+        monkeypatch.setattr(DiskUsage, "spool_budget_bytes", lambda _, size: 4 * size)
+    for _ in range(5):
+        live.leader.quota.spooler.open(live.leader.applier.snapshot(), address="::1")
+    live.advance(1)
+    spool, expected = open_spool(live)
+    live.advance(1)
+    assert len(files(live)) == 4
+    overwrite(live)
+    assert read(live, spool) == expected
+
+
 @pytest.mark.parametrize("is_closed", [False, True])
 def test_further_reader_waits_for_space_but_not_forever(live, monkeypatch, is_closed):
     monkeypatch.setattr(spools, "FILES_MAX", 1)
     monkeypatch.setattr(spools, "WAIT_SECONDS_MAX", 3)
     spool, _ = open_spool(live)
-    waiting = Deferred.fromCoroutine(live.leader.quota.spooler.wait_for_space())
+    waiting = Deferred.fromCoroutine(live.leader.quota.spooler.wait_for_space(""))
     live.advance(1)
     if is_closed:
         spool.close()

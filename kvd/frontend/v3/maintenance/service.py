@@ -159,4 +159,5 @@ class Maintenance:
             database=start_export,
             scheduler=self._context.scheduler,
             context=self._context,
+            address=caller.client.address,
         )

@@ -38,10 +38,12 @@ class SnapshotStream(IncrementalResponseStream):
     It waits for its memory like any large response.
 
     :param database: starts the copy.
+    :param address: the client's IP address.
     """
 
     _database: Callable[[], BoltFile]
     _context: ServiceContext
+    _address: str
     _spool: Spool | None = attrs.field(default=None, init=False)
     _size: int = attrs.field(default=0, init=False)
     # The timer that aborts a slow snapshot, or None if none is in progress.
@@ -52,7 +54,8 @@ class SnapshotStream(IncrementalResponseStream):
         """Start the export, and fire with a generator that sends it."""
         size = _BATCH_BYTES + self._context.store.size // _INDEX_DIVISOR
         evaluate = self._context.long_responses.evaluate_within_budget
-        waited = Deferred.fromCoroutine(self._context.quota.spooler.wait_for_space())
+        spooler = self._context.quota.spooler
+        waited = Deferred.fromCoroutine(spooler.wait_for_space(self._address))
         flow = self._scheduler.current_flow
 
         def start(_: None) -> Deferred[ResponseSteps]:
@@ -67,7 +70,7 @@ class SnapshotStream(IncrementalResponseStream):
         context = self._context
         self._time_limit = context.clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
         spool = self._spool = context.quota.spooler.open(
-            self._encode(self._database()), self._on_abort
+            self._encode(self._database()), self._on_abort, self._address
         )
         yield
         return spool
