@@ -427,6 +427,7 @@ class Port:
                 clock=self.clock,
                 wall_time_ns=self.wall_time_ns,
             ),
+            is_leaderless=lambda: False,
             checks=PasswordChecks(
                 threads=self.threads,
                 running_max=config.auth_checks_running_max,

@@ -25,6 +25,7 @@ from kvd.client.errors import (
     Overloaded,
     Unacknowledged,
 )
+from kvd.client.failure_detector import ABANDONED, FailureDetector
 from kvd.client.http_transport import (
     ClientRequest,
     HttpTransport,
@@ -59,11 +60,14 @@ class Failover:
         outcome                   read            write
         not sent, or a learner    next endpoint   next endpoint
         a stalled disk            next endpoint   next endpoint
+        no leader                 wait for a member with a leader, and retry there
         overloaded (429)          back off and retry, then next endpoint
         no or partial response    next endpoint   OutcomeUnknown
         status 500 or higher      next endpoint   OutcomeUnknown
         response too large        BadResponse     BadResponse
         any other response        returned        returned
+
+    :class:`FailureDetector` ends an attempt at a failed member before its timeout.
 
     :param observe: called with the endpoint and the request before each attempt.
     :ivar highest_revision: the highest v3 revision or v2 index that is known to have
@@ -76,6 +80,7 @@ class Failover:
     _limits: Limits
     _observe: Callable[[str, ClientRequest], None] | None
     _slots: defaultdict[str, Semaphore] = attrs.field(init=False)
+    _detector: FailureDetector = attrs.field(init=False)
     # The last failure of each endpoint since any member responded, and when the first
     # of these failures occurred.
     _failures: dict[str, Attempt] = attrs.field(factory=dict, init=False)
@@ -86,6 +91,9 @@ class Failover:
 
     def __attrs_post_init__(self) -> None:
         self._slots = defaultdict(partial(Semaphore, self._limits.pending_max))
+        self._detector = FailureDetector(
+            self._transport, self._clock, self.endpoints, self._limits
+        )
 
     def outage(self, seconds: float) -> tuple[Attempt, ...]:
         """Return the latest failures if there has been nothing else for this long."""
@@ -156,21 +164,26 @@ class Failover:
     def close(self) -> None:
         """Reject new requests and cancel the pending long polls."""
         self.closed = True
+        self._detector.close()
         for response in tuple(self._long_polls):
             response.cancel()
 
     async def _try_endpoints(
         self, request: ClientRequest, only: Sequence[str]
     ) -> RawResponse:
-        order = self.endpoints.in_retry_order
-        count = max(len(order), self._transport.attempts_min)
+        untried = [*only] or self._attempt_order()
         attempts: dict[Attempt, None] = {}  # a dict used as an ordered set
         overloaded: set[str] = set()
         may_be_applied = False
-        for endpoint in only or islice(cycle(order), count):
+        may_move = len(self.endpoints.in_retry_order) > 1 and (
+            request.long_poll or not only
+        )
+        rejections, deadline = 0, inf
+        while untried:
+            endpoint = untried.pop(0)
             if endpoint in overloaded:
                 continue
-            verdict, outcome = await self._attempt(endpoint, request)
+            verdict, outcome = await self._attempt(endpoint, request, may_move=may_move)
             if isinstance(outcome, RawResponse):
                 # An earlier attempt at this write may have been applied, so an error
                 # response to the retry leaves the write's outcome unknown.
@@ -184,17 +197,51 @@ class Failover:
                 may_be_applied = request.changes or not request.idempotent
             if not verdict.allows_retry(idempotent=request.idempotent):
                 break
+            if outcome.problem == ABANDONED and not only:
+                # Move only once, in case it is this request that makes a member slow.
+                untried, may_move = self._attempt_order(), False
+            elif verdict is Verdict.NO_LEADER and not only:
+                if not rejections:
+                    deadline = self._clock.seconds() + self._timeout_seconds(request)
+                if not await self._wait_for_leader(rejections, deadline):
+                    break
+                untried, rejections = self._attempt_order(), rejections + 1
         if may_be_applied:
             raise Unacknowledged(tuple(attempts))
         raise (Overloaded if overloaded else NoResponse)(tuple(attempts))
 
+    def _attempt_order(self) -> list[str]:
+        order = self.endpoints.in_retry_order
+        return [*islice(cycle(order), max(len(order), self._transport.attempts_min))]
+
+    def _timeout_seconds(self, request: ClientRequest) -> float:
+        return min(request.response_seconds, self._limits.request_seconds)
+
+    async def _wait_for_leader(self, rejections: int, deadline: float) -> bool:
+        """Return whether a member with a leader was found before the deadline."""
+        # Behind a load balancer, the probe and the request can reach different members.
+        delay = backoff_seconds(rejections - 1) if rejections else 0.0
+        seconds = deadline - self._clock.seconds() - delay
+        if seconds <= 0:
+            return False
+        await deferLater(self._clock, delay)
+        return self.closed or await self._detector.wait_for_leader(seconds)
+
     async def _attempt(
-        self, endpoint: str, request: ClientRequest
+        self, endpoint: str, request: ClientRequest, *, may_move: bool
     ) -> tuple[Verdict, RawResponse | Attempt]:
-        """Try one endpoint. Return the verdict, and a final response or the failure."""
+        """
+        Try one endpoint. Return the verdict, and a final response or the failure.
+
+        :param may_move: True to give up early if the member has failed.
+        """
         start_seconds = self._clock.seconds()
+        send = self._send_with_backoff
         try:
-            response = await self._send_with_backoff(endpoint, request)
+            if may_move:
+                response = await self._detector.monitor(endpoint, request, send)
+            else:
+                response = await send(endpoint, request)
         except CancelledError as error:
             if self._transport.is_member_failure(error, request, start_seconds):
                 self.endpoints.mark_failed(endpoint)
@@ -209,12 +256,16 @@ class Failover:
             verdict = response.verdict
             if verdict is Verdict.FINAL:
                 self.record_response()
+            if response.status < 300 and request.needs_leader:
+                self._detector.record_served(endpoint)
             if verdict is Verdict.FINAL or response.status in request.final:
                 self.endpoints.mark_responsive(endpoint)
                 self.record_seen_revision(parse_etcd_index(response))
                 return Verdict.FINAL, response
             problem = _describe_response(response)
-        self.endpoints.mark_failed(endpoint)
+        # The next endpoint may be the silent former leader, so a request first probes.
+        if verdict is not Verdict.NO_LEADER or request.long_poll:
+            self.endpoints.mark_failed(endpoint)
         if not self._failures:
             self._failing_since_seconds = self._clock.seconds()
         self._failures[endpoint] = attempt = Attempt(endpoint, problem)
@@ -229,8 +280,7 @@ class Failover:
         No attempt starts after the request's timeout, so that a lease renewal still
         reaches another member in time.
         """
-        timeout = min(request.response_seconds, self._limits.request_seconds)
-        deadline = self._clock.seconds() + timeout
+        deadline = self._clock.seconds() + self._timeout_seconds(request)
         retries = 0
         while True:
             if self.closed:

@@ -26,10 +26,12 @@ from kvd.client.tls import TLS, ClientTlsPolicy
 from kvd.net.client_core import (
     CLIENT_CERTIFICATE_OPTION,
     HEARTBEAT_HEADER,
+    REQUIRE_LEADER_HEADER,
     Verdict,
     classify_response,
     credential_headers,
     is_basic_challenge,
+    needs_leader,
     parse_endpoint,
 )
 from kvd.net.http_client import (
@@ -47,7 +49,6 @@ A request that its caller cancels after this long counts as a failure of the mem
 
 Otherwise a caller with a short timeout would never leave a member that hangs.
 """
-_WATCH_HEADERS: Final = {HEARTBEAT_HEADER: "true", "Grpc-Metadata-Hasleader": "true"}
 
 
 @attrs.frozen
@@ -71,6 +72,8 @@ class ClientRequest:
     :ivar queue: the request waits only behind others of the same queue. ``renewal``
         keeps alive what the client already holds. ``lease`` acquires or releases
         something with a TTL, which applications can do in large bursts.
+    :ivar on_wait: called with each Deferred that the transport waits for. Canceling it
+        fails the attempt in the same way as a timeout.
     """
 
     method: str
@@ -90,10 +93,18 @@ class ClientRequest:
         default=None, repr=False
     )
     queue: Literal["ordinary", "lease", "renewal"] = "ordinary"
+    on_wait: Callable[[Deferred[Any]], None] = attrs.field(  # Any: headers or a body
+        default=lambda _: None, repr=False
+    )
 
     @idempotent.default
     def _default_idempotent(self) -> bool:
         return self.method == "GET"
+
+    @property
+    def needs_leader(self) -> bool:
+        """True if a member without a leader cannot serve this request."""
+        return needs_leader(self.method, self.target, self.body)
 
 
 def json_request(method: str, target: str, document: object) -> ClientRequest:
@@ -205,7 +216,7 @@ class HttpTransport:
             if self.is_member_failure(error, request, start_seconds):
                 pool.record_failure(connection.address, start_seconds)
             raise
-        if response.verdict in {Verdict.NOT_APPLIED, Verdict.UNKNOWN}:
+        if response.verdict not in {Verdict.FINAL, Verdict.OVERLOADED}:
             connection.abort()
             pool.record_failure(connection.address, start_seconds)
         else:
@@ -236,7 +247,9 @@ class HttpTransport:
         if request.content_type:
             headers["Content-Type"] = request.content_type
         if request.long_poll:
-            headers.update(_WATCH_HEADERS)
+            headers[HEARTBEAT_HEADER] = "true"
+        if request.needs_leader:
+            headers[REQUIRE_LEADER_HEADER] = "true"
         return headers
 
     async def _exchange(
@@ -255,6 +268,7 @@ class HttpTransport:
         )
         seconds = min(request.response_seconds, self._limits.request_seconds)
         start_seconds = clock.seconds()
+        request.on_wait(pending)
         response = await classify_failures(pending, clock, seconds)
         if request.read_body is not None and response.code == 200:
             reading = request.read_body(response)
@@ -268,6 +282,7 @@ class HttpTransport:
         # indefinitely. If a streaming request was rejected, its error body does get the
         # timeout.
         is_endless = request.long_poll and (response.code == 200)
+        request.on_wait(reading)
         body = await classify_failures(
             reading,
             clock,

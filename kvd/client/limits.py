@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from kvd.client.validation import checked
+from kvd.net.client_core import PROBE_SECONDS
 
 
 @checked
@@ -34,6 +35,9 @@ class Limits:
     :ivar release_seconds: the timeout for releasing a lock, lease, claim or
         registration, and for closing the client, while the cluster is unreachable. A
         release allows each member a third of it, and logs a warning if it times out.
+    :ivar probe_seconds: the time without a response after which the client checks
+        whether another member is faster. It then repeats a read there. It gives up on a
+        write that was already sent after about six times as long.
 
     .. versionadded:: 1.0
     """
@@ -50,3 +54,4 @@ class Limits:
     endpoints_max: int = 64
     release_seconds: float = 3.0
     queued_max: int = 100_000
+    probe_seconds: float = PROBE_SECONDS

@@ -88,6 +88,7 @@ class ClientPort(HttpPort):
     :param checks: the queue for password checks.
     :param secret: a per-process random key for hashing cached passwords.
     :param rpcs: the v3 RPC table. Calls to other methods are rejected.
+    :param is_leaderless: returns whether to reject v2 requests that require a leader.
     :param certificate_names_of: returns the names in a connection's verified client
         certificate.
     :param audit: records v2 writes, or None if auditing is disabled.
@@ -101,6 +102,7 @@ class ClientPort(HttpPort):
         checks: PasswordChecks,
         secret: bytes,
         rpcs: Rpcs,
+        is_leaderless: Callable[[], bool],
         certificate_names_of: Callable[[object], tuple[str, ...]],
         audit: Audit | None,
     ) -> None:
@@ -140,6 +142,7 @@ class ClientPort(HttpPort):
             watches=self.watches,
             counts=self.counts,
             scheduler=self.scheduler,
+            is_leaderless=is_leaderless,
         )
         # The audit log, if there is one, wraps all handlers that may change something.
         self._audited = _without_audit if audit is None else audit.wrap_handler

@@ -23,6 +23,12 @@ HEARTBEAT_SECONDS: Final = 4.0
 
 CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
 """The ``Connection`` option that kvd up to 26.12 needs for a v3 certificate login."""
+REQUIRE_LEADER_HEADER: Final = "Grpc-Metadata-Hasleader"
+"""With the value ``true``, a member without a leader rejects the request."""
+PROBE_TARGET: Final = "/health?serializable=false&exclude=NOSPACE"
+"""A linearizable read that needs no permission, and that a full store also serves."""
+PROBE_SECONDS: Final = 0.3
+"""How long a member may take to respond before a client probes the others."""
 
 CLIENT_PORT: Final = 2379
 """The port of an endpoint that is given without a scheme and a port."""
@@ -39,6 +45,8 @@ _FIRST_BACKOFF_SECONDS: Final = 0.05
 _BACKOFF_SECONDS_MAX: Final = 2.0
 _UNAUTHENTICATED: Final = 16
 _BASIC_CHALLENGE: Final = re.compile(r"(?:^|,) *+basic(?: |,|$)", re.IGNORECASE)
+_NO_LEADER: Final = b'"etcdserver: no leader"'
+_LOCAL_METHODS: Final = ("/v3/maintenance/", "/v3/cluster/member/list")
 _DISK_STALLED: Final = b"disk is stalled; use another member"
 
 
@@ -214,6 +222,20 @@ def encode_message(message: Mapping[str, object]) -> bytes:
     return text.encode("ascii")
 
 
+def needs_leader(method: str, target: str, body: bytes) -> bool:
+    """
+    Return whether a request should carry :data:`REQUIRE_LEADER_HEADER`.
+
+    Local reads and diagnostics do not, because they must also work without a quorum.
+
+    :param body: for a v3 request, a result of :func:`encode_message`.
+    """
+    if target.startswith("/v2/keys"):
+        return method != "GET" or "quorum=true" in target.partition("?")[2]
+    is_local = target.startswith(_LOCAL_METHODS) or b'"serializable":true' in body
+    return target.startswith("/v3/") and not is_local
+
+
 class Verdict(Enum):
     """What one attempt at a request means for the next."""
 
@@ -223,6 +245,8 @@ class Verdict(Enum):
     """The request had no effect. Repeat it after :func:`backoff_seconds`."""
     NOT_APPLIED = auto()
     """The request had no effect, or was never sent. Try another member."""
+    NO_LEADER = auto()
+    """The request had no effect. Repeat it at a member that passes a probe."""
     UNKNOWN = auto()
     """The request may take effect. This is also the verdict on a lost response."""
 
@@ -250,6 +274,9 @@ def classify_response(status: int, body: bytes, retry_after: str = "") -> Verdic
         return Verdict.NOT_APPLIED
     if status >= 500 and _DISK_STALLED in body:
         return Verdict.NOT_APPLIED
+    # kvd and etcd report this only before they propose a request.
+    if status >= 500 and _NO_LEADER in body:
+        return Verdict.NO_LEADER
     return Verdict.FINAL if status < 500 else Verdict.UNKNOWN
 
 

@@ -522,6 +522,7 @@ class Components:
             make_routes=self._make_routes,
             secret=self.environment.secret,
             rpcs=self.v3_api.rpcs,
+            is_leaderless=self.v3_api.availability.is_leaderless,
             certificate_names_of=self.environment.certificate_names_of,
             audit=audit,
         )

@@ -91,7 +91,8 @@ class V3Api:
         }
 
     @cached_property
-    def _availability(self) -> Availability:
+    def availability(self) -> Availability:
+        """The component that rejects calls at a learner or without a leader."""
         own_id = self.context.member.member_id
         return Availability(self.context, partial(self.cluster.stays_learner, own_id))
 
@@ -169,7 +170,7 @@ class V3Api:
         # The wrapper that is added last runs first. The order therefore decides which
         # error a client sees if its request fails several checks.
         services = self.authorization.wrap_rpcs(services)
-        return self._with_audit(self._availability.wrap_rpcs(services))
+        return self._with_audit(self.availability.wrap_rpcs(services))
 
     def _with_audit(self, rpcs: Rpcs) -> Rpcs:
         return rpcs if self.audit is None else self.audit.wrap_rpcs(rpcs)
@@ -177,7 +178,7 @@ class V3Api:
     def start(self) -> None:
         """Start the background tasks, such as lease expiry and automatic compaction."""
         self.leases.start()
-        self._availability.start()
+        self.availability.start()
         self.auto_compaction.start()
         self.context.quota.start()
 
@@ -186,5 +187,5 @@ class V3Api:
         self.context.quota.stop()
         self.auto_compaction.stop()
         self.watches.stop()
-        self._availability.stop()
+        self.availability.stop()
         self.leases.stop()

@@ -15,6 +15,7 @@ from twisted.web.iweb import UNKNOWN_LENGTH, IResponse
 from zope.interface import implementer
 
 from kvd.client.v2 import Client
+from kvd.net.client_core import PROBE_TARGET
 
 A, B, C = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3))
 
@@ -101,10 +102,15 @@ class RecordedRequest:
 
 
 class FakeCluster:
-    """A fake treq client that records requests instead of sending them."""
+    """
+    A fake treq client that records requests instead of sending them.
+
+    :ivar probes: the failure detector's requests, which are not among ``requests``.
+    """
 
     def __init__(self):
         self.requests = []
+        self.probes = []
         self.clock = Clock()
 
     def client(self, *endpoints, **options):
@@ -125,7 +131,8 @@ class FakeCluster:
             data or b"",
             Deferred(cancel),
         )
-        self.requests.append(recorded)
+        is_probe = recorded.target == PROBE_TARGET
+        (self.probes if is_probe else self.requests).append(recorded)
         return recorded.outcome
 
     @property

@@ -55,6 +55,9 @@ def test_unix_endpoint_names_a_file():
         (429, {"code": 8, "message": "too many requests"}, Verdict.OVERLOADED),
         (429, {"code": 8, "message": rpc_errors.NO_SPACE.text}, Verdict.FINAL),
         (503, {"code": 14, "message": "request timed out"}, Verdict.UNKNOWN),
+        (503, {"code": 14, "message": rpc_errors.NO_LEADER.text}, Verdict.NO_LEADER),
+        (500, {"message": rpc_errors.ELECTION_NO_LEADER.text}, Verdict.UNKNOWN),
+        (412, {"errorCode": 101, "cause": rpc_errors.NO_LEADER.text}, Verdict.FINAL),
         (502, "<html>", Verdict.UNKNOWN),
     ],
 )
@@ -64,7 +67,7 @@ def test_verdict_on_a_response(status, document, verdict):
 
 def test_write_is_repeated_only_if_it_had_no_effect():
     safe = {verdict for verdict in Verdict if verdict.allows_retry(idempotent=False)}
-    assert safe == {Verdict.OVERLOADED, Verdict.NOT_APPLIED}
+    assert safe == {Verdict.OVERLOADED, Verdict.NOT_APPLIED, Verdict.NO_LEADER}
 
 
 def test_every_error_kind_matches_an_error_of_the_server():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -10,7 +11,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.value_class import ValueClass
-from kvd.errors import KvdError, RequestError, Unavailable, invariant
+from kvd.errors import KvdError, RequestError, Unavailable, UnavailableReason, invariant
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.heartbeats import wants_heartbeats
@@ -28,6 +29,7 @@ from kvd.frontend.v2.watches import Watches
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.slow_requests import quote_key
 from kvd.net.admission.timing import RequestTiming
+from kvd.net.client_core import REQUIRE_LEADER_HEADER
 from kvd.net.http.common_responses import INTERNAL_ERROR, method_not_allowed
 from kvd.net.http.exchange import (
     AnyResponse,
@@ -53,6 +55,7 @@ from kvd.store.v2.expiry import expiration_from_ttl
 _log: Final = Logger(__name__)
 _KeysResult: TypeAlias = AnyResponse | Deferred[AnyResponse] | PendingResponse
 PREFIX: Final = "/v2/keys"
+_REQUIRE_LEADER: Final = REQUIRE_LEADER_HEADER.lower().encode()
 _ALLOWED: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
 _NO_VALUE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap"))
 
@@ -84,8 +87,10 @@ class Keys:
         watches: Watches,
         counts: RequestCounts,
         scheduler: Scheduler,
+        is_leaderless: Callable[[], bool],
     ) -> None:
         config = member.config
+        self._is_leaderless = is_leaderless
         self._member = member.node
         self._counts = counts
         self._received = counts.received
@@ -143,6 +148,13 @@ class Keys:
             # fast path for a local read without authentication
             self._received["GET"] += 1
             return self._read("GET", path, params, started_at, None)
+        if (
+            request.headers.get(_REQUIRE_LEADER) == b"true"
+            and (params.quorum or method not in {"GET", "HEAD"})
+            and self._is_leaderless()
+        ):
+            rejection = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
+            return unavailable_response(rejection, self._cluster_id)
         timing = RequestTiming(self._scheduler.current_flow, started_at)
         parsed = _KeysRequest(method, path, params, timing)
         if params.quorum and method == "GET":

@@ -79,6 +79,13 @@ class Availability:
             self._call.cancel()
             self._call = None
 
+    def is_leaderless(self) -> bool:
+        """Return whether requests that require a leader are being rejected."""
+        return (
+            not self._has_leader
+            and self._clock.seconds() >= self._leader_lost_at + self._election_seconds
+        )
+
     def wrap_rpcs(self, rpcs: Rpcs) -> Rpcs:
         """Wrap RPC methods so that calls this member cannot serve are rejected."""
         return intercept(
@@ -100,11 +107,7 @@ class Availability:
             and not (isinstance(request, RangeRequest) and request.serializable)
         ):
             raise RequestRejected(NOT_SUPPORTED_FOR_LEARNER)
-        if (
-            not self._has_leader
-            and _requires_leader(caller)
-            and self._clock.seconds() >= self._leader_lost_at + self._election_seconds
-        ):
+        if _requires_leader(caller) and self.is_leaderless():
             raise RequestRejected(NO_LEADER)
 
     def _intercept_unary(

@@ -183,6 +183,9 @@ def test_idle_watch_checks_its_members_health_and_fails_over_if_it_is_unreachabl
     assert is_pending(change)
     cluster.last.reply_with(200, event(index=5))
     assert result(change).index == 5
+    for probe in cluster.probes:
+        if is_pending(probe.outcome):
+            probe.refuse()
     assert not cluster.clock.getDelayedCalls()
 
 

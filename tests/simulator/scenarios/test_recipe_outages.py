@@ -60,8 +60,6 @@ def test_service_registry_watcher_fails_over_from_a_partitioned_member(cluster):
     cluster.advance(3)
     registration = cluster.result_of(other.register("web", "w1", "10.0.0.1:80"))
     cluster.advance(1)
-    assert (instances.now, instances.age_seconds > 3) == ((), True)
-    cluster.advance(10)
     assert [instance.id for instance in instances.now] == ["w1"]
     cluster.advance(60)
     assert (

@@ -54,7 +54,7 @@ def test_isolated_member_serves_only_stale_reads(cluster):
     assert cut.etcd_index < others[0].etcd_index
     with pytest.raises(NoResponse, match="timed out"):
         cluster.result_of(alone.get("/a", quorum=True))
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(NoResponse, match="no leader"):
         cluster.result_of(alone.set("/a", "nobody hears it"))
 
 
@@ -78,7 +78,7 @@ def test_healing_one_isolated_member_leaves_the_other_isolated(cluster):
 
     first.heal()
     cluster.advance(5)
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(NoResponse, match="no leader"):
         cluster.result_of(cluster.client(second).set("/a", "1"))
     second.heal()
 
@@ -110,7 +110,7 @@ def test_client_fails_over_from_an_unreachable_member(cluster):
     before = cluster.seconds
 
     assert cluster.result_of(client.get("/")).endpoint == other.url
-    assert cluster.seconds - before > 9  # the open connection had to time out
+    assert 0.3 < cluster.seconds - before < 1  # The open connection was silent.
 
     with pytest.raises(NoResponse, match="timeout"):
         cluster.result_of(cluster.client(out).get("/"))

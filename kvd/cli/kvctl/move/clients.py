@@ -29,7 +29,12 @@ KeyFilter: TypeAlias = Sequence[bytes] | None
 """A sorted list of keys to read, or None to read all keys."""
 Reporter = Callable[[str], object]
 LIMITS: Final = Limits(
-    request_seconds=30.0, body_bytes_max=32 << 20, changes_max=500, idle_max=16
+    request_seconds=30.0,
+    body_bytes_max=32 << 20,
+    changes_max=500,
+    idle_max=16,
+    # A write that is repeated early could be overtaken by a later one of the same key.
+    probe_seconds=30.0,
 )
 _REQUESTS_MAX: Final = 16
 _REPORT_INTERVAL_SECONDS: Final = 10.0
