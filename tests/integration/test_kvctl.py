@@ -311,16 +311,17 @@ def test_kvctl_fails_over_past_dead_members(make_cluster):
     for key, program in PROGRAMS.items():
         # The last member serves local reads, but not quorum reads.
         assert run(program, leader, "get", key).stdout == b"2\n"
-        done = run(program, leader, "--timeout", "500ms", "get", "--quorum", key)
+        limits = "--timeout", "500ms", "--total-timeout", "3s"
+        done = run(program, leader, *limits, "get", "--quorum", key)
         assert (done.returncode, done.stdout) == (4, b"")
         assert leader.url.encode() in done.stderr
-        assert b"connection refused" in done.stderr
+        assert b"connection refused" in done.stderr or b"no leader" in done.stderr
 
     def names_the_cause():
         words = ["--api", "3", "--total-timeout", "1s", "put", "a", "1"]
         done = run(PROGRAMS["kvctl"], leader, *words)
-        assert b"The write may still take effect" in done.stderr
-        return b"no leader" in done.stderr
+        assert done.returncode == 1
+        return b"no leader" in done.stderr and b"may still take" not in done.stderr
 
     until(names_the_cause)  # The leader takes an election timeout to step down.
 

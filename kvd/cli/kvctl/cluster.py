@@ -37,10 +37,13 @@ from kvd.net.client_core import (
 ENDPOINTS_MAX: Final = 1024
 """Maximum number of endpoints, given or discovered."""
 _PROBE_SECONDS: Final = 0.5
+_SEARCH_SECONDS_MAX: Final = 2.0
+_LEADER_POLL_SECONDS: Final = 0.25
 # The paths that every v2 server has. /v2/import, for example, exists only in kvd.
 _V2_PATHS: Final = ("/v2/keys", "/v2/auth", MEMBERS_PATH)
 
 Shuffle = Callable[[Sequence[Endpoint]], Sequence[Endpoint]]
+FindMember = Callable[[Sequence[Endpoint], float, bool], Endpoint]
 
 
 class Cluster:
@@ -51,6 +54,7 @@ class Cluster:
     :param total_seconds: timeout for one call of :meth:`send` or :meth:`sync`.
     :param shuffle: orders the endpoints, normally at random to spread clients over the
         members.
+    :param find_member: see :func:`kvd.cli.kvctl.probes.find_member`.
     """
 
     def __init__(
@@ -60,6 +64,7 @@ class Cluster:
         *,
         total_seconds: float,
         shuffle: Shuffle,
+        find_member: FindMember = lambda endpoints, *_: endpoints[0],
         clock: Callable[[], float] = time.monotonic,
         pause: Callable[[float], object] = time.sleep,
     ) -> None:
@@ -69,7 +74,10 @@ class Cluster:
         self._shuffle = shuffle
         self._clock = clock
         self._pause = pause
+        self._find_member = find_member
         self._preferred_index = 0
+        # The values of ``needs_leader`` for which the preferred endpoint was probed.
+        self._probed_for: set[bool] = set()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -115,35 +123,60 @@ class Cluster:
         """
         if deadline is None and not request.long_poll:
             deadline = self.deadline()
-        failures: list[EndpointFailed] = []
-        count = len(self._endpoints)
-        for attempt in range(self._preferred_index, self._preferred_index + count):
-            endpoint = self._endpoints[attempt % count]
+        give_up = deadline or self.deadline()
+        failures: dict[Endpoint, EndpointFailed] = {}
+        if request.needs_leader not in self._probed_for:
+            self._choose_endpoint(request, give_up)
+        untried, has_waited = len(self._endpoints), False
+        while untried:
+            index = self._preferred_index
+            endpoint = self._endpoints[index]
             try:
-                response = self._send_with_backoff(
-                    endpoint, request, deadline, count - len(failures)
-                )
+                response = self._send_with_backoff(endpoint, request, deadline, untried)
             except EndpointFailed as failure:
-                failures.append(failure)
+                # A later rejection must not hide that a write may take effect.
+                if endpoint not in failures or failure.verdict is Verdict.UNKNOWN:
+                    failures[endpoint] = failure
+                self._preferred_index = (index + 1) % len(self._endpoints)
+                self._probed_for.clear()
                 may_retry = failure.verdict.allows_retry(idempotent=not once)
                 if not may_retry or isinstance(failure, DeadlineExceeded):
-                    self._preferred_index = (attempt + 1) % count
                     break
+                if failure.verdict is not Verdict.NO_LEADER:
+                    untried -= 1
+                    continue
+                # Leave the last attempt enough time to have a known outcome.
+                if self._clock() + 3 * _LEADER_POLL_SECONDS >= give_up:
+                    break
+                self._pause(_LEADER_POLL_SECONDS if has_waited else 0)
+                self._choose_endpoint(request, give_up)
+                untried, has_waited = len(self._endpoints), True
             else:
-                self._preferred_index = attempt % count
                 is_v2 = request.target.startswith(_V2_PATHS)
                 if is_v2 and documents.is_unknown_path(response.status, response.body):
                     raise V2Disabled
+                if request.streamed:  # A stream ends when its member fails.
+                    self._probed_for.clear()
                 return response
-        self._explain_timeout(failures)
+        self._explain_timeout([*failures.values()])
         is_write = once or request.method in {"PUT", "DELETE"}
-        raise AllEndpointsFailed(failures, is_write=is_write)
+        raise AllEndpointsFailed([*failures.values()], is_write=is_write)
+
+    def _choose_endpoint(self, request: ClientRequest, deadline: float) -> None:
+        """Prefer an endpoint that can serve the request, if there is a choice."""
+        endpoints, first = self._endpoints, self._preferred_index
+        if len(endpoints) > 1:
+            seconds = min((deadline - self._clock()) / 3, _SEARCH_SECONDS_MAX)
+            order = endpoints[first:] + endpoints[:first]
+            found = self._find_member(order, seconds, request.needs_leader)
+            self._preferred_index = endpoints.index(found)
+        self._probed_for |= {False, request.needs_leader}
 
     def _explain_timeout(self, failures: Sequence[EndpointFailed]) -> None:
         """
         Check whether a member that did not respond has no leader, and say so.
 
-        Such a member holds requests until there is one, for longer than kvctl waits.
+        Such a member holds the requests that it has accepted until there is one.
         """
         for failure in failures:
             if isinstance(failure, TimedOut) and failure.verdict is Verdict.UNKNOWN:
@@ -232,3 +265,4 @@ class Cluster:
         if {*found} != {*self._endpoints} or len(found) != len(self._endpoints):
             self._endpoints = tuple(self._shuffle(found))
             self._preferred_index = 0
+            self._probed_for.clear()

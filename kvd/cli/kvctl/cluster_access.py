@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvd.cli.kvctl.cluster import Cluster
@@ -14,6 +15,7 @@ from kvd.cli.kvctl.errors import (
     CommandError,
     command_error,
 )
+from kvd.cli.kvctl.probes import find_member
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transport import BlockingTransport, TransportSettings
 from kvd.net.client_core import Endpoint, parse_endpoint
@@ -48,6 +50,7 @@ def connect(
         transport,
         total_seconds=context.duration_flag("total-timeout"),
         shuffle=lambda given: random.sample(given, len(given)),
+        find_member=partial(find_member, transport),
     )
     if sync and not context.is_set("no-sync"):
         _sync_endpoints(cluster, debug_log)

@@ -35,16 +35,22 @@ from kvd.cli.kvctl.errors import (
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.net.client_core import (
     CLIENT_CERTIFICATE_OPTION,
+    HEARTBEAT_HEADER,
+    HEARTBEAT_SECONDS,
+    REQUIRE_LEADER_HEADER,
     Endpoint,
     Verdict,
     credential_headers,
     is_basic_challenge,
+    needs_leader,
 )
 from kvd.net.keepalive import enable_keepalive
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
 
+# Allow one heartbeat to be lost in an election, and the next to be late.
+_SILENCE_SECONDS_MAX: Final = 2.5 * HEARTBEAT_SECONDS
 _READ_BYTES: Final = 1 << 20
 _PASSWORD_METHODS: Final = ("/authenticate", "/auth/user/add", "/auth/user/changepw")
 """The v3 methods whose requests contain a password, which must not be printed."""
@@ -77,6 +83,7 @@ class ClientRequest(NamedTuple):
     :ivar may_idle: False if the command timeout applies to each line of the stream.
     :ivar anonymous: True to send no credentials, unless a guard demands them.
     :ivar token: the auth token of a v3 request, or an empty string.
+    :ivar is_probe: True if the request only chooses a member, and is not logged.
     """
 
     method: str
@@ -88,6 +95,12 @@ class ClientRequest(NamedTuple):
     streamed: bool = False
     token: str = ""
     may_idle: bool = True
+    is_probe: bool = False
+
+    @property
+    def needs_leader(self) -> bool:
+        """True if a member without a leader cannot serve this request."""
+        return needs_leader(self.method, self.target, self.body or b"")
 
 
 class EndpointResponse(NamedTuple):
@@ -233,6 +246,7 @@ class BlockingTransport:
         self._clock = clock
         # Idle connections by URL. Their number is bounded by the peak concurrency.
         self._idle: dict[str, list[BlockingConnection]] = {}
+        self._is_closed = False
         self._tls: ssl.SSLContext | None = None
         self.auth = settings.auth
         # Whether each configured endpoint has sent a Basic challenge, by URL.
@@ -289,7 +303,7 @@ class BlockingTransport:
     def _send_once(
         self, endpoint: Endpoint, request: ClientRequest, deadline: float | None
     ) -> EndpointResponse:
-        if self._debug_log is not None:
+        if self._debug_log is not None and not request.is_probe:
             self._debug_log(curl_command(endpoint, request))
         now = self._clock()
         due = inf if deadline is None else deadline
@@ -310,14 +324,16 @@ class BlockingTransport:
             progress["verdict"] = Verdict.UNKNOWN
             response = self._send_request(connection, endpoint, request)
             if request.streamed and response.status == 200:
-                if request.may_idle:
+                if response.getheader(HEARTBEAT_HEADER):
+                    connection.set_timeout(_SILENCE_SECONDS_MAX)
+                elif request.may_idle:
                     connection.set_timeout(None)
                 else:
                     self._apply_deadline(connection, due)
                 lines = self._stream_lines(endpoint, connection, response)
                 return EndpointResponse(endpoint.url, response.status, {}, b"", lines)
             body = self._read_body(connection, response, due)
-        if not response.will_close and response.isclosed():
+        if response.isclosed() and not (response.will_close or self._is_closed):
             self._idle.setdefault(endpoint.url, []).append(connection)
         else:
             connection.close()
@@ -371,13 +387,15 @@ class BlockingTransport:
                         raise _too_large_error(bytes_max)
                     if not line.endswith(b"\n"):
                         raise HTTPException("the server closed the response stream")
-                yield line
+                if line != b"\n":  # An empty line is a heartbeat.
+                    yield line
         finally:
             connection.close()
 
     def close(self) -> None:
-        """Close the idle connections. Connections in use are left open."""
-        for connections in self._idle.values():
+        """Close the idle connections now, and the others after their responses."""
+        self._is_closed = True
+        for connections in tuple(self._idle.values()):
             while connections:
                 connections.pop().close()
 
@@ -424,6 +442,10 @@ class BlockingTransport:
         headers = {"User-Agent": "kvctl", **self._credential_headers(endpoint, request)}
         if request.content_type:
             headers["Content-Type"] = request.content_type
+        if request.needs_leader:
+            headers[REQUIRE_LEADER_HEADER] = "true"
+        if request.streamed and request.may_idle:
+            headers[HEARTBEAT_HEADER] = "true"
         target = endpoint.prefix + request.target
         try:
             connection.request(request.method, target, request.body, headers)

@@ -154,7 +154,7 @@ def test_bash_offers_no_candidates_for_free_form_values(bash):
 def test_bash_key_completion_uses_the_typed_endpoint_flags(bash, server):
     found = bash(f"kvctl --endpoints {server.url},http://i:2 --no-sync get /a/b")
     assert found == ["/a/bee/", "/a/b\\ c"]
-    assert server.sent == ["/v2/keys/a"]
+    assert [path for path in server.sent if path != "/version"] == ["/v2/keys/a"]
 
 
 def test_bash_adds_no_space_after_a_directory_key(bash, server):

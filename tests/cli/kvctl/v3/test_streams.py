@@ -26,17 +26,24 @@ def gateway():
             body = self.rfile.read(int(self.headers["Content-Length"]))
             server.sent.append(json.loads(body))
             self.send_response(200 if server.lines else 503)
+            if server.hangs:
+                self.send_header("Kvd-Heartbeat", self.headers["Kvd-Heartbeat"])
             self.end_headers()
             for item in server.lines.pop(0) if server.lines else ():
                 result = {"result": {"header": HEADER, **item}}
                 document = item if "error" in item else result
+                if self.headers["Kvd-Heartbeat"]:
+                    self.wfile.write(b"\n")
                 self.wfile.write(json.dumps(document).encode() + b"\n")
+            if server.hangs:
+                server.hangs = False
+                self.rfile.read()
 
         def log_message(self, *_):
             pass
 
     server = HTTPServer(("127.0.0.1", 0), ScriptedHandler)
-    server.sent, server.lines = [], []
+    server.sent, server.lines, server.hangs = [], [], False
     thread = Thread(target=server.serve_forever)
     thread.start()
     yield server
@@ -70,6 +77,12 @@ def test_watch_resumes_after_a_shutdown_but_not_after_a_rejection(gateway):
     gateway.lines = [[put_event(9), shutdown], [{"error": {"message": "rejected"}}]]
     assert kvctl(gateway, "watch", "a") == (1, "PUT\na\n1\n", "Error: rejected\n")
     assert gateway.sent[1]["create_request"]["start_revision"] == 10
+
+
+def test_watch_reconnects_when_the_heartbeats_stop(gateway, monkeypatch):
+    monkeypatch.setattr("kvd.cli.kvctl.transport._SILENCE_SECONDS_MAX", 0.1)
+    gateway.lines, gateway.hangs = [[], [put_event(9), {"canceled": True}]], True
+    assert kvctl(gateway, "watch", "a")[:2] == (5, "PUT\na\n1\n")
 
 
 def test_watch_runs_a_command_for_each_event_until_it_fails(gateway, capfd):
