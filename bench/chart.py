@@ -82,7 +82,7 @@ def _draw_failover(axes: Axes, results: Results) -> None:
     }
     for row, fault in enumerate(faults):
         kvd, etcd = results.failovers[f"3 members, {fault}"]
-        for server, (pause, _, failed, _), offset, color in (
+        for server, (pause, _, failed, *_), offset, color in (
             ("kvd, native build", kvd, -0.21, NATIVE),
             ("etcd", etcd, 0.21, ETCD),
         ):

@@ -1,123 +1,175 @@
 """
-Measures what the clients of a follower notice when the leader fails.
+Measures what a Python application notices when one member fails.
 
-A client starts a v3 put every 10 ms, each on a new connection, and never retries. Less
-often, it also sends a v2 write, a linearizable read and a lease renewal. A server
-without the v2 API gets a put of another key instead of the v2 write.
+The application has one blocking client with default limits and all endpoints. It holds
+a lock, while one thread writes and another one reads. It never retries by itself.
 """
 
 from __future__ import annotations
 
-import asyncio
-import json
-import os
-import signal
+import threading
 import time
-from collections.abc import Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
 from itertools import pairwise
 from statistics import median
-from typing import Any
 
 import attrs
 
+from bench.faults import FAULTS
 from bench.table import BenchFailed
-from tests.servers import HOST, Server, start_all
+from kvd.client import ClientError
+from kvd.client.sync import Client
+from tests.servers import Server, start_all
 
-FAULTS = {"crash": signal.SIGKILL, "restart": signal.SIGTERM, "silence": signal.SIGSTOP}
-HEADINGS = ("server", "pause ms", "spread", "failed", "at most")
-PUTS, PUTS_BEFORE_FAULT, PUT_SECONDS = 320, 20, 0.01
-TIMEOUT_SECONDS = 3
+HEADINGS = (
+    "server",
+    "write pause ms",
+    "spread",
+    "failed",
+    "at most",
+    "read pause ms",
+    "locks lost",
+)
+LOCK_TTL = 10
+FAULT_SECONDS = LOCK_TTL + 2
+"""Longer than the lock's TTL and the client's timeout, so that both can expire."""
 SETTLE_SECONDS = 1.5
-_GRANT = "/v3/lease/grant", '{"ID":1,"TTL":600}'
-_PUT = "/v3/kv/put", '{"key":"aw==","value":"dg=="}'
-_RANGE = "/v3/kv/range", '{"key":"aw=="}'
-_RENEWAL = "/v3/lease/keepalive", '{"ID":1}'
-_V2_WRITE = "/v2/keys/queue", ""
-_OTHER_PUT = "/v3/kv/put", '{"key":"cQ=="}'
-_PUTS_PER_OTHER = 4
+THINK_SECONDS = 0.01
+
+
+@attrs.frozen
+class Case:
+    """
+    One of the ``FAULTS``. The application starts at a follower.
+
+    :ivar at_leader: False if the fault is at that follower.
+    """
+
+    members: int
+    fault: str
+    at_leader: bool
+
+    @property
+    def name(self) -> str:
+        place = "" if self.at_leader else " at own member"
+        return f"failover with {self.members} members, {self.fault}{place}"
+
+
+CASES = (
+    *(Case(3, fault, at_leader) for at_leader in (True, False) for fault in FAULTS),
+    *(Case(5, fault, at_leader=True) for fault in ("crash", "restart", "silence")),
+)
 
 
 @attrs.frozen
 class Failover:
     """
-    The result of one failover.
+    What the application noticed. A pause is the longest time without a success.
 
-    :ivar pause_ms: the longest interval between the responses to two successful puts.
-    :ivar failed: the requests of any kind that returned an error or took more than 3 s.
+    :ivar failed: the reads and writes that raised an error.
     """
 
-    pause_ms: float
+    write_pause_ms: float
+    read_pause_ms: float
     failed: int
+    has_lost_lock: bool
 
 
-def measure(members: Sequence[Server], fault: str) -> Failover:
+@attrs.define
+class Workload:
+    """Writes one key, and checks each read against the writes that preceded it."""
+
+    _client: Client
+    _started: int = 0
+    _acknowledged: int = 0
+
+    def write(self) -> None:
+        self._started += 1
+        self._client.put("key", "value")
+        self._acknowledged += 1
+
+    def read(self) -> None:
+        """:raises BenchFailed: a write is missing, or was applied twice."""
+        acknowledged = self._acknowledged
+        found = self._client.get("key")
+        applied = 0 if found is None else found.version
+        if not acknowledged <= applied <= self._started:
+            raise BenchFailed(
+                f"of {self._started} puts, {acknowledged} succeeded and "
+                f"{applied} applied"
+            )
+
+
+def measure(members: Sequence[Server], case: Case) -> Failover:
     """
-    Start a cluster, and inject one of the ``FAULTS`` into its leader.
+    Start a cluster, and run the application through one fault.
 
-    :raises BenchFailed: an acknowledged put was lost, or a put was applied twice.
+    :raises BenchFailed: the cluster broke a guarantee, or did not recover.
     """
-    start_all(members)
-    time.sleep(SETTLE_SECONDS)
-    name = members[0].leader_name()
-    follower, *_, leader = sorted(members, key=lambda member: member.name == name)
-    return asyncio.run(_run(follower, leader.pid, FAULTS[fault]))
+    for member in members:
+        # A configuration file turns it off by default in etcd 3.4 and 3.5.
+        member.options["enable-grpc-gateway"] = True
+    with FAULTS[case.fault](members) as inject:
+        start_all(members)
+        name = members[0].leader_name()
+        ordered = sorted(members, key=lambda member: member.name == name)
+        try:
+            with Client([member.url for member in ordered]) as client:
+                return _run(client, inject(ordered[-1 if case.at_leader else 0]))
+        except ClientError as error:
+            raise BenchFailed(f"a request failed without a fault: {error}") from None
 
 
 def summarize(rounds: Sequence[Failover]) -> list[str]:
     """Return the table cells for the rounds of one server."""
-    pauses = [result.pause_ms for result in rounds]
+    pauses = [result.write_pause_ms for result in rounds]
     failed = [result.failed for result in rounds]
-    spread = f"{min(pauses):.0f} .. {max(pauses):.0f}"
-    return [f"{median(pauses):.0f}", spread, f"{median(failed):.0f}", str(max(failed))]
+    return [
+        f"{median(pauses):.0f}",
+        f"{min(pauses):.0f} .. {max(pauses):.0f}",
+        f"{median(failed):.0f}",
+        str(max(failed)),
+        f"{median(result.read_pause_ms for result in rounds):.0f}",
+        str(sum(result.has_lost_lock for result in rounds)),
+    ]
 
 
-async def _run(follower: Server, leader_pid: int, signal_number: int) -> Failover:
-    port, has_v2 = follower.port, follower.options.get("enable-v2", True)
-    others = _V2_WRITE if has_v2 else _OTHER_PUT, _RANGE, _RENEWAL
-    acknowledged_at = []
-
-    async def put() -> object:
-        if response := await _post(port, *_PUT):
-            acknowledged_at.append(time.monotonic())
-        return response
-
-    if not await _post(port, *_GRANT):
-        raise BenchFailed("cannot grant a lease before the failover")
-    requests, started_at = [], time.monotonic()
-    for number in range(PUTS):
-        if number == PUTS_BEFORE_FAULT:
-            os.kill(leader_pid, signal_number)
-        requests.append(asyncio.create_task(put()))
-        if number % _PUTS_PER_OTHER == 0:
-            other = others[number // _PUTS_PER_OTHER % len(others)]
-            requests.append(asyncio.create_task(_post(port, *other)))
-        await asyncio.sleep(PUT_SECONDS)
-    finished_at = time.monotonic()
-    responses = await asyncio.gather(*requests)
-    stored = await _post(port, *_RANGE)
-    if not stored:
-        raise BenchFailed("the cluster did not recover from the failover")
-    applied = sum(int(record["version"]) for record in stored.get("kvs", ()))
-    if not len(acknowledged_at) <= applied <= PUTS:
-        raise BenchFailed(
-            f"of {PUTS} puts, {len(acknowledged_at)} succeeded and {applied} applied"
-        )
-    times = sorted([started_at, *acknowledged_at, finished_at])
-    pause = max(later - earlier for earlier, later in pairwise(times))
-    return Failover(pause * 1e3, responses.count(None))
+def _run(client: Client, fault: AbstractContextManager[None]) -> Failover:
+    workload, done = Workload(client), threading.Event()
+    time.sleep(SETTLE_SECONDS)
+    held = client.lock("lock", ttl=LOCK_TTL)
+    with ThreadPoolExecutor() as threads:
+        writer = threads.submit(_repeat, workload.write, done)
+        reader = threads.submit(_repeat, workload.read, done)
+        try:
+            time.sleep(SETTLE_SECONDS)
+            with fault:
+                time.sleep(FAULT_SECONDS)
+            # A member that returns can disturb the others, or apply old requests.
+            time.sleep(SETTLE_SECONDS)
+        finally:
+            done.set()
+    write_pause_ms, failed_writes = writer.result()
+    read_pause_ms, failed_reads = reader.result()
+    workload.read()
+    has_lost_lock = not held.is_held or client.get(held.key) is None
+    held.release()
+    return Failover(
+        write_pause_ms, read_pause_ms, failed_writes + failed_reads, has_lost_lock
+    )
 
 
-async def _post(port: int, path: str, body: str) -> dict[str, Any] | None:
-    """Return the JSON response, or None if the request failed."""
-    headers = f"POST {path} HTTP/1.0\r\nHost: {HOST}\r\nContent-Length: {len(body)}"
-    with suppress(OSError, ValueError):
-        async with asyncio.timeout(TIMEOUT_SECONDS):
-            reader, writer = await asyncio.open_connection(HOST, port)
-            with closing(writer):
-                writer.write(f"{headers}\r\n\r\n{body}".encode())
-                status, _, content = (await reader.read()).partition(b"\r\n\r\n")
-        response = json.loads(content)
-        if status[9:10] == b"2" and "error" not in response:
-            return response
-    return None
+def _repeat(request: Callable[[], None], done: threading.Event) -> tuple[float, int]:
+    """Repeat a request. Return the longest pause in ms, and the number of errors."""
+    times, failed = [time.monotonic()], 0
+    while not done.wait(THINK_SECONDS):
+        try:
+            request()
+        except ClientError:
+            failed += 1
+        else:
+            times.append(time.monotonic())
+    times.append(time.monotonic())
+    return 1e3 * max(later - earlier for earlier, later in pairwise(times)), failed

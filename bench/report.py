@@ -111,7 +111,7 @@ class Results:
         rows = [["Case", "kvd pause", "Failed", f"etcd {self.etcd} pause", "Failed"]]
         for case, servers in self.failovers.items():
             rows.append([case])
-            for pause, spread, failed, most in servers:
+            for pause, spread, failed, most, *_ in servers:
                 rows[-1].append(f"{pause} ms ({spread.replace('..', 'to')})")
                 rows[-1].append(f"{failed} (at most {most})")
         return rows

@@ -36,7 +36,7 @@ from pathlib import Path
 
 import attrs
 
-from bench import failover, large, secure, single_faults, sizing, v3_loads
+from bench import failover, faults, large, secure, sizing, v3_loads
 from bench.conditions import CpuTime, Machine, use_build
 from bench.loads import KEYS, fan_out, load_keys, wrk
 from bench.table import BenchFailed, BenchResult, Measurement, align_columns, table
@@ -343,16 +343,17 @@ class Bench:
 
     def _failovers(self) -> None:
         rows = []
-        leader_faults = product((3, 5), failover.FAULTS)
-        for members, fault in (*leader_faults, *product((3,), single_faults.FAULTS)):
-            measure = (failover if fault in failover.FAULTS else single_faults).measure
-            name = f"failover with {members} members, {fault}"
+        for case in failover.CASES:
+            name = case.name
             if not self._wanted(name):
+                continue
+            if case.fault in faults.NEEDS_ROOT and os.geteuid():
+                _log(f"skipping {name}, which needs root")
                 continue
             results = {who: [] for who in (*self._etcds, "kvd")}
             for _, who in product(range(self._size.rounds), results):
-                with self._cluster(who, members) as servers:
-                    results[who].append(measure(servers, fault))
+                with self._cluster(who, case.members) as servers:
+                    results[who].append(failover.measure(servers, case))
                 _log(f"{name}: {who}: {results[who][-1]}")
             rows += [[name, who, *failover.summarize(results[who])] for who in results]
         if rows:
