@@ -199,7 +199,8 @@ class Raft(State):
         Request a read index, returning False if that is currently impossible.
 
         :param context: a unique ID for the read. It is returned in ``Ready.reads`` or
-            ``Ready.dropped_reads``.
+            ``Ready.dropped_reads``, unless the request is lost. The driver retries
+            with a new context, whose read index also serves all earlier reads.
         """
         return reads.request_read_index(self, context)
 

@@ -24,7 +24,6 @@ def tick(state: State) -> None:
     """Advance the election and heartbeat timers by one tick."""
     state.election_elapsed += 1
     state.is_persist_slow = state.persisting is not None
-    reads.tick(state)
     if state.role is RaftRole.LEADER:
         _tick_leader(state)
     else:

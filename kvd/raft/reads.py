@@ -33,17 +33,24 @@ def request_read_index(state: State, context: int) -> bool:
     """
     Request a read index for a local read.
 
-    :returns: False if there is no leader, or too many reads are pending.
+    A forwarded request never expires, so its response counts however slow the link is.
+
+    :returns: False if there is no leader, or this leader has too many pending reads.
     """
     reads = state.reads
-    if state.leader == NOBODY or len(reads) >= state.config.reads_pending_max:
+    if state.leader == NOBODY:
         return False
+    is_full = len(reads) >= state.config.reads_pending_max
     if state.role is RaftRole.LEADER:
-        _enqueue_read(state, state.me, context)
-        return True
+        if not is_full:
+            _enqueue_read(state, state.me, context)
+        return not is_full
+    if is_full:
+        # All of them may be lost, and only the response to a new one would clear them.
+        reads.forwarded.popleft()
     number = reads.next_number
     reads.next_number += 1
-    reads.forwarded[number] = context
+    reads.forwarded.append(context)
     state.messages.append(ReadIndexRequest(state.leader, state.me, 0, number))
     return True
 
@@ -52,7 +59,7 @@ def handle_read_index_request(state: State, message: ReadIndexRequest) -> None:
     """
     Queue a follower's ReadIndex request for the next heartbeat round.
 
-    The request is dropped, and times out at the follower, if this member is not the
+    The request is dropped, and retried by the follower, if this member is not the
     leader or has too many pending reads.
     """
     if (
@@ -64,14 +71,17 @@ def handle_read_index_request(state: State, message: ReadIndexRequest) -> None:
 
 def handle_read_index_response(state: State, message: ReadIndexResponse) -> None:
     """
-    On a follower, pass the leader's read index to the driver, unless the read expired.
+    On a follower, confirm the read that a response names, and all earlier ones.
+
+    The number must be that of a pending request. A higher one proves nothing, since it
+    may be from before a restart.
     """
     reads = state.reads
-    context = reads.forwarded.pop(message.context, None)
-    if context is None:
-        context = reads.older.pop(message.context, None)
-    if context is not None:
-        state.confirmed.append(ConfirmedRead(context, message.index))
+    oldest = reads.next_number - len(reads.forwarded)
+    if oldest <= message.context < reads.next_number:
+        for _ in range(message.context - oldest + 1):
+            context = reads.forwarded.popleft()
+            state.confirmed.append(ConfirmedRead(context, message.index))
 
 
 def _enqueue_read(state: State, requester: int, context: int) -> None:
@@ -154,32 +164,15 @@ def confirm_reads(state: State) -> None:
             _deliver_read_index(state, requester, context, index)
 
 
-def tick(state: State) -> None:
-    """
-    Drop the ReadIndex requests that the leader has not responded to in time.
-
-    A request expires after one to two election timeouts.
-    """
-    reads = state.reads
-    reads.ticks += 1
-    if reads.ticks >= state.config.election_ticks:
-        reads.ticks = 0
-        state.dropped.extend(reads.older.values())
-        reads.older = reads.forwarded
-        reads.forwarded = {}
-
-
 def drop_pending_reads(state: State) -> None:
     """Drop all pending reads, because the leader or the term has changed."""
     reads = state.reads
     dropped = state.dropped
-    dropped.extend(reads.older.values())
-    dropped.extend(reads.forwarded.values())
+    dropped.extend(reads.forwarded)
     me = state.me
     for _, _, requesters in reads.rounds:
         dropped.extend(context for requester, context in requesters if requester == me)
     dropped.extend(context for requester, context in reads.waiting if requester == me)
-    reads.older = {}
-    reads.forwarded = {}
+    reads.forwarded.clear()
     reads.rounds.clear()
     reads.waiting = []

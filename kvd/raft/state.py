@@ -31,26 +31,23 @@ class PendingReads:
     :ivar waiting: (requester, context) of reads that wait for the next heartbeat round.
     :ivar rounds: (round, read index, requesters) of the rounds in flight, oldest first.
         Each round started after all of its reads had arrived.
-    :ivar forwarded: maps the sequence numbers of reads sent to the leader to their
-        contexts. They move to ``older`` after one election timeout, and are dropped
-        after the next.
+    :ivar forwarded: the contexts of the reads sent to the leader, oldest first. Their
+        sequence numbers are consecutive, and end just before ``next_number``.
     :ivar next_number: the next sequence number. It starts at a random value, so that a
         response from before a restart matches no read.
     """
 
-    __slots__ = ("forwarded", "next_number", "older", "rounds", "ticks", "waiting")
+    __slots__ = ("forwarded", "next_number", "rounds", "waiting")
 
     def __init__(self, next_number: int) -> None:
         self.waiting: list[tuple[int, int]] = []
         self.rounds: deque[tuple[int, int, list[tuple[int, int]]]] = deque()
-        self.forwarded: dict[int, int] = {}
-        self.older: dict[int, int] = {}
+        self.forwarded: deque[int] = deque()
         self.next_number = next_number
-        self.ticks = 0
 
     def __len__(self) -> int:
         in_rounds = sum(len(requesters) for _, _, requesters in self.rounds)
-        return len(self.waiting) + in_rounds + len(self.forwarded) + len(self.older)
+        return len(self.waiting) + in_rounds + len(self.forwarded)
 
 
 def _recover_commit_index(log: Log, hard_state: HardState) -> int:

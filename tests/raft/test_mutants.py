@@ -23,7 +23,6 @@ from kvd.raft import (
 from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
     AppendResponse,
-    ConfirmedRead,
     HardState,
     HeartbeatResponse,
     Propose,
@@ -252,7 +251,8 @@ def read_needs_no_round(patch):
 
 def read_retries_share_a_number(patch):
     def naive(state, context):
-        state.reads.forwarded[1] = context
+        state.reads.forwarded.append(context)
+        state.reads.next_number = 2
         state.messages.append(ReadIndexRequest(state.leader, state.me, 0, 1))
         return True
 
@@ -271,10 +271,10 @@ def reads_outlive_the_leader(patch):
 
 
 def read_index_is_what_is_applied_here(patch):
+    original = reads.handle_read_index_response
+
     def naive(state, message):
-        context = state.reads.forwarded.pop(message.context, None)
-        if context is not None:
-            state.confirmed.append(ConfirmedRead(context, state.applied_index))
+        original(state, message._replace(index=state.applied_index))
 
     patch.setattr(reads, "handle_read_index_response", naive)
 

@@ -204,34 +204,32 @@ def test_number_of_pending_linearizable_reads_is_limited():
     ack_heartbeat(member, 2)
     ack_heartbeat(member, 2)
     assert take_sent(member, ReadIndexResponse) == []
-    follower = start_lone_member(reads_pending_max=2)
-    make_follower(follower, 2, term=1)
-    assert [follower.read(n) for n in range(3)] == [True, True, False]
 
 
-def test_forwarded_read_is_dropped_after_a_timeout():
+def test_follower_whose_requests_were_all_lost_can_still_request_a_read_index():
+    member = start_lone_member(reads_pending_max=2)
+    make_follower(member, 2, term=1)
+    assert all(member.read(context) for context in range(5))
+    assert len(member.state.reads) == 2
+    member.step(ReadIndexResponse(1, 2, 0, 5, take_sent(member)[-1].context))
+    assert member.reads == {3: 5, 4: 5}
+
+
+@pytest.mark.parametrize(
+    ("offset", "confirmed"), [(-1, []), (0, [1]), (1, [1, 2]), (2, [1, 2, 3]), (3, [])]
+)
+def test_late_response_confirms_the_reads_up_to_its_own_request(offset, confirmed):
     member = start_lone_member()
     make_follower(member, 2, term=1)
-    member.read(1)
-    (request,) = take_sent(member, ReadIndexRequest)
-    for _ in range(22):
+    for context in (1, 2, 3):
+        member.read(context)
+    first, *_ = take_sent(member, ReadIndexRequest)
+    for _ in range(50):
         member.tick()
         make_follower(member, 2, term=1)
-    assert member.dropped == [1]
-    member.step(ReadIndexResponse(1, 2, 0, 5, request.context))
-    assert member.reads == {}
-
-
-def test_follower_accepts_a_read_index_response_that_arrives_within_the_timeout():
-    member = start_lone_member()
-    make_follower(member, 2, term=1)
-    member.read(1)
-    (request,) = take_sent(member, ReadIndexRequest)
-    for _ in range(10):
-        member.tick()
-        make_follower(member, 2, term=1)
-    member.step(ReadIndexResponse(1, 2, 0, 5, request.context))
-    assert member.reads == {1: 5}
+    for _ in range(2):  # A duplicate confirms nothing more.
+        member.step(ReadIndexResponse(1, 2, 0, 5, first.context + offset))
+    assert list(member.reads) == confirmed
 
 
 def test_read_request_sequence_numbers_are_not_reused_after_a_restart():

@@ -1,7 +1,8 @@
-"""Checks on a healed cluster that one frozen disk or lossy link fails no request."""
+"""Checks on a healed cluster that one frozen disk or bad link fails no request."""
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import Final
 
 from kvd.store.membership.feature_level import APPEND_RECEIPTS, RESENT_PROPOSALS
@@ -13,6 +14,7 @@ from tests.simulator.member import CheckedRun
 FROZEN_REQUEST_SECONDS_MAX: Final = 0.1
 """The longest that a request may take while one disk is frozen."""
 
+_SLOWDOWN_STEPS: Final = 10
 _DELETE: Final = encode_command(Command(Op.DELETE, "/nothing"))
 
 
@@ -21,7 +23,7 @@ class SingleFaultChecker(FailoverChecker):
 
     def check(self) -> None:
         """
-        Check lost forwards, one frozen disk, and a frozen quorum.
+        Check lost forwards, slow links, one frozen disk, and a frozen quorum.
 
         :raises Violated: a request failed or waited for the frozen disk.
         """
@@ -36,6 +38,7 @@ class SingleFaultChecker(FailoverChecker):
             return  # A promotion would wait for the frozen disk.
         for check in (
             self._check_lost_forwards,
+            self._check_slow_links,
             self._check_frozen_disk,
             self._check_frozen_quorum,
         ):
@@ -70,6 +73,30 @@ class SingleFaultChecker(FailoverChecker):
             cluster.run(0.1 * self._random.random())
         link.heal()
         self._expect_all(writes, cluster.tuning.request_timeout_seconds)
+
+    def _check_slow_links(self, leader: CheckedRun) -> None:
+        """Slow down the links of one member or of all, and use every member."""
+        self._fault = "slow links"
+        cluster, tuning = self._cluster, self._cluster.tuning
+        runs, term = [leader, *self._followers(leader)], leader.raft.term
+        slow = self._random.choice((runs, [self._random.choice(runs)]))
+        links = [
+            cluster.network.link(one.member_id, other.member_id)
+            for one, other in permutations(runs, 2)
+            if one in slow or other in slow
+        ]
+        round_trip = self._random.uniform(0.3, 1.5) * tuning.election_seconds
+        # A sudden delay would look like silence, and cause an election.
+        for step in range(1, _SLOWDOWN_STEPS + 1):
+            for link in links:
+                link.seconds = round_trip / 2 * step / _SLOWDOWN_STEPS
+            cluster.run(tuning.tick_seconds)
+        requests = [send(run) for run in runs for send in (self._write, self._read)]
+        self._expect_all(requests, tuning.request_timeout_seconds)
+        if leader.raft.term != term:
+            raise Violated("slow links caused an election")
+        cluster.network.heal()
+        cluster.run(round_trip)
 
     def _check_frozen_disk(self, leader: CheckedRun) -> None:
         """Freeze a disk until a leader would resign, and use every member meanwhile."""

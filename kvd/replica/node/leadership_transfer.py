@@ -86,8 +86,9 @@ def run_leadership_transfer(
     done: Deferred[bool] = Deferred()
 
     def finish_transfer(succeeded: bool) -> None:
-        if timeout.active():
-            timeout.cancel()
+        for timeout in timeouts:
+            if timeout.active():
+                timeout.cancel()
         callbacks.remove(leader_changed)
         done.callback(succeeded)
 
@@ -99,7 +100,15 @@ def run_leadership_transfer(
         if not raft.transfer_leadership(target) and not raft.is_being_removed:
             finish_transfer(False)
 
-    timeout = clock.callLater(seconds, finish_transfer, False)
+    def fail_unless_electing() -> None:
+        # On a slow link, an election that has started needs another round trip.
+        if raft.leader:
+            finish_transfer(False)
+
+    timeouts = [
+        clock.callLater(seconds, fail_unless_electing),
+        clock.callLater(2 * seconds, finish_transfer, False),
+    ]
     callbacks.append(leader_changed)
     driver.run_guarded(start_transfer)
     driver.wake()

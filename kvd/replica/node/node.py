@@ -591,7 +591,7 @@ class Node:
         Transfer leadership to ``target``.
 
         Fires with True if another member becomes the leader within one election
-        timeout.
+        timeout, or within two if its election has started by then.
         """
         if not self.is_leader or self._stopping:
             return succeed(False)

@@ -2,6 +2,8 @@
 Slow disks and paused processes: scenarios, and planted bugs that ordinary seeds find.
 """
 
+from itertools import permutations
+
 import pytest
 
 from kvd.frontend.v3.lease.clock import LeaseClock
@@ -9,6 +11,7 @@ from kvd.raft import ready
 from kvd.raft.core import Raft
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.leader_contact import LeaderContact
+from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.node import Node
 from kvd.store.v2.commands import Op
 from tests.simulator.scenarios.mutants_helpers import expect_in_ordinary_seeds
@@ -133,3 +136,30 @@ def test_write_succeeds_although_the_leader_is_paused_repeatedly():
         resume()
         world.run(0.0005)
     assert world.get(world.others(leader)[0], "/k") is not None
+
+
+def test_simulator_finds_read_retry_that_cancels_the_earlier_request(monkeypatch):
+    confirm = LinearizableReads.confirm_read_index
+
+    def confirm_only_the_latest(self, context, index):
+        if context == self._context:
+            confirm(self, context, index)
+
+    monkeypatch.setattr(
+        LinearizableReads, "confirm_read_index", confirm_only_the_latest
+    )
+    expect_in_ordinary_seeds(
+        "slow links", lambda plan: plan.single_faults and plan.members >= 3
+    )
+
+
+def test_leadership_transfer_over_slow_links_is_reported_as_successful():
+    world = World(election_ticks=10)
+    world.settle()
+    for pair in permutations(world.cluster.machines, 2):
+        world.network.link(*pair).seconds = 0.3
+    world.run(1)
+    leader = world.lead()
+    target = world.others(leader)[0].member_id
+    results = world.submit(leader, lambda run: run.node.transfer_leadership(target))
+    assert world.until(lambda: results) == [True]
