@@ -76,7 +76,7 @@ class FakeMember:
             first_index=1,
             configuration=Configuration(frozenset({MEMBER_ID, 0x1F}), frozenset()),
             transferring_to=0,
-            progress=(ProgressStatus(0x1F, 5, 6, "probe", True, True),),
+            progress=(ProgressStatus(0x1F, 5, 6, "probe", True, True, True),),
         )
         self.proposals: list[tuple[Deferred, str, bytes]] = []
         self.observers: dict[Deferred, Callable | None] = {}

@@ -113,6 +113,7 @@ class Raft(State):
                     state=progress.state.value,
                     recently_active=progress.recently_active,
                     writable=progress.writable,
+                    can_save=progress.can_save(self.config.election_ticks),
                 )
                 for progress in self.progress.values()
                 if progress.member_id != self.me
@@ -184,6 +185,23 @@ class Raft(State):
         :returns: the reason if the change was rejected, otherwise None.
         """
         return membership.propose(self, change)
+
+    def validate_config_change(
+        self, change: ConfigChange
+    ) -> ConfigChangeRejection | None:
+        """On a leader, return why a membership change would be rejected, or None."""
+        if self.has_unapplied_config_change:
+            return ConfigChangeRejection.PENDING
+        return membership.validate_change(self, change)
+
+    def append_barrier(self) -> int:
+        """Append an empty entry before a valid membership change; return its index."""
+        replication.append_as_leader(self, EntryKind.NOOP, (b"",))
+        return self.log.last
+
+    def is_barrier_saved(self, index: int, change: ConfigChange) -> bool:
+        """On a leader, True if the members that a change needs have saved ``index``."""
+        return membership.is_barrier_saved(self, index, change)
 
     def promotable_learner(self, among: Mapping[int, int]) -> int:
         """

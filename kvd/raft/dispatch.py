@@ -224,6 +224,6 @@ def _handle_propose(state: State, message: Propose) -> None:
 def _accept_forwarded(state: State, proposals: list[bytes], term: int) -> bool:
     if state.role is not RaftRole.LEADER or term not in (0, state.term):
         return False
-    if term and state.transferring_to != NOBODY:
+    if term and state.transferring_to != NOBODY and not state.leaving_at:
         return transfer.hold(state, proposals)
     return replication.propose(state, proposals)

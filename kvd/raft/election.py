@@ -53,6 +53,9 @@ def _tick_leader(state: State) -> None:
     config = state.config
     transfer.tick(state)
     snapshots.tick(state)
+    for progress in state.progress.values():
+        if progress.match < state.log.last:
+            progress.unsaved_ticks += 1
     if state.election_elapsed >= config.election_ticks:
         state.election_elapsed = 0
         if config.check_quorum and not is_quorum_active(state):

@@ -159,6 +159,25 @@ def validate_change(state: State, change: ConfigChange) -> ConfigChangeRejection
     return None
 
 
+def is_barrier_saved(state: State, index: int, change: ConfigChange) -> bool:
+    """
+    True if the leader has saved the log up to ``index``.
+
+    With ``strict_reconfig``, so must a learner that the change promotes, and enough of
+    the resulting voters.
+    """
+    if state.log.stable < index:
+        return False
+    before = state.configuration
+    after = configuration_after_change(before, change)
+    if not state.config.strict_reconfig or after.voters == before.voters:
+        return True
+    promoted = after.voters & before.learners
+    return all(
+        state.progress[learner].match >= index for learner in promoted
+    ) and _has_enough_live_voters(state, change, after, index)
+
+
 def _is_learner_caught_up(state: State, progress: Progress) -> bool:
     """True if a learner is responsive and has 90% of the committed log, as in etcd."""
     return progress.recently_active and progress.match * 10 >= state.commit * 9
@@ -177,7 +196,7 @@ def promotable_learner(state: State, among: Mapping[int, int]) -> int:
             if progress.match < max(among[learner], state.log.offset):
                 continue
             lag = state.commit - progress.match
-            if progress.recently_active and (
+            if progress.can_save(state.config.election_ticks) and (
                 lag <= 0
                 or (progress.state is ProgressState.REPLICATE and lag <= LAG_MAX)
             ):
@@ -186,14 +205,16 @@ def promotable_learner(state: State, among: Mapping[int, int]) -> int:
 
 
 def _has_enough_live_voters(
-    state: State, change: ConfigChange, after: Configuration
+    state: State, change: ConfigChange, after: Configuration, saved_index: int = 0
 ) -> bool:
     """
-    True if enough voters are reachable for the configuration after a change.
+    True if enough voters can save entries for the configuration after a change.
 
     Normally a majority is enough. A new voter is not running yet, so adding one
     requires all existing voters to be reachable, as in etcd. A single-member cluster is
     exempt, or it could never grow.
+
+    :param saved_index: count only the followers that have saved the log up to here.
     """
     if state.is_sole_voter:
         return True
@@ -209,7 +230,8 @@ def _has_enough_live_voters(
         if voter == state.me
         or (
             (progress := state.progress.get(voter)) is not None
-            and progress.recently_active
+            and progress.can_save(state.config.election_ticks)
+            and progress.match >= saved_index
         )
     )
     return reachable >= needed

@@ -31,7 +31,7 @@ class EntryKind(IntEnum):
 
     NORMAL = 0
     CHANGE = 1  # The entry's payload is an encoded ConfigChange.
-    NOOP = 2  # A new leader's empty entry (Raft paper 8).
+    NOOP = 2  # A new leader's empty entry (Raft paper 8), or a barrier.
 
 
 class Entry(NamedTuple):

@@ -63,6 +63,7 @@ class Progress:
         0 once the whole log has been sent.
     :ivar wal_read: the read of the WAL that is in flight for the member.
     :ivar wal_entries: the result of the last such read, while it is being sent.
+    :ivar unsaved_ticks: for how long the member has lacked entries and saved none.
     """
 
     __slots__ = (
@@ -85,6 +86,7 @@ class Progress:
         "tick_match",
         "wal_entries",
         "wal_read",
+        "unsaved_ticks",
         "was_active",
         "writable",
     )
@@ -111,11 +113,22 @@ class Progress:
         self.catch_up_index = 0
         self.wal_read: WalRead | None = None
         self.wal_entries: Log | None = None
+        self.unsaved_ticks = 0
 
     @property
     def recently_active(self) -> bool:
         """True if the member responded within the last one to two election timeouts."""
         return self.active or self.was_active
+
+    def can_save(self, election_ticks: int) -> bool:
+        """
+        True if the member counts toward a quorum: it responds, and its disk works.
+
+        A member that is low on disk space is not writable, but still saves entries.
+        """
+        return self.recently_active and (
+            self.writable or self.unsaved_ticks < election_ticks
+        )
 
     def _reset_state(self, state: ProgressState) -> None:
         self.state = state
@@ -183,6 +196,7 @@ class Progress:
             return False
         check_match_advance(self, index, last)
         self.match = index
+        self.unsaved_ticks = 0
         self.next = max(self.next, index + 1)
         return True
 

@@ -17,6 +17,7 @@ class ProgressStatus:
     state: str  # The replication state: "probe", "replicate" or "snapshot".
     recently_active: bool
     writable: bool
+    can_save: bool  # See Progress.can_save.
 
 
 @attrs.frozen

@@ -26,7 +26,7 @@ def start(state: State, target: int) -> bool:
 
     :returns: False if there is no leader or the target is not another voter. It is also
         False while this leader is being removed from the cluster, because it then
-        chooses a successor on its own.
+        chooses a successor on its own, unless its disk holds up the removal.
     """
     if state.role is not RaftRole.LEADER:
         if state.leader == NOBODY:
@@ -35,7 +35,10 @@ def start(state: State, target: int) -> bool:
             LeadershipTransferRequest(state.leader, state.me, 0, target)
         )
         return True
-    if state.leaving_at or target not in state.configuration.voters - {state.me}:
+    is_removal_stuck = state.is_voter and state.is_persist_slow and not state.writable
+    if state.leaving_at and not is_removal_stuck:
+        return False
+    if target not in state.configuration.voters - {state.me}:
         return False
     if target != state.transferring_to:
         state.transferring_to = target

@@ -5,6 +5,9 @@ from __future__ import annotations
 from itertools import permutations
 from typing import Final
 
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
+from kvd.replica.node.disk_health import TRANSFER_PAUSE_ELECTIONS
+from kvd.store.membership.codec import encode_record
 from kvd.store.membership.feature_level import APPEND_RECEIPTS, RESENT_PROPOSALS
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.simulator.failovers import FailoverChecker
@@ -13,6 +16,9 @@ from tests.simulator.member import CheckedRun
 
 FROZEN_REQUEST_SECONDS_MAX: Final = 0.1
 """The longest that a request may take while one disk is frozen."""
+
+CHANGE_PAUSE_ELECTIONS_MAX: Final = 3
+"""The election timeouts for which a change on a frozen disk may pause other members."""
 
 _SLOWDOWN_STEPS: Final = 10
 _DELETE: Final = encode_command(Command(Op.DELETE, "/nothing"))
@@ -33,13 +39,11 @@ class SingleFaultChecker(FailoverChecker):
         voters = leader.raft.configuration.voters
         if len(voters) < 3 or leader.cluster.feature_level < level:
             return
-        learners = leader.raft.configuration.learners
-        if not all(leader.cluster.is_read_replica(learner) for learner in learners):
-            return  # A promotion would wait for the frozen disk.
         for check in (
             self._check_lost_forwards,
             self._check_slow_links,
             self._check_frozen_disk,
+            self._check_change_on_frozen_disk,
             self._check_frozen_quorum,
         ):
             check(leader)
@@ -101,20 +105,48 @@ class SingleFaultChecker(FailoverChecker):
     def _check_frozen_disk(self, leader: CheckedRun) -> None:
         """Freeze a disk until a leader would resign, and use every member meanwhile."""
         self._fault = "a frozen disk"
+        tuning = self._cluster.tuning
+        seconds = tuning.request_timeout_seconds + 3 * tuning.election_seconds
+        self._freeze_one_disk_under_load(leader, seconds)
+
+    def _check_change_on_frozen_disk(self, leader: CheckedRun) -> None:
+        """Freeze a disk at a random stage of a membership change."""
+        self._fault = "a frozen disk during a membership change"
+        cluster = self._cluster
+        # A leader that has just tried to resign waits before it tries again.
+        cluster.run(TRANSFER_PAUSE_ELECTIONS * cluster.tuning.election_seconds)
+        leader = self._wait_for_stable_leader()
+        record = encode_record(leader.cluster.member(leader.member_id))
+        change = ConfigChange(ConfigChangeKind.UPDATE, leader.member_id, record)
+        origin = self._random.choice([leader, *self._followers(leader)])
+        self._start_request(origin, lambda run: run.node.reconfigure(change))
+        cluster.run(0.015 * self._random.random())
+        self._freeze_one_disk_under_load(leader, 3 * cluster.tuning.election_seconds)
+
+    def _freeze_one_disk_under_load(self, leader: CheckedRun, seconds: float) -> None:
         cluster, tuning = self._cluster, self._cluster.tuning
         runs = [leader, *self._followers(leader)]
-        self._random.choice((leader, self._random.choice(runs))).machine.disk.freeze()
-        seconds = tuning.request_timeout_seconds + 3 * tuning.election_seconds
+        frozen = self._random.choice((leader, self._random.choice(runs)))
+        frozen.machine.disk.freeze()
         until = cluster.timeline.now + seconds
         while cluster.timeline.now < until:
-            requests = [self._write(self._random.choice(runs))]
-            requests += [self._read(run) for run in runs]
+            writer = self._random.choice(runs)
+            sent = [(writer, self._write(writer))]
+            sent += [(run, self._read(run)) for run in runs]
             try:
-                self._expect_all(requests, FROZEN_REQUEST_SECONDS_MAX)
+                self._expect_all(
+                    [result for _, result in sent], FROZEN_REQUEST_SECONDS_MAX
+                )
             except Violated:
-                if any(run.raft.has_unapplied_config_change for run in runs):
-                    return  # A late membership change waits for the frozen disk.
-                raise
+                if frozen not in runs or not frozen.raft.has_unapplied_config_change:
+                    raise
+                # That member cannot apply the change. The others may pause once.
+                runs.remove(frozen)
+                self._expect_all(
+                    [result for run, result in sent if run is not frozen],
+                    CHANGE_PAUSE_ELECTIONS_MAX * tuning.election_seconds
+                    - FROZEN_REQUEST_SECONDS_MAX,
+                )
             cluster.run(tuning.tick_seconds)
 
     def _check_frozen_quorum(self, leader: CheckedRun) -> None:

@@ -98,7 +98,10 @@ class DiskHealth:
                 _log.error("rejecting requests until the write to the WAL completes")
             self._on_stall_changed()
         now = self._clock.seconds()
-        is_unfit = self._check_snapshot_space(now) or is_low or is_stuck
+        blocks_change = is_overdue and self._driver.change_gate.is_holding
+        is_unfit = (
+            self._check_snapshot_space(now) or is_low or is_stuck or blocks_change
+        )
         if self._raft.role is not RaftRole.LEADER or not is_unfit:
             self._logged_no_successor = False
             self._fit_to_lead_at = now
@@ -129,7 +132,7 @@ class DiskHealth:
         if (
             now < self._next_transfer
             or raft.is_transferring_leadership
-            or raft.is_being_removed
+            or (raft.is_being_removed and can_save)  # It steps down on its own.
         ):
             return
         if target := choose_writable_successor(raft.status(), can_save=can_save):

@@ -54,6 +54,7 @@ from kvd.raft.messages import (
 )
 from kvd.replica.node.apply_loop import ApplyLoop
 from kvd.replica.node.catch_up import read_for_follower
+from kvd.replica.node.change_gate import ChangeGate
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_budget import SnapshotDecision
 from kvd.replica.node.fan_out import FanOut
@@ -116,6 +117,7 @@ class Driver:
         self._proposals = proposals
         self._reads = reads
         self.leader_contact: Final = LeaderContact(context, reads, self.wake)
+        self.change_gate: Final = ChangeGate(context)
         self._snapshots = snapshots
         self._compactor = compactor
         self._callbacks = callbacks
@@ -245,6 +247,7 @@ class Driver:
         now = self._clock.seconds()
         self.apply_loop.deadline = now + APPLY_SECONDS
         may_propose = self.leader_contact.may_send_proposals(now=now)
+        self.change_gate.advance()
         self._run_ready_loop(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
             self._leader = self.raft.leader

@@ -39,8 +39,7 @@ def choose_writable_successor(status: RaftStatus, *, can_save: bool) -> int:
     :param can_save: whether the leader could save its own vote.
     """
     voters = _responsive_voters(status)
-    # A voter that is low on disk space is not writable, but still saves.
-    saving = [v for v in voters if v.writable or v.match == status.last_index]
+    saving = [voter for voter in voters if voter.can_save]
     has_quorum = len(saving) + can_save >= majority(len(status.configuration.voters))
     if has_quorum and any(_can_lead(voter, status) for voter in voters):
         return choose_successor(status)

@@ -33,6 +33,7 @@ from kvd.raft.messages import (
     ConfigChangeKind,
     ConfigChangeRejected,
     ConfigChangeRejection,
+    EntryKind,
     InstallSnapshot,
     Message,
     Propose,
@@ -47,6 +48,7 @@ from kvd.replica.apply.request import (
     select_requests,
     split_request_id_from_change,
 )
+from kvd.replica.node.change_gate import ChangeRequest
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.corruption_check import CorruptionCheck
 from kvd.replica.node.disk_health import DiskHealth
@@ -570,9 +572,12 @@ class Node:
             return fail(error)
         if observer is not None:
             self.proposals.add_apply_observer(request_id, observer)
-        self.driver.run_guarded(
-            partial(self._propose_config_change, change, request_id)
+        request = ChangeRequest(
+            change,
+            propose=partial(self._propose_config_change, change, request_id),
+            reject=partial(self._reject_config_change, request_id),
         )
+        self.driver.run_guarded(partial(self.driver.change_gate.admit, request))
         self.driver.wake()
         return result
 
@@ -583,8 +588,12 @@ class Node:
             add_request_id_to_change(change, request_id)
         )
         if reason is not None:
-            rejection = ReconfigurationRejected(reason.value)
-            self.proposals.reject(request_id, rejection)
+            self._reject_config_change(request_id, reason)
+
+    def _reject_config_change(
+        self, request_id: RequestId, reason: ConfigChangeRejection
+    ) -> None:
+        self.proposals.reject(request_id, ReconfigurationRejected(reason.value))
 
     def transfer_leadership(self, target: int) -> Deferred[bool]:
         """
@@ -754,12 +763,34 @@ class Node:
             is_transferring=raft.is_transferring_leadership,
             in_doubt=not self.driver.leader_contact.may_send_proposals(now=now),
         )
-        if fresh is not None:
-            accepted = raft.log.last + len(raft.held)
-            self.driver.run_guarded(partial(raft.step, fresh))
-            if raft.log.last + len(raft.held) == accepted:
-                self._forwarded.forget_dropped(fresh)
-            self.driver.wake()
+        if fresh is None:
+            return
+        changes = [data for kind, data in fresh.proposals if kind is EntryKind.CHANGE]
+        if changes:
+            for data in changes:
+                self._admit_forwarded_change(fresh, data)
+            others = [
+                (kind, data)
+                for kind, data in fresh.proposals
+                if kind is EntryKind.NORMAL
+            ]
+            fresh = fresh._replace(proposals=tuple(others))
+        accepted = raft.log.last + len(raft.held)
+        self.driver.run_guarded(partial(raft.step, fresh))
+        if raft.log.last + len(raft.held) == accepted:
+            self._forwarded.forget_dropped(fresh)
+        self.driver.wake()
+
+    def _admit_forwarded_change(self, message: Propose, data: bytes) -> None:
+        alone = message._replace(proposals=((EntryKind.CHANGE, data),))
+        request = ChangeRequest(
+            decode_config_change(data),
+            propose=partial(self._raft.step, alone),
+            reject=lambda reason: self._transport.send(
+                [ConfigChangeRejected(message.sender, message.to, 0, reason, data)]
+            ),
+        )
+        self.driver.run_guarded(partial(self.driver.change_gate.admit, request))
 
     def _on_config_change_rejected(self, message: ConfigChangeRejected) -> None:
         """
@@ -776,8 +807,7 @@ class Node:
                 "the leader rejected a membership change that cannot be decoded: "
                 f"{error}"
             ) from error
-        rejection = ReconfigurationRejected(message.reason.value)
-        self.proposals.reject(request_id, rejection)
+        self._reject_config_change(request_id, message.reason)
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Dispatch an RPC from a peer to its registered handler."""

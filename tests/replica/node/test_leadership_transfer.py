@@ -46,6 +46,7 @@ def other(member_id, **fields):
         state="replicate",
         recently_active=True,
         writable=True,
+        can_save=True,
     )
     return attrs.evolve(one, **fields)
 
@@ -78,8 +79,8 @@ def test_member_with_a_full_disk_is_chosen_as_successor_unless_that_is_disallowe
     [
         ([{}, {"match": 8}], False, 2),
         ([{}, {"writable": False}], False, 2),  # It is only low on disk space.
-        ([{}, {"writable": False, "match": 8}], False, 0),
-        ([{}, {"writable": False, "match": 8}], True, 2),
+        ([{}, {"writable": False, "can_save": False}], False, 0),
+        ([{}, {"writable": False, "can_save": False}], True, 2),
         ([{}, {"recently_active": False}], False, 0),
         ([{"writable": False}, {"writable": False}], True, 0),
     ],

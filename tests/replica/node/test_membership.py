@@ -278,7 +278,7 @@ def test_removed_leader_steps_down_only_once_its_removal_is_durable_on_a_quorum(
     for follower in followers:
         follower.disk.sync_seconds = 0.1
     result = remove(world, leader)
-    world.run(0.001)
+    world.run_until(lambda: leader.node.driver.raft.is_being_removed)
     handed = leader.node.transfer_leadership(leader.node.best_leadership_successor())
     world.run(0.1)
     assert not handed.called

@@ -385,7 +385,7 @@ def test_forwarded_membership_change_is_deduplicated():
     leader.node.message_received(message)
     leader.node.message_received(message)
     world.run(1.0)
-    assert leader.node.status().raft.last_index == before + 1
+    assert leader.node.status().raft.last_index == before + 2  # With its barrier.
 
 
 def test_cache_of_request_ids_for_deduplicating_forwarded_proposals_is_bounded():

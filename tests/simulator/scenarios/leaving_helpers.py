@@ -112,6 +112,13 @@ def survives_faults_during_removal(seed, members, **how):
         m.disk.job_seconds + m.disk.sync_seconds for m in cluster.machines.values()
     )
     scenario.submit()
+    # Aim the faults at the removal itself, which follows its barrier.
+    cluster.run_while(
+        lambda: (
+            not any(run.raft.has_unapplied_config_change for run in cluster.serving())
+        ),
+        2.0,
+    )
     for _ in range(random.choice((1, 1, 2))):
         scenario.world.run(random.random() * 4 * slow)
         machine = random.choice(

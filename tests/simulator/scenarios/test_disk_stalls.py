@@ -1,12 +1,14 @@
 """Frozen disks: scenarios, and a planted bug for each rule in disk-stalls.rst."""
 
 from contextlib import nullcontext
+from functools import partial
 
 import pytest
 
-from kvd.errors import CorruptionError, UnavailableReason
+from kvd.errors import CorruptionError, ReconfigurationRejected, UnavailableReason
 from kvd.raft import ready, replication
-from kvd.raft.messages import ConfigChange, ConfigChangeKind
+from kvd.raft.core import Raft
+from kvd.raft.messages import ConfigChange, ConfigChangeKind, ConfigChangeRejection
 from kvd.raft.state import State
 from kvd.replica.node import disk_health
 from kvd.replica.node.interfaces import AppliedResult
@@ -43,7 +45,7 @@ def test_simulator_finds_member_that_waits_for_its_own_disk(monkeypatch):
 
 def test_simulator_finds_follower_that_sends_no_receipts(monkeypatch):
     monkeypatch.setattr(replication, "_responds_before_sync", lambda _: False)
-    expect_in_single_faults("a frozen disk: a request")
+    expect_in_single_faults("a frozen disk.*: a request")
 
 
 def test_simulator_finds_leader_that_resigns_without_a_quorum(monkeypatch):
@@ -53,6 +55,11 @@ def test_simulator_finds_leader_that_resigns_without_a_quorum(monkeypatch):
         lambda status, can_save: choose_successor(status),
     )
     expect_in_single_faults("too many frozen disks")
+
+
+def test_simulator_finds_frozen_leader_that_keeps_blocking_a_change(monkeypatch):
+    monkeypatch.setattr(Raft, "is_held_back_by_disk", False)
+    expect_in_single_faults("during a membership change: a request took")
 
 
 def test_simulator_finds_receipt_that_counts_toward_a_commit(monkeypatch):
@@ -90,6 +97,11 @@ def settled_world(members=3, *, old=(), **tuning):
 def write(world, run, value=""):
     results = world.begin(run, Op.SET, "/key", value)
     return world.until(lambda: results)[0]
+
+
+def freeze_after_barrier(world, leader):
+    world.until(lambda: leader.raft.has_unapplied_config_change)
+    leader.machine.disk.freeze()
 
 
 def add_learner(world, run):
@@ -186,8 +198,8 @@ def test_stopping_member_discards_a_snapshot_that_is_ahead_of_its_wal(
 
 def test_stalled_leader_still_confirms_lease_renewals():
     world, leader = settled_world()
-    leader.machine.disk.freeze()
     add_learner(world, leader)
+    freeze_after_barrier(world, leader)
     world.until(lambda: leader.node.is_stalled)
     results = world.submit(leader, lambda run: run.node.confirm_leadership())
     assert world.until(lambda: results) == [leader.raft.commit]
@@ -225,10 +237,99 @@ def test_pending_requests_fail_as_soon_as_a_member_stalls():
 def test_frozen_leader_resigns_early_if_it_blocks_a_membership_change():
     world, leader = settled_world()
     follower = world.others(leader)[0]
-    leader.machine.disk.freeze()
     results = add_learner(world, follower)
+    freeze_after_barrier(world, leader)
     world.run(1.5)
     assert isinstance(results[0], AppliedResult)
+
+
+def remove(world, run, removed):
+    change = ConfigChange(ConfigChangeKind.REMOVE, removed.member_id)
+    return world.submit(run, lambda run: run.node.reconfigure(change))
+
+
+def longest_write_seconds(world, run):
+    """Write for four seconds, and return the highest latency."""
+    longest = 0
+    for _ in range(40):
+        started_at = world.timeline.now
+        assert isinstance(write(world, run), AppliedResult)
+        longest = max(longest, world.timeline.now - started_at)
+        world.run(0.1)
+    return longest
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+@pytest.mark.parametrize("is_removal", [False, True])
+def test_frozen_leader_rejects_a_change_and_resigns_without_a_pause(
+    is_removal, is_forwarded
+):
+    world, leader = settled_world()
+    follower = world.others(leader)[0]
+    request = partial(remove, removed=leader) if is_removal else add_learner
+    leader.machine.disk.freeze()
+    results = request(world, follower if is_forwarded else leader)
+    assert longest_write_seconds(world, follower) < 0.1
+    assert isinstance(results[0], ReconfigurationRejected)
+    repeated = request(world, follower)
+    assert isinstance(world.until(lambda: repeated)[0], AppliedResult)
+
+
+@pytest.mark.parametrize("members", [3, 4])
+@pytest.mark.parametrize("milliseconds", range(0, 25, 3))
+def test_leader_that_freezes_during_its_own_removal_is_replaced(members, milliseconds):
+    world, leader = settled_world(members)
+    follower = world.others(leader)[0]
+    remove(world, follower, leader)
+    world.run(milliseconds / 1000)
+    leader.machine.disk.freeze()
+    assert (
+        longest_write_seconds(world, follower)
+        < 3 * world.cluster.tuning.election_seconds
+    )
+
+
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_healthy_voter_cannot_be_removed_beside_a_frozen_one(is_idle):
+    world, leader = settled_world()
+    frozen, healthy = world.others(leader)
+    frozen.machine.disk.freeze()
+    if not is_idle:
+        longest_write_seconds(world, leader)
+    results = remove(world, leader, healthy)
+    assert longest_write_seconds(world, leader) < 0.1
+    assert str(results[0]) == ConfigChangeRejection.UNHEALTHY.value
+    replaced = remove(world, leader, frozen)
+    assert isinstance(world.until(lambda: replaced)[0], AppliedResult)
+
+
+@pytest.mark.parametrize("fault", ["slow", "low"])
+def test_voter_with_a_slow_or_nearly_full_disk_still_counts_for_a_removal(fault):
+    world, leader = settled_world()
+    degraded, healthy = world.others(leader)
+    disk = degraded.machine.disk
+    if fault == "slow":
+        disk.sync_seconds = 0.3
+    else:
+        disk.capacity = disk.used + world.cluster.tuning.disk_reserve_bytes * 3 // 4
+    longest_write_seconds(world, leader)
+    results = remove(world, leader, healthy)
+    assert isinstance(world.until(lambda: results)[0], AppliedResult)
+
+
+@pytest.mark.parametrize("end", ["timeout", "partition"])
+def test_change_that_was_rejected_at_its_barrier_never_takes_effect(end):
+    world, leader = settled_world()
+    for run in world.cluster.serving():
+        run.machine.disk.freeze()
+    first, second = add_learner(world, leader), add_learner(world, leader)
+    if end == "partition":
+        world.isolate(leader.member_id)
+    assert isinstance(world.until(lambda: first)[0], ReconfigurationRejected)
+    assert str(second[0]) == ConfigChangeRejection.PENDING.value
+    world.cluster.heal()
+    world.settle()
+    assert not leader.raft.is_member(9)
 
 
 def test_frozen_follower_keeps_serving_after_a_reconnection():

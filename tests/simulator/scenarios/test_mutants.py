@@ -684,6 +684,7 @@ def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M1
         membership, "_is_learner_caught_up", lambda state, progress: True
     )
     monkeypatch.setattr(membership, "_has_enough_live_voters", lambda *_: True)
+    monkeypatch.setattr(membership, "is_barrier_saved", lambda *_: True)
     monkeypatch.setattr(ClusterMachine, "is_promotable", lambda *_: True)
     with pytest.raises((AssertionError, Unavailable)):
         slow_newcomer()

@@ -135,7 +135,7 @@ def has_leader_after_follower_forgets_the_leaders_removal():
     last, machine = leader.node.last_index, follower.machine
     change = ConfigChange(ConfigChangeKind.REMOVE, leader.member_id)
     world.submit(leader, lambda run: run.node.reconfigure(change))
-    world.until(lambda: follower.node.saved_index > last)
+    world.until(lambda: follower.node.saved_index > last + 1)  # After the barrier.
     machine.disk.freeze()  # It has saved the removal, but not its commit.
     world.run(2.0)
     machine.disk.job = None
