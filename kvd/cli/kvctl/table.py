@@ -118,7 +118,7 @@ COMMANDS: Final = (
     CliCommand("status", "status:run", "Show the members and the cluster's health."),
     CliCommand(
         "cluster-health",
-        "members:check_health",
+        "health:check_health",
         "Check the health of the members and of the cluster.",
         flag("--forever -f", "Check again every 10 seconds, until interrupted."),
     ),

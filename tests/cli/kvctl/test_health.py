@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
-from kvd.cli.kvctl.members import check_health, health_summary, parse_health
+from kvd.cli.kvctl.health import check_health, health_summary, parse_health
 from tests.cli.kvctl.fake_transport import make_context, run, run_command
 
 HEALTHY = {"health": "true"}
