@@ -190,6 +190,11 @@ class SimulatedDisk:
         self.syncs += 1
         directory.sync()
 
+    def probe(self, directory: str) -> None:
+        self._raise_if_powered_off()
+        self._find_directory(directory, directory)
+        self.syncs += 1
+
     def lock(self, path: str) -> SimulatedLock:
         self._raise_if_powered_off()
         directory, name = _split_path(path)

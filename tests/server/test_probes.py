@@ -81,17 +81,58 @@ def test_supervisor_is_notified_only_once_peers_connect(firewall, monkeypatch):
         assert notices[-2:] == ["peer connections in both directions", "ready"]
 
 
-@pytest.mark.parametrize(
-    ("size", "stuck", "failed"), [(3, 1, []), (3, 2, ["disk"]), (1, 1, ["disk"])]
-)
-def test_stuck_disk_fails_livez_only_if_writes_fail(monkeypatch, size, stuck, failed):
+def enable_ui(cluster):
+    for member in cluster.members:
+        member._host.options["ui"] = "view"
+        member.restart()
+        member.wait_until_serving()
+    cluster.advance(1)
+
+
+def ui_verdict(cluster, member):
+    for _ in range(2):  # The first request starts the survey of the other members.
+        response = cluster.result_of(cluster.http.get(f"{member.url}/ui/api/status"))
+        verdict = cluster.result_of(response.json())["verdict"]
+        cluster.advance(2)
+    return verdict["title"]
+
+
+@pytest.mark.parametrize("is_idle", [False, True])
+@pytest.mark.parametrize(("size", "stuck"), [(3, 1), (3, 2), (3, 3), (1, 1)])
+def test_stuck_disk_fails_readyz_only_if_the_others_commit_without_it(
+    monkeypatch, size, stuck, is_idle
+):
+    has_quorum = stuck <= size // 2
     with InMemoryCluster(size) as cluster:
-        first = cluster.members[0]
+        enable_ui(cluster)
+        first, *others = cluster.members
         for member in cluster.members[:stuck]:
             member.slow_disk(600)
         monkeypatch.setattr(WorkerLoad, "current_job_seconds", 60)
-        write = cluster.result_of(cluster.http.put(f"{first.url}/v2/keys/a"))
-        cluster.result_of(write.text())
-        assert (write.code == 201) == (not failed)
-        cluster.advance(20)
-        assert failed_checks(cluster, first, "livez") == failed
+        if not is_idle:
+            write = cluster.result_of(cluster.http.put(f"{first.url}/v2/keys/a"))
+            cluster.result_of(write.text())
+            assert (write.code == 201) == has_quorum
+        cluster.advance(3)
+        assert not failed_checks(cluster, first)
+        cluster.advance(10)
+        assert failed_checks(cluster, first) == (["disk"] if has_quorum else [])
+        assert not any(failed_checks(cluster, member) for member in others)
+        assert not failed_checks(cluster, first, "livez")
+        verdict = ui_verdict(cluster, cluster.members[-1])
+        assert "cannot save" in verdict
+        assert verdict.startswith("Writes are failing") != has_quorum
+
+
+def test_leaders_web_ui_reports_followers_that_cannot_reach_each_other(firewall):
+    with InMemoryCluster(3) as cluster:
+        enable_ui(cluster)
+        leader = cluster.wait_for_leader()
+        for number, member in enumerate(cluster.members, 1):
+            if member is not leader:
+                firewall.add(("outbound", f"10.0.0.{number}"))
+                restart(cluster, member)
+        assert f"the quorum depends on {leader.name}" in ui_verdict(cluster, leader)
+        firewall.clear()
+        cluster.advance(10)
+        assert ui_verdict(cluster, leader) == "All 3 members are healthy."

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from kvd.base.gocompat import strings
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
@@ -17,9 +18,12 @@ from kvd.cli.kvctl.errors import (
     command_error,
 )
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.cli.kvctl.member_survey import MemberStatusCollector
+from kvd.cli.kvctl.member_survey import MemberStatusCollector, parse_metrics
 from kvd.cli.kvctl.membership import MembershipClient
+from kvd.frontend.checks.findings import Level
+from kvd.frontend.checks.links import check_links
 from kvd.frontend.checks.member import Member
+from kvd.frontend.checks.observations import Metrics, Observation
 
 INTERVAL_SECONDS: Final = 10
 _HEALTH: Final = "/health"
@@ -37,10 +41,9 @@ def check_health(
     try:
         cluster, listed = _connect_and_list_members(context)
         while True:
-            healthy = sum([_is_healthy(context, cluster, member) for member in listed])
-            context.print_lines(health_summary(healthy, total=len(listed)))
+            is_healthy = _report_health(context, cluster, listed)
             if not forever:
-                return 0 if healthy == len(listed) else NOT_HEALTHY
+                return 0 if is_healthy else NOT_HEALTHY
             context.print_lines(f"\nnext check after {INTERVAL_SECONDS} second...\n")
             context.streams.out.flush()
             pause(INTERVAL_SECONDS)
@@ -50,9 +53,27 @@ def check_health(
         raise
 
 
-def health_summary(healthy: int, *, total: int) -> str:
-    """Describe the cluster as healthy, degraded or unavailable."""
-    if healthy == total:
+def _report_health(
+    context: Context, cluster: Cluster, members: Sequence[Member]
+) -> bool:
+    """Print the health of the members and their links; return True if healthy."""
+    observations = [_observe_health(context, cluster, member) for member in members]
+    links = list(check_links(observations))
+    for found in links:
+        context.print_lines(f"{found.level.value}: {strings.printable(found.message)}")
+    is_cut = any(found.level is Level.PROBLEM for found in links)
+    healthy = sum(seen.is_healthy for seen in observations)
+    context.print_lines(health_summary(healthy, total=len(members), is_cut=is_cut))
+    return healthy == len(members) and not is_cut
+
+
+def health_summary(healthy: int, *, total: int, is_cut: bool = False) -> str:
+    """
+    Describe the cluster as healthy, degraded or unavailable.
+
+    :param is_cut: whether cut links make the quorum depend on one member.
+    """
+    if healthy == total and not is_cut:
         return "cluster is healthy"
     return "cluster is degraded" if healthy else "cluster is unavailable"
 
@@ -99,12 +120,12 @@ def _with_given_endpoints(cluster: Cluster, members: Sequence[Member]) -> list[M
     ]
 
 
-def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:
+def _observe_health(context: Context, cluster: Cluster, member: Member) -> Observation:
     """Try a member's client URLs in order, and report the first health response."""
     who = f"member {member.member_id}"
     if not member.client_urls:
         context.print_lines(f"{who} is unreachable: no available published client urls")
-        return False
+        return Observation(member=member)
     for url in member.client_urls:
         try:
             healthy = parse_health(cluster.query_endpoint(url, _HEALTH).body)
@@ -113,9 +134,23 @@ def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:
                 f"failed to check the health of {who} on {url}: {error}"
             )
             continue
-        word = "healthy" if healthy else "unhealthy"
-        context.print_lines(f"{who} is {word}: got {word} result from {url}")
-        return healthy
+        metrics = _fetch_metrics(cluster, url) if healthy else {}
+        seen = Observation(
+            member=member, endpoint=url, healthy=healthy, metrics=metrics
+        )
+        word = "healthy" if seen.is_healthy else "unhealthy"
+        reason = seen.disk_problem or f"got {word} result from {url}"
+        context.print_lines(f"{who} is {word}: {reason}")
+        return seen
     tried = " ".join(member.client_urls)
     context.print_lines(f"{who} is unreachable: [{tried}] are all unreachable")
-    return False
+    return Observation(member=member)
+
+
+def _fetch_metrics(cluster: Cluster, url: str) -> Metrics:
+    """Return a member's metrics, or none if it does not expose them at this URL."""
+    try:
+        body = cluster.query_endpoint(url, "/metrics").body
+    except ClusterError:
+        return {}
+    return parse_metrics(body.decode("utf-8", "replace"))

@@ -51,7 +51,7 @@ def _describe_member(seen: Observation) -> dict[str, str | int | None]:
         "member": seen.member.display_name,
         "id": seen.member.member_id,
         "state": member_state(seen),
-        "healthy": bool(seen.healthy),
+        "healthy": bool(seen.healthy) and seen.is_healthy,
         "keys": seen.int_metric("etcd_debugging_mvcc_keys_total"),
         "size": seen.int_metric("etcd_mvcc_db_total_size_in_bytes"),
         "version": seen.own_version or seen.version or None,

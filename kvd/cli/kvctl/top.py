@@ -87,7 +87,7 @@ def build_rows(
         cells = (
             printable(cell(observation, now, earlier)) for cell in _COLUMNS.values()
         )
-        is_bad = not observation.is_reachable or observation.healthy is False
+        is_bad = not observation.is_healthy
         found.append(MemberRow(tuple(cells), is_bad))
     return found
 
@@ -104,6 +104,8 @@ def member_state(observed: Observation) -> str:
 
 
 def _note_cell(observed: Observation) -> str:
+    if observed.disk_problem:
+        return f"unhealthy: {observed.disk_problem}"
     if observed.healthy is False:
         return "unhealthy" if observed.leader else "unhealthy: no leader"
     if observed.metric("kvd_out_of_space"):

@@ -19,6 +19,7 @@ from kvd.errors import Unavailable
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.versions import version_json
+from kvd.frontend.checks.observations import describe_stuck_save
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Request, Response
 from kvd.net.http.json_text import quoted
@@ -94,13 +95,12 @@ def handle_livez(member: MemberContext, request: Request, single: str) -> Respon
 
     The ``loop`` check always passes, since responding proves that the event loop runs.
     """
-    node = member.node
-    # A member with a stuck disk keeps serving while a quorum commits without that disk.
-    commits_wait = node.commit_index <= node.saved_index < node.last_index
-    needs_disk = node.is_stalled or commits_wait
+    # Unless it has stalled, a member with a stuck disk serves reads and lease renewals,
+    # and could not start again.
+    is_stalled = member.node.is_stalled
     checks = {
         "loop": "",
-        "disk": member.diagnostics.describe_stuck_disk() if needs_disk else "",
+        "disk": member.diagnostics.describe_stuck_disk() if is_stalled else "",
         "serializable_read": "",
     }
     return _probe_response("livez", checks, request, single)
@@ -119,6 +119,7 @@ def handle_readyz(
     own_id = member.node.member_id
     serves_all = member.config.autopilot or member.cluster.is_read_replica(own_id)
     is_learner = own_id in status.raft.configuration.learners and not serves_all
+    disk_problem = _describe_lagging_disk(member)
     peer_problem = member.describe_peer_problem()
     checks = {
         "leader": (not status.leader, _NO_LEADER),
@@ -127,6 +128,7 @@ def handle_readyz(
             "this member has not yet published its name and client URLs",
         ),
         "disk_space": (status.out_of_space, "less than disk-reserve-bytes is free"),
+        "disk": (bool(disk_problem), disk_problem),
         "memory": (bool(member.quota.limit.problem), member.quota.limit.problem),
         "peers": (bool(peer_problem), peer_problem),
         "data_corruption": (differs, "data corruption was detected (CORRUPT alarm)"),
@@ -151,6 +153,18 @@ def handle_readyz(
     return read_index.addCallbacks(lambda _: "", _describe_read_failure).addCallback(
         build_response
     )
+
+
+def _describe_lagging_disk(member: MemberContext) -> str:
+    """
+    Describe a stuck disk if the other members have committed entries without it.
+
+    A quorum has saved every committed entry, so it stays ready even if all disks stall.
+    """
+    node = member.node
+    if node.commit_index <= node.saved_index:
+        return ""
+    return describe_stuck_save(node.driver.wal_write_seconds)
 
 
 def _describe_read_failure(failure: Failure) -> str:

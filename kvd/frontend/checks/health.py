@@ -23,8 +23,9 @@ from kvd.frontend.checks.formatting import (
     join_names,
     pluralize,
 )
-from kvd.frontend.checks.observations import Observation, catch_up_progress
-from kvd.frontend.checks.quorum import NAME_ENDPOINTS, check_quorum, quorum_size
+from kvd.frontend.checks.links import check_links
+from kvd.frontend.checks.observations import Observation, catch_up_progress, quorum_size
+from kvd.frontend.checks.quorum import NAME_ENDPOINTS, REPAIR_DISKS, check_quorum
 
 ELECTION_SECONDS: Final = 5.0
 """A cluster without a leader for longer than this is reported as broken."""
@@ -94,6 +95,14 @@ def summarize_health(
         return HealthSummary(Level.WARNING, title, "", spare)
     if spare < 0:
         return _quorum_lost_summary(len(voters), missing, -spare)
+    stuck = [seen.member.name_or_address for seen in voters if seen.disk_problem]
+    spare -= len(stuck)
+    if spare < 0:
+        title = f"Writes are failing: {join_names(stuck)} cannot save to disk."
+        advice = f"{capitalize_sentence(REPAIR_DISKS)}."
+        return HealthSummary(Level.PROBLEM, title, advice)  # No member is missing.
+    if any(found.level is Level.PROBLEM for found in check_links(observations)):
+        spare = 0
     if leaderless_seconds:
         return _no_leader_summary(leaderless_seconds)
     if full := [seen for seen in observations if seen.is_disk_full]:
@@ -114,7 +123,7 @@ def _failed_check_summary(
     observations: Sequence[Observation], spare: int
 ) -> HealthSummary | None:
     """
-    Describe the first problem that the checks find, if there is one.
+    Describe the first problem or cut link that the checks find, if there is one.
 
     A slow disk is left out, because that check covers all fsyncs since the member
     started and the cluster still works. So is the count of healthy voters, because
@@ -123,12 +132,15 @@ def _failed_check_summary(
     problems = [
         found
         for found in check_cluster(observations)
-        if found.level is Level.PROBLEM and found.about not in {"disk", "quorum"}
+        if (found.level is Level.PROBLEM and found.about not in {"disk", "quorum"})
+        or found.about == "links"
     ]
     if not problems:
         return None
     # A missing leader explains why the members are unhealthy, so it comes first.
-    first = min(problems, key=lambda found: found.about != "leader")
+    first = min(
+        problems, key=lambda found: (found.about != "leader", found.about == "links")
+    )
     is_outage = not any(seen.is_healthy for seen in observations)
     names = [seen.member.display_name for seen in observations]
     return HealthSummary(

@@ -19,12 +19,22 @@ NOTHING: Final = "-"
 # lags by more may need a snapshot to catch up.
 LAG_ENTRIES_MAX: Final = 5_000
 
+SAVE_SECONDS_MAX: Final = 5.0
+"""A member whose WAL write takes longer no longer counts toward a quorum."""
+
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 # Members that still run kvd 1.0 during a rolling upgrade report these names.
 _NAMES_IN_1_0: Final = {
     "kvd_disk_reserve_bytes": "kvd_disk_floor_bytes",
     "kvd_snapshot_out_of_space": "kvd_snapshot_lacks_room",
 }
+
+
+def describe_stuck_save(save_seconds: float) -> str:
+    """Describe a WAL write that exceeds ``SAVE_SECONDS_MAX``, or return ""."""
+    if save_seconds <= SAVE_SECONDS_MAX:
+        return ""
+    return f"its disk has not responded for {save_seconds:.0f} s"
 
 
 @attrs.frozen(kw_only=True)
@@ -70,8 +80,13 @@ class Observation:
 
     @property
     def is_healthy(self) -> bool:
-        """Whether the member is reachable and does not report that it is unhealthy."""
-        return self.is_reachable and self.healthy is not False
+        """Whether the member counts toward a quorum: it serves, and its disk works."""
+        return self.is_reachable and self.healthy is not False and not self.disk_problem
+
+    @property
+    def disk_problem(self) -> str:
+        """Why the member cannot save entries or votes, or "" if it can."""
+        return describe_stuck_save(self.metric("kvd_save_seconds") or 0.0)
 
     @property
     def is_learner(self) -> bool | None:
@@ -127,6 +142,11 @@ class Observation:
             for (other, given), value in self.metrics.items()
             if other == name and label in dict(given)
         }
+
+
+def quorum_size(voters: Sequence[Observation]) -> int:
+    """Return how many of these voting members a write needs."""
+    return len(voters) // 2 + 1
 
 
 def unreachable_observation(

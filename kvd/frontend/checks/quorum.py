@@ -7,16 +7,22 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvd.frontend.checks.findings import Finding, ok, problem, warning
+from kvd.frontend.checks.links import check_links
 from kvd.frontend.checks.observations import (
     Observation,
     catch_up_progress,
     format_bytes,
+    quorum_size,
 )
 
 NOT_REACHED: Final = (
     "check that the member is running and that its client URLs are reachable from here"
 )
 """The advice that is shown to the operator when a member is unreachable."""
+REPAIR_DISKS: Final = (
+    "repair the stuck storage, and stop no healthy member until then; members resume "
+    "automatically"
+)
 NAME_ENDPOINTS: Final = "list the mount point of every embedded member in --endpoints"
 _LEASES_WARNING_RATIO: Final = 0.8
 
@@ -33,6 +39,7 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
     roles_known = all(seen.is_reachable or seen.is_learner is False for seen in voters)
     yield from _check_majority(voters, roles_known=roles_known)
     yield from _check_members(observations)
+    yield from check_links(observations)
     yield from _check_quota_alarm(observations)
     yield from _check_lease_count(observations)
     yield from _check_leader([seen for seen in observations if seen.is_reachable])
@@ -65,11 +72,6 @@ _ADVICE: Final = {
 }
 
 
-def quorum_size(voters: Sequence[Observation]) -> int:
-    """Return how many of these voting members a write needs."""
-    return len(voters) // 2 + 1
-
-
 def _check_majority(
     voters: Sequence[Observation], *, roles_known: bool
 ) -> Iterator[Finding]:
@@ -84,13 +86,15 @@ def _check_majority(
     if_all = "" if roles_known else ", assuming none is a learner"
     message = f"{len(healthy)} of {len(voters)} {members} are healthy"
     skipped = sum(seen.is_skipped for seen in voters)
+    stuck_advice = REPAIR_DISKS if any(seen.disk_problem for seen in voters) else ""
     if skipped and len(healthy) + skipped >= quorum:
         yield warning("quorum", f"{message}; {skipped} not checked", NAME_ENDPOINTS)
     elif len(healthy) < quorum:
         yield problem(
             "quorum",
             f"{message}; a quorum needs {quorum}{if_all}",
-            "start the missing members; writes fail until a quorum is back. Only if "
+            stuck_advice
+            or "start the missing members; writes fail until a quorum is back. Only if "
             "their data is permanently lost, restart the most up-to-date member on "
             "its own data directory with --force-new-cluster, which keeps newer "
             "writes than a backup would "
@@ -104,7 +108,8 @@ def _check_majority(
         yield warning(
             "quorum",
             f"{message}; {more}{if_all}",
-            "restart the missing members; replace one only if its data is lost "
+            stuck_advice
+            or "restart the missing members; replace one only if its data is lost "
             "(docs/operations/cluster-setup.rst, Replacing a dead member)",
         )
     else:
@@ -130,6 +135,10 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
         elif not seen.is_reachable:
             yield warning(
                 "members", f"{name} is unreachable: {seen.problem}", NOT_REACHED
+            )
+        elif seen.disk_problem:
+            yield problem(
+                "members", f"{name} cannot save: {seen.disk_problem}", REPAIR_DISKS
             )
         elif seen.healthy is False:
             yield problem(

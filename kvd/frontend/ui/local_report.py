@@ -49,6 +49,7 @@ class LocalReportBuilder:
         metrics: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {
             **(last.metrics if last else {}),
             ("kvd_disk_reserve_bytes", ()): self._member.config.disk_reserve_bytes,
+            ("kvd_save_seconds", ()): self._member.node.driver.wal_write_seconds,
             ("kvd_out_of_space", ()): status.out_of_space,
             ("kvd_disk_free_bytes", ()): self._member.node.disk_space.free_bytes or 0,
         }

@@ -34,6 +34,10 @@ Recovery uses that position to tell corruption from a torn write.
 """
 
 
+DISK_PROBE_SECONDS: Final = 2.0
+"""How often a member that saves no entries checks that its disk still responds."""
+
+
 class Housekeeping:
     """
     Runs a member's periodic tasks, such as key expiry and disk checks.
@@ -71,6 +75,8 @@ class Housekeeping:
         self._raising = False
         self._is_publishing = False
         self._has_published = False
+        self._is_probing_disk = False
+        self._probed_index = 0
 
     def _is_leader(self) -> bool:
         return self._context.raft.role is RaftRole.LEADER
@@ -83,6 +89,7 @@ class Housekeeping:
         self._timers.every(
             SYNC_MARKER_SECONDS, self._context.persistence.write_sync_marker
         )
+        self._timers.every(DISK_PROBE_SECONDS, self._probe_idle_disk)
         self._publish_member_record()
 
     def stop(self) -> None:
@@ -193,6 +200,27 @@ class Housekeeping:
         failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # untyped in Twisted
         if self._running:
             self._clock.callLater(PUBLISH_RETRY_SECONDS, self._publish_member_record)
+
+    def _probe_idle_disk(self) -> None:
+        """
+        Test an idle disk, and propose an entry without effect if it does not respond.
+
+        That entry tests the other members' disks too. The rules for a stuck WAL write
+        then apply as in a busy cluster (``docs/design/disk-stalls.rst``).
+        """
+        raft = self._context.raft
+        before, self._probed_index = self._probed_index, raft.log.last
+        if before != raft.log.last or raft.persisting is not None:
+            return
+        if self._is_probing_disk:
+            self._submit("cluster", encode_version_request(self._cluster.version))
+        else:
+            self._is_probing_disk = True
+            probe = self._context.persistence.probe_disk()
+            probe.addCallbacks(self._on_disk_probed, self._failed)
+
+    def _on_disk_probed(self, _: None) -> None:
+        self._is_probing_disk = False
 
     def check_disk(self) -> None:
         """Enforce the disk budget and measure the disks, unless that is in progress."""

@@ -143,6 +143,9 @@ class Persistence(Protocol):
         Does nothing while the disk is busy.
         """
 
+    def probe_disk(self) -> Deferred[None]:
+        """Fire once the WAL's disk has completed a write that changes no data."""
+
     def create_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotWriter:
         """
         Start writing a snapshot of this member's own state.

@@ -127,6 +127,9 @@ class Disk(ReadableDisk, Protocol):
 
     def sync_directory(self, path: str) -> None: ...
 
+    def probe(self, directory: str) -> None:
+        """Wait for a write to a directory's device, without changing any file."""
+
     def lock(self, path: str) -> FileLock:
         """
         Take an exclusive file lock. Raises ``BlockingIOError`` if it is already held.
@@ -358,6 +361,11 @@ class RealDisk:
     def sync_directory(self, path: str) -> None:
         with _open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
             fsync(descriptor)
+
+    def probe(self, directory: str) -> None:
+        # With nothing to write, an fsync returns even on a frozen file system.
+        os.utime(directory)
+        self.sync_directory(directory)
 
     def lock(self, path: str) -> FileLock:
         lock = _RealLock()

@@ -123,6 +123,9 @@ class Storage:
             return succeed(None)
         return self.run(wal.write_sync_marker)
 
+    def probe_disk(self) -> Deferred[None]:
+        return self.run(self._require_wal().probe_disk)
+
     def create_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotFileWriter:
         return SnapshotFileWriter(self, meta, size, own=True)
 

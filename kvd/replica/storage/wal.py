@@ -208,6 +208,14 @@ class Wal:
             return
         self._synced_position = position
 
+    def probe_disk(self) -> None:
+        """Wait for a write to the WAL's disk. A full disk has responded too."""
+        try:
+            self._disk.probe(self._directory)
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
+
     def _record_synced_position(self) -> None:
         self._saved_sequence = self._segments[-1].sequence
         self._saved_offset = self._size

@@ -54,7 +54,7 @@ def test_malformed_health_response_is_an_error(body):
 
 
 def test_cluster_health_exits_zero_if_all_members_are_healthy():
-    result = run("cluster-health", TWO, HEALTHY, HEALTHY)
+    result = run("cluster-health", TWO, HEALTHY, b"", HEALTHY, REFUSED)
     assert result.status == 0
     assert result.out == (
         "member a is healthy: got healthy result from http://a:1\n"
@@ -63,13 +63,12 @@ def test_cluster_health_exits_zero_if_all_members_are_healthy():
     )
     assert [target for _, target, _ in result.sent] == [
         "/v3/cluster/member/list",
-        "/health",
-        "/health",
+        *["/health", "/metrics"] * 2,
     ]
 
 
 def test_member_health_is_taken_from_its_first_client_url_that_responds():
-    context = make_context("cluster-health", TWO, REFUSED, HEALTHY, UNHEALTHY)
+    context = make_context("cluster-health", TWO, REFUSED, HEALTHY, b"", UNHEALTHY)
     result = run_command(context)
     assert result.status == 5
     assert result.out == (
@@ -78,8 +77,12 @@ def test_member_health_is_taken_from_its_first_client_url_that_responds():
         "member b is unhealthy: got unhealthy result from http://b:1\n"
         "cluster is degraded\n"
     )
-    assert context.transport.endpoints[1:] == ["http://a:1", "http://a:2", "http://b:1"]
-    assert context.transport.anonymous == [False, True, True, True]
+    assert context.transport.endpoints[1:] == [
+        "http://a:1",
+        *["http://a:2"] * 2,
+        "http://b:1",
+    ]
+    assert context.transport.anonymous == [False, True, True, True, True]
 
 
 def test_unreachable_members_and_members_without_client_urls_are_reported():
@@ -130,7 +133,7 @@ def interrupted_after(rounds, pauses):
 def test_forever_flag_repeats_the_health_check_until_interrupted():
     pauses = []
     context = make_context(
-        "cluster-health -f", TWO, HEALTHY, UNHEALTHY, UNHEALTHY, UNHEALTHY
+        "cluster-health -f", TWO, HEALTHY, b"", UNHEALTHY, UNHEALTHY, UNHEALTHY
     )
     result = run_command(context, check_health, pause=interrupted_after(2, pauses))
     assert (result.status, pauses) == (0, [10, 10])
@@ -145,3 +148,39 @@ def test_ctrl_c_exits_with_zero_only_with_the_forever_flag():
     with pytest.raises(KeyboardInterrupt):
         run("cluster-health", KeyboardInterrupt())
     assert run("cluster-health --forever", KeyboardInterrupt()).status == 0
+
+
+def test_member_whose_disk_does_not_respond_is_unhealthy():
+    slow, stuck = b"kvd_save_seconds 2\n", b"kvd_save_seconds 15\n"
+    result = run("cluster-health", TWO, HEALTHY, slow, HEALTHY, stuck)
+    assert result.status == 5
+    assert result.out.splitlines()[1:] == [
+        "member b is unhealthy: its disk has not responded for 15 s",
+        "cluster is degraded",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("ids", "missing", "status", "line"),
+    [
+        ("abc", "bc", 0, "member c is healthy: got healthy result from http://c:1"),
+        ("abc", "bc cb", 5, "problem: b cannot reach c, so the quorum depends on a"),
+        ("abcde", "bc cb", 0, "warning: b cannot reach c"),
+    ],
+)
+def test_cut_link_is_a_problem_if_the_quorum_depends_on_one_member(
+    ids, missing, status, line
+):
+    members = [
+        {"id": id_, "name": id_, "clientURLs": [f"http://{id_}:1"]} for id_ in ids
+    ]
+    responses = []
+    for local in ids:
+        metrics = "".join(
+            f'etcd_network_active_peers{{Local="{local}",Remote="{remote}"}} '
+            f"{int(local + remote not in missing)}\n"
+            for remote in ids.replace(local, "")
+        )
+        responses += [HEALTHY, metrics.encode()]
+    result = run("cluster-health", {"members": members}, *responses)
+    assert (result.status, result.out.splitlines()[-2]) == (status, line)

@@ -133,7 +133,7 @@ def test_health_endpoint_accepts_several_exclude_parameters(port, query):
 
 ALIVE = "[+]loop ok\n[+]disk ok\n[+]serializable_read ok\nlivez check passed\n"
 OTHERS = (
-    "[+]memory ok\n[+]peers ok\n"
+    "[+]disk ok\n[+]memory ok\n[+]peers ok\n"
     "[+]data_corruption ok\n[+]non_learner ok\n[+]serializable_read ok\n"
 )
 READY = (

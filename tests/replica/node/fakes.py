@@ -137,6 +137,9 @@ class MemoryDisk:
         self.sealed_saves = self.saves
         return succeed(None)
 
+    def probe_disk(self):
+        return succeed(None)
+
     def create_snapshot(self, meta, size):
         self.writers += 1
         return MemoryWriter(self, meta, self._made)

@@ -301,6 +301,9 @@ class FakeDisk:
         self.called("sync_directory", path)
         self.directories[path].sync()
 
+    def probe(self, directory):
+        self.called("probe", directory)
+
     def lock(self, path):
         if path in self.locks:
             raise BlockingIOError(errno.EAGAIN, "locked", path)

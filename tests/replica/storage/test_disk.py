@@ -563,3 +563,10 @@ def test_copy_of_a_data_directory_is_recognized_after_a_forced_start(tmp_path):
     os.rename(shutil.copy2(identity, tmp_path / "copy"), identity)
     assert worker.finish(persistence.is_forced_copy())
     worker.finish(persistence.close())
+
+
+def test_probe_modifies_the_directory_but_adds_no_file(disk, tmp_path):
+    os.utime(tmp_path, (0, 0))
+    disk.probe(str(tmp_path))
+    assert tmp_path.stat().st_mtime > 0
+    assert not list(tmp_path.iterdir())

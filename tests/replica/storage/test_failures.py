@@ -698,3 +698,15 @@ def test_reported_free_space_is_the_minimum_of_the_data_and_wal_file_systems(
     assert free_bytes(machine) == 3
     assert not machine.do(machine.persistence.enforce_budget(0)).is_shared
     assert not any(call[1].startswith(WAL) for call in machine.disk.calls)
+
+
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EIO])
+def test_failed_disk_probe_is_fatal_unless_the_disk_is_full(code):
+    class FailingDisk(FakeDisk):
+        def probe(self, directory):
+            raise OSError(code, "failed", directory)
+
+    machine = StorageFixture(FailingDisk()).open()
+    is_fatal = code == errno.EIO
+    with pytest.raises(StorageError) if is_fatal else contextlib.nullcontext():
+        machine.do(machine.persistence.probe_disk())

@@ -355,3 +355,15 @@ def test_frozen_follower_of_a_mixed_cluster_stalls_once_the_window_is_full():
     world.run(0.5)
     assert not frozen.raft.sends_receipts
     assert write(world, frozen).reason is UnavailableReason.DISK_STALLED
+
+
+@pytest.mark.parametrize("frozen", [0, 1, 3])
+def test_idle_leader_resigns_only_if_no_other_disk_is_frozen_too(frozen):
+    world, leader = settled_world()
+    followers, last_index = world.others(leader), leader.node.last_index
+    for run in [leader, *followers][:frozen]:
+        run.machine.disk.freeze()
+    world.run(20)
+    assert leader.node.is_leader == (frozen != 1)
+    assert (leader.node.last_index > last_index) == bool(frozen)
+    assert world.read(followers[0], "/key") is None
