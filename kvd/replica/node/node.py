@@ -337,6 +337,16 @@ class Node:
         return self._raft.term
 
     @property
+    def previous_term(self) -> int:
+        """
+        The term of the last entry before the current term, or -1 if it is compacted.
+
+        On a leader, this shows that no leader in between has committed anything.
+        """
+        log = self._raft.log
+        return log.term(log.find_conflict_by_term(log.last, self._raft.term - 1))
+
+    @property
     def last_index(self) -> int:
         """The index of the last entry in this member's Raft log."""
         return self._raft.log.last

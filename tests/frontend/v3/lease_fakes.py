@@ -87,6 +87,10 @@ class FakeMember:
         self.callbacks, self.functions = [], {}
 
     @property
+    def previous_term(self):
+        return self.term - 1
+
+    @property
     def commit_index(self):
         return self.applied_index + (len(self.log) if self.committed else 0)
 

@@ -4,6 +4,7 @@ import pytest
 
 from kvd.frontend.v3.lease.clock import LeaseClock
 from kvd.frontend.v3.lease.service import Leases
+from kvd.store.v2.commands import Op
 from tests.simulator.faults import Nemesis
 from tests.simulator.scenarios.leases import LeaseViolation, LeaseWorld, run_with_faults
 from tests.simulator.scenarios.mutants_helpers import SEEDS_MAX
@@ -142,6 +143,35 @@ def test_leases_restored_from_a_snapshot_expire():  # T05
     ] * 12
     world.run(3 + 2 * 0.5 + 1)
     assert [world.members_with_lease(lease_id) for lease_id in lease_ids] == [[]] * 12
+    world.check()
+
+
+@pytest.mark.parametrize("fault", ["pause", "partition", "no quorum", "lost term"])
+def test_abandoned_lease_expires_although_elections_recur(world, fault):
+    abandoned, renewed = (world.grant(world.lead(), 10) for _ in range(2))
+    for _ in range(5):
+        leader = world.lead()
+        term = leader.raft.term
+        if fault == "pause":
+            world.timeline.after(2, leader.pause())
+        elif fault == "no quorum":
+            for run in world.others(leader):
+                world.isolate(run.member_id)
+            world.begin(leader, Op.SET, "/longest-log")
+        else:
+            world.isolate(leader.member_id)
+        if fault == "lost term":
+            while not (
+                ahead := [r for r in world.others(leader) if r.raft.term > term]
+            ):
+                world.run(0.0005)
+            world.isolate(ahead[0].member_id)
+        world.run(2)
+        world.heal()
+        world.run(5)
+        assert world.lead().raft.term > term
+        assert world.renew(world.lead(), renewed) == 10
+    assert world.members_with_lease(abandoned) == []
     world.check()
 
 

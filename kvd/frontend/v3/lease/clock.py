@@ -20,6 +20,7 @@ from kvd.errors import PeerError, Unavailable
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.lease.deadlines import DeadlineSpreader, LeaseDeadlines
 from kvd.frontend.v3.lease.transfer import (
+    RETAIN_SECONDS,
     TRANSFER_KIND,
     FormerLeaderDeadlines,
     fetch_seconds_left,
@@ -69,6 +70,12 @@ paused. The pause is not deducted from lease TTLs.
 
 DEADLINE_BATCH_MAX: Final = 1000
 """Number of lease deadlines that a new leader computes per tick, in a few ms."""
+
+INHERITING_MAX: Final = 100_000
+"""Maximum number of leases that wait for a deadline from the former leader."""
+
+CONFIRM_SECONDS: Final = 0.5
+"""How often a leader with leases contacts a quorum, to know when an outage started."""
 
 SPREAD_THRESHOLD: Final = 1000
 """
@@ -128,14 +135,18 @@ class LeaseClock:
         # After this member stops leading, the lease deadlines that the next leader may
         # fetch.
         self._final: FormerLeaderDeadlines | None = None
-        # The previous leader's ID, or 0 if no lease deadlines can be fetched from it.
-        self._former_leader = 0
+        # The previous leader's ID, or 0 if it is unknown, and its term.
+        self._former_leader = self._former_term = 0
+        # Batches of leases whose deadlines the previous leader has failed to provide.
+        self._unfetched: deque[list[int]] = deque()
         # Leases whose deadlines are being fetched from the previous leader, and that
         # this member has not renewed in the meantime.
         self._inheriting: set[int] = set()
         # The term that the deadlines belong to, or 0 if this member is not the leader.
         self._term = 0
         self._elected_at = 0.0
+        # The latest time at which a quorum is known to have followed this leader.
+        self._confirmed_at = 0.0
         self._deadlines = LeaseDeadlines()
         self._unscheduled: Iterator[int] | None = None
         self._spread: DeadlineSpreader | None = None
@@ -319,7 +330,11 @@ class LeaseClock:
     def _start_term(self) -> None:
         now, leases = self._now(), self._machine.lessor.leases
         self._term = self._member.term
-        self._elected_at = now
+        self._elected_at = self._confirmed_at = now
+        # The leader of any later term committed nothing, so it renewed no lease.
+        self._former_term = self._member.previous_term
+        if self._final is not None and self._final.term == self._former_term:
+            self._former_leader = self._member.member_id
         self._checkpoint_at = now + CHECKPOINT_SECONDS
         self._machine.lessor.changes = []
         self._unapplied.sync_with_log()
@@ -330,18 +345,17 @@ class LeaseClock:
         if not self._term:
             return
         self._discard_old_deadlines()
-        if self._member.is_transferring_leadership:
-            self._apply_grants_and_revocations()
-            self._final = FormerLeaderDeadlines(
-                self._term, self._deadlines, self._unapplied, self._now
-            )
-        else:
-            # Discard the lease deadlines, so that leases restart at their full TTL.
-            # Clients need that time to find the next leader after an outage.
-            self._freed.append(self._deadlines)
+        self._apply_grants_and_revocations()
+        outage_since = (
+            None if self._member.is_transferring_leadership else self._confirmed_at
+        )
+        self._final = FormerLeaderDeadlines(
+            self._term, self._deadlines, self._unapplied, self._now, outage_since
+        )
         self._term = 0
         self._machine.lessor.changes = None
         self._inheriting = set()
+        self._unfetched.clear()
         self._deadlines = LeaseDeadlines()
         self._unscheduled = self._spread = None
         self._revoking = set()
@@ -358,29 +372,30 @@ class LeaseClock:
             raise PeerError("this member has no lease deadlines to hand over")
         return self._final.respond(body)
 
-    async def _adopt_former_leader_deadlines(self, lease_ids: list[int]) -> None:
-        """
-        Ask the former leader for the leases' remaining TTLs, and use those as
-        deadlines.
+    def _call_former_leader(self, body: bytes) -> Deferred[bytes]:
+        if self._former_leader == self._member.member_id:
+            return self._serve_deadline_transfer(body)
+        return self._member.call_peer(self._former_leader, TRANSFER_KIND, body)
 
-        Otherwise, every lease would restart at its full TTL after a leadership
-        transfer.
-        """
+    def _start_adopting_deadlines(self, lease_ids: list[int]) -> None:
+        adopting = Deferred.fromCoroutine(
+            self._adopt_former_leader_deadlines(lease_ids)
+        )
+        adopting.addErrback(partial(_log.failure, "fetching lease deadlines"))
+
+    async def _adopt_former_leader_deadlines(self, lease_ids: list[int]) -> None:
+        """Shorten restarted leases to the remaining TTLs at the former leader."""
         term, inheriting = self._term, self._inheriting
-        inheriting.update(lease_ids)
         left: dict[int, float] = {}
         try:
-            # Accept deadlines only from the term directly before this one. If there was
-            # a leader in between, it may have renewed the leases.
             left = await fetch_seconds_left(
-                self._member,
-                lease_ids,
-                former_leader=self._former_leader,
-                term=term - 1,
+                self._call_former_leader, lease_ids, term=self._former_term
             )
         except PeerError:
-            if term == self._term:
-                self._former_leader = 0
+            # It may be paused or cut off, or not know yet that it was deposed.
+            if term == self._term and self._now() < self._elected_at + RETAIN_SECONDS:
+                self._unfetched.append(lease_ids)
+                return
         if term != self._term:
             return
         self._apply_grants_and_revocations()
@@ -402,12 +417,13 @@ class LeaseClock:
         :returns: a commit index that covers every grant and revocation acknowledged
             before the call.
         """
-        term = self._term
+        term, requested_at = self._term, self._now()
         if not self._is_still_leader():
             raise PeerError("this member is not the leader")
         index = await self._member.confirm_leadership()
         if self._term != term or not self._is_still_leader():
             raise PeerError("this member is no longer the leader")
+        self._confirmed_at = requested_at
         self._apply_grants_and_revocations()
         return index
 
@@ -438,11 +454,17 @@ class LeaseClock:
             self._handle_leadership_change()
             return
         self._apply_grants_and_revocations()
+        if self._unfetched:
+            self._start_adopting_deadlines(self._unfetched.popleft())
         self._initialize_next_deadlines()
         self._ticks += 1
         self._revoked.append(0)
+        needs_confirmation = (
+            bool(self._machine.lessor.leases)
+            and self._now() >= self._confirmed_at + CONFIRM_SECONDS
+        )
         if not self._is_checking and (
-            self._expired_leases(1) or self._may_checkpoint()
+            needs_confirmation or self._expired_leases(1) or self._may_checkpoint()
         ):
             self._is_checking = True
             checking = Deferred.fromCoroutine(self._expire_and_checkpoint())
@@ -487,11 +509,9 @@ class LeaseClock:
                     deadline = spread.assign_deadline(deadline)
                 deadlines.set(lease_id, deadline)
                 scheduled.append(lease_id)
-        if scheduled and self._former_leader:
-            inheriting = Deferred.fromCoroutine(
-                self._adopt_former_leader_deadlines(scheduled)
-            )
-            inheriting.addErrback(partial(_log.failure, "fetching lease deadlines"))
+        if scheduled and self._former_leader and len(self._inheriting) < INHERITING_MAX:
+            self._inheriting.update(scheduled)
+            self._start_adopting_deadlines(scheduled)
         if len(batch) < DEADLINE_BATCH_MAX:
             self._unscheduled = self._spread = None
 

@@ -1,5 +1,5 @@
 """
-Passes lease deadlines to the next leader in a leadership transfer.
+Passes lease deadlines from a former leader to the next one.
 
 Without them, the next leader has to restart every lease at its full TTL. A request is
 the former leader's term followed by lease IDs. The response has the milliseconds left
@@ -19,7 +19,6 @@ from kvd.errors import PeerError
 from kvd.frontend.v3.lease.batcher import decode_int64_list, encode_int64_list
 from kvd.frontend.v3.lease.deadlines import LeaseDeadlines
 from kvd.frontend.v3.lease.unapplied import UnappliedLeases
-from kvd.replica.node.node import Node
 
 TRANSFER_KIND: Final = "lease-handover"
 
@@ -32,12 +31,15 @@ _UNKNOWN: Final = -1
 
 class FormerLeaderDeadlines:
     """
-    A former leader's lease deadlines, kept after it has transferred leadership.
+    A former leader's lease deadlines, kept for its successor.
 
     They reflect every renewal of its term.
 
     :param unapplied: the lease requests that were unapplied when the term ended.
     :param now: returns the time of the clock that the deadlines refer to.
+    :param outage_since: when clients may have lost access to the leader, or None after
+        a leadership transfer. The time from then until the successor's first request
+        does not count against the leases.
     """
 
     def __init__(
@@ -46,8 +48,11 @@ class FormerLeaderDeadlines:
         deadlines: LeaseDeadlines,
         unapplied: UnappliedLeases,
         now: Callable[[], float],
+        outage_since: float | None,
     ) -> None:
-        self._term = term
+        self.term: Final = term
+        self._outage_since = outage_since
+        self._outage_seconds = 0.0
         self._unapplied = unapplied
         self._now = now
         self.deadlines: Final = deadlines
@@ -59,9 +64,11 @@ class FormerLeaderDeadlines:
 
         :raises PeerError: the request is malformed, or is for another term.
         """
-        if decode_int64_list(body[:_TERM_BYTES]) != [self._term]:
+        if decode_int64_list(body[:_TERM_BYTES]) != [self.term]:
             raise PeerError("this member has no lease deadlines of that term")
         now, lease_ids = self._now(), decode_int64_list(body[_TERM_BYTES:])
+        if self._outage_since is not None:
+            self._outage_seconds, self._outage_since = now - self._outage_since, None
         left = [self._milliseconds_left(lease_id, now) for lease_id in lease_ids]
         return succeed(encode_int64_list(left))
 
@@ -71,22 +78,21 @@ class FormerLeaderDeadlines:
         # newer lease.
         if deadline is None or lease_id in self._unapplied:
             return _UNKNOWN
-        return max(0, ceil((deadline - now) * 1000))
+        return max(0, ceil((deadline + self._outage_seconds - now) * 1000))
 
 
 async def fetch_seconds_left(
-    member: Node, lease_ids: Sequence[int], *, former_leader: int, term: int
+    send: Callable[[bytes], Deferred[bytes]], lease_ids: Sequence[int], *, term: int
 ) -> dict[int, float]:
     """
     Fetch the remaining time of up to 1,000 leases from the leader of ``term``.
 
+    :param send: sends a request to that member.
     :returns: seconds by lease ID, for the leases that it knows.
-    :raises PeerError: it is unreachable, runs kvd 1.0, or did not transfer leadership.
+    :raises PeerError: it is unreachable, or has no deadlines of that term to hand over.
     """
     request = encode_int64_list([term, *lease_ids])
-    left = decode_int64_list(
-        await member.call_peer(former_leader, TRANSFER_KIND, request)
-    )
+    left = decode_int64_list(await send(request))
     if len(left) != len(lease_ids):
         raise PeerError(f"received {len(left)} deadlines for {len(lease_ids)} leases")
     return {

@@ -379,15 +379,17 @@ def grant_again_without_applying(old):
 @pytest.mark.parametrize(
     "how",
     [
-        {"transfer": False},
         {"terms": 2},
         {"prepare": grant_again_without_applying},
         {"prepare": lambda old: (old.revoke(7), old.grant(7, 60))},
         {"prepare": lambda old: renew(old, 7)},
     ],
 )
-def test_lease_gets_its_full_ttl_if_the_old_leader_hands_over_no_valid_deadline(how):
-    _, new = change_leader(**how)
+@pytest.mark.parametrize("transfer", [False, True])
+def test_lease_gets_its_full_ttl_if_the_old_leader_hands_over_no_valid_deadline(
+    how, transfer
+):
+    _, new = change_leader(**how, transfer=transfer)
     new.run(0.2)
     assert remaining_ttl(new, 7) == 60
 
@@ -400,6 +402,44 @@ def test_deadline_received_late_from_the_former_leader_does_not_undo_a_renewal()
     assert renew(new, 7) == [60]
     new.run(1)
     assert remaining_ttl(new, 7) in {58, 59}
+
+
+def test_time_without_a_quorum_does_not_count_against_an_inherited_lease():
+    def lose_quorum(old):
+        old.quorum = False
+        old.run(30)
+
+    _, new = change_leader(lose_quorum, transfer=False)
+    new.run(0.2)
+    assert remaining_ttl(new, 7) in {20, 21}
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_repeated_request_for_deadlines_shortens_only_unrenewed_leases(is_renewed):
+    _, new = change_leader(transfer=False)
+    send_request = new.call_peer
+    new.call_peer = lambda *_: fail(PeerError("unreachable"))
+    new.run(3)
+    if is_renewed:
+        renew(new, 7)
+    new.call_peer = send_request
+    new.run(0.2)
+    assert remaining_ttl(new, 7) in ({59} if is_renewed else {20, 21})
+
+
+def test_wait_for_a_dead_former_leader_is_bounded_in_size_and_time(monkeypatch):
+    monkeypatch.setattr("kvd.frontend.v3.lease.clock.INHERITING_MAX", 1000)
+    member = start_member(leads=False)
+    member.lead(is_leader=False)
+    for lease_id in range(1, 1500):
+        member.grant(lease_id, 600)
+    member.call_peer = lambda *_: fail(PeerError("unreachable"))
+    member.lead()
+    member.run(1)
+    assert len(member.times._inheriting) == 1000
+    member.run(RETAIN_SECONDS)
+    assert not member.times._inheriting
+    assert not member.times._unfetched
 
 
 def test_former_leader_eventually_frees_its_lease_deadlines():
