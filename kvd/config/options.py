@@ -857,6 +857,12 @@ class Config:
         "etcd version reported to clients, for tools that require a minimum version. "
         "It does not change how kvd behaves",
     )
+    early_elections: bool = kvd_option(
+        False,
+        Boolean(),
+        "replace a silent leader after about a third of election-timeout, and wait "
+        "longer after each such election; has no effect without pre-vote",
+    )
     join_as_voter: bool = kvd_option(
         False,
         Boolean(),

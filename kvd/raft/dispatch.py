@@ -169,6 +169,8 @@ def _is_from_leader(
         (message.term, message.sender) != (state.term, state.leader)
     ):
         roles.become_follower(state, message.term, message.sender)
+    elif state.election_elapsed >= state.patience_ticks:
+        state.favorite, state.votes = None, {}  # Any early pre-vote was a false alarm.
     state.election_elapsed = 0
     return True
 

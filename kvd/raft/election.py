@@ -12,10 +12,15 @@ pre-votes, on which safety does not depend. See ``docs/design/failover.rst``.
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvd.raft import membership, reads, roles, snapshots, transfer
 from kvd.raft.messages import NOBODY, RaftRole, RequestVote, TimeoutNow, VoteResponse
 from kvd.raft.quorum import VoteResult, majority, vote_result
 from kvd.raft.state import State
+
+CALM_ELECTIONS: Final = 300
+"""The number of election timeouts after which patience shrinks by one tick."""
 
 # -- Timers ----------------------------------------------------------------------------
 
@@ -24,6 +29,10 @@ def tick(state: State) -> None:
     """Advance the election and heartbeat timers by one tick."""
     state.election_elapsed += 1
     state.is_persist_slow = state.persisting is not None
+    state.calm_ticks += 1
+    if state.calm_ticks >= CALM_ELECTIONS * state.config.election_ticks:
+        state.calm_ticks = 0
+        state.patience_ticks = max(state.patience_ticks_min, state.patience_ticks - 1)
     if state.role is RaftRole.LEADER:
         _tick_leader(state)
     else:
@@ -41,6 +50,8 @@ def _tick_non_leader(state: State) -> None:
         # timeout has passed only after one more tick.
         if state.election_elapsed > state.config.election_ticks:
             _start_ranked_attempt(state)
+        elif state.election_elapsed > state.patience_ticks and _may_elect_early(state):
+            _request_early_pre_votes(state)
     elif state.election_elapsed >= state.election_timeout:
         if not state.may_campaign:
             if state.leader != NOBODY:
@@ -110,18 +121,49 @@ def _start_ranked_attempt(state: State) -> None:
         roles.become_follower(state, state.term, NOBODY)
 
 
+def _may_elect_early(state: State) -> bool:
+    return (
+        state.suspects_leader
+        and state.may_campaign
+        and state.writable
+        and not state.is_persist_slow
+    )
+
+
+def _request_early_pre_votes(state: State) -> None:
+    """Request pre-votes as a follower, unless this member has yielded to a rival."""
+    if state.favorite is None:
+        state.favorite = (state.log.last_term, state.log.last, state.me)
+        state.votes = {state.me: True}
+    if state.votes:
+        state.messages += _vote_requests(state, transfer=False)
+
+
+def _count_early_pre_vote(state: State, voter: int) -> None:
+    state.votes[voter] = True
+    if vote_result(state.votes, state.configuration.voters) is VoteResult.WON:
+        state.record_event("leader_silent", leader=f"{state.leader:x}")
+        state.early_term = state.term + 1
+        # The new term deposes the leader even if it is back, so no voter may ignore it.
+        _start_election(state, transfer=True)
+
+
 def _yield_to_higher_rank(state: State, message: RequestVote) -> bool:
     """
     Return whether the ranked attempt, if there is one, allows granting a pre-vote.
 
     If so, this member withdraws its own pre-vote, which could split the vote.
     """
-    if state.favorite is None:
-        return True
     rank = (message.last_term, message.last_index, message.sender)
-    if rank < state.favorite:
+    if state.favorite is not None and rank < state.favorite:
         return False
-    roles.become_follower(state, state.term, NOBODY)
+    if state.suspects_leader:
+        state.votes = {}
+        state.early_term = message.term
+    elif state.favorite is None:
+        return True
+    else:
+        roles.become_follower(state, state.term, NOBODY)
     state.favorite = rank
     return True
 
@@ -166,7 +208,7 @@ def _vote_requests(state: State, *, transfer: bool) -> list[RequestVote]:
 
 
 def _vote_request(state: State, voter: int, *, transfer: bool) -> RequestVote:
-    pre = state.role is RaftRole.PRE_CANDIDATE
+    pre = state.role is not RaftRole.CANDIDATE
     return RequestVote(
         voter,
         state.me,
@@ -205,6 +247,9 @@ def handle_vote_response(state: State, message: VoteResponse) -> None:
     if counts:
         state.votes.setdefault(message.sender, message.granted)
         _tally_votes(state)
+    elif message.term == state.term + 1 and state.votes and _may_elect_early(state):
+        # Only a granted pre-vote can be ahead of this member's term.
+        _count_early_pre_vote(state, message.sender)
 
 
 def _tally_votes(state: State) -> None:
@@ -311,12 +356,13 @@ def is_leadership_transfer_vote(state: State, message: RequestVote) -> bool:
 
 def has_live_leader(state: State) -> bool:
     """
-    True if this member heard from a leader within the minimum election timeout.
+    True if this member heard from a leader recently enough not to suspect it.
 
     While that is true, the member ignores vote requests (Raft thesis 4.2.3).
     """
     return (
         state.config.check_quorum
         and state.leader != NOBODY
+        and not state.suspects_leader
         and state.election_elapsed < state.config.election_ticks
     )

@@ -26,6 +26,12 @@ def _change_role(state: State, role: RaftRole, term: int, leader: int) -> None:
         reads.drop_pending_reads(state)
         state.favorite = None
     if term != state.term:
+        if term == state.early_term:
+            # The next leader may pause just as long, so back off until one stays.
+            state.patience_ticks = min(
+                2 * state.patience_ticks, state.config.election_ticks
+            )
+            state.calm_ticks = 0
         state.term = term
         state.vote = NOBODY
         state.after_sync.clear()  # Drop unsent responses from the old term.

@@ -81,6 +81,10 @@ class State:
 
     :ivar favorite: during a ranked election attempt, the highest rank that this member
         has seen, including its own. A rank is (last term, last index, member ID).
+    :ivar patience_ticks: the silence after which a follower suspects its leader.
+    :ivar calm_ticks: the time since ``patience_ticks`` last changed.
+    :ivar early_term: the term of the last early pre-vote that this member granted or
+        won.
     :ivar held: forwarded proposals that wait for the outcome of a leadership transfer.
         They are bound to the current term.
     :ivar leaving_at: index of the change that removes or demotes this leader, or 0.
@@ -138,6 +142,9 @@ class State:
         self.leader = NOBODY
         self.votes: dict[int, bool] = {}
         self.favorite: tuple[int, int, int] | None = None
+        self.patience_ticks = self.patience_ticks_min
+        self.calm_ticks = 0
+        self.early_term = 0
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.election_timeout = 0
@@ -172,6 +179,24 @@ class State:
         self.persisting: PersistRequest | None = None
         self.is_persist_slow = False
         self.sends_receipts = False
+
+    @property
+    def patience_ticks_min(self) -> int:
+        """The patience in a calm cluster, short only if false alarms are harmless."""
+        config = self.config
+        if config.early_elections and config.pre_vote and config.check_quorum:
+            return max(2, config.election_ticks // 5)
+        return config.election_ticks
+
+    @property
+    def suspects_leader(self) -> bool:
+        """True if this member's patience has run out, but not the election timeout."""
+        return (
+            self.leader not in (NOBODY, self.me)
+            and self.patience_ticks
+            <= self.election_elapsed
+            < self.config.election_ticks
+        )
 
     def randomize_election_timeout(self) -> None:
         """Pick a new random election timeout in [n, 2n) (Raft paper 5.2)."""

@@ -75,6 +75,7 @@ class Tuning:
     state_check_seconds: float = 0.0
     watch_matches_max: int = MATCHES_MAX
     promote_learners: bool = True
+    early_elections: bool = False
     quota_bytes: int = 0
     wal_disk_bytes: int = 0
 
@@ -295,6 +296,7 @@ class Run:
                 election_ticks=tuning.election_ticks,
                 append_bytes_max=tuning.append_bytes_max,
                 unsaved_bytes_max=tuning.unsaved_bytes_max,
+                early_elections=tuning.early_elections,
             ),
             hard_state=log.hard_state,
             snapshot=log.snapshot,

@@ -52,6 +52,7 @@ FEATURE_SHARES = {
     "has_quota": 1 / 8,
     "has_short_log": 1 / 7,
     "has_wal_disk": 1 / 4,
+    "early_elections": 1 / 4,
 }
 """
 The probability of each flag of :class:`SeedPlan`.
@@ -82,8 +83,8 @@ class SeedPlan:
     :ivar lasting: whether the run ends by checking availability during faults.
     :ivar delays: whether the run ends by checking slow disks and a paused member.
     :ivar failovers: whether the run ends by checking that failovers fail no request.
-    :ivar single_faults: whether the run ends by checking that a frozen disk and lost
-        forwards fail no request.
+    :ivar single_faults: whether the run ends by checking that a frozen disk, slow links
+        and lost forwards fail no request.
     :ivar first_level: the feature level of the release that a rolling upgrade replaces.
     :ivar has_replica: whether a read replica joins at the start. Clients choose it as
         often as any other member.
@@ -91,6 +92,7 @@ class SeedPlan:
         rolling upgrade from kvd 2.0 or earlier, the old members never compact.
     :ivar has_short_log: whether members keep only a few applied entries in memory.
     :ivar has_wal_disk: whether the WAL has a file system of its own.
+    :ivar early_elections: whether members suspect a silent leader early.
     """
 
     seed: int
@@ -117,6 +119,7 @@ class SeedPlan:
     has_quota: bool = False
     has_short_log: bool = False
     has_wal_disk: bool = False
+    early_elections: bool = False
     forced: str = ""
 
 
@@ -237,6 +240,8 @@ class Simulation:
             tuning = attrs.evolve(tuning, quota_bytes=QUOTA_BYTES)
         if plan.has_wal_disk:
             tuning = attrs.evolve(tuning, wal_disk_bytes=4 * tuning.disk_reserve_bytes)
+        if plan.early_elections:
+            tuning = attrs.evolve(tuning, early_elections=True)
         if plan.has_short_log:
             tuning = attrs.evolve(tuning, memory_log_bytes=2048)
         self.cluster = CheckedCluster(

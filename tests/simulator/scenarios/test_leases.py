@@ -177,7 +177,7 @@ def test_abandoned_lease_expires_although_elections_recur(world, fault):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_lease_guarantees_hold_under_random_faults(seed):
-    world = run_with_faults(seed, nemesis=Nemesis)
+    world = run_with_faults(seed, nemesis=Nemesis, early_elections=seed % 2 == 1)
     assert world.promises.kept > 30
     assert world.promises.ended
 
