@@ -90,11 +90,8 @@ def enable_ui(cluster):
 
 
 def ui_verdict(cluster, member):
-    for _ in range(2):  # The first request starts the survey of the other members.
-        response = cluster.result_of(cluster.http.get(f"{member.url}/ui/api/status"))
-        verdict = cluster.result_of(response.json())["verdict"]
-        cluster.advance(2)
-    return verdict["title"]
+    response = cluster.result_of(cluster.http.get(f"{member.url}/ui/api/status"))
+    return cluster.result_of(response.json())["verdict"]["title"]
 
 
 @pytest.mark.parametrize("is_idle", [False, True])
@@ -134,5 +131,5 @@ def test_leaders_web_ui_reports_followers_that_cannot_reach_each_other(firewall)
                 restart(cluster, member)
         assert f"the quorum depends on {leader.name}" in ui_verdict(cluster, leader)
         firewall.clear()
-        cluster.advance(10)
+        cluster.advance(11)
         assert ui_verdict(cluster, leader) == "All 3 members are healthy."

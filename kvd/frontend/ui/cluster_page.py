@@ -12,6 +12,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.base.class_logger import ClassLogger
+from kvd.base.completion import completion_of
 from kvd.base.process.logs import version_string
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.checks.findings import Finding, Level, problem, warning
@@ -139,7 +140,8 @@ class ClusterPage:
             "revision": self._member.v3.revision,
             "members": len(overview.records),
             "well": sum(
-                overview.is_reachable(record.member_id) for record in overview.records
+                seen.is_reachable and not seen.disk_problem
+                for seen in overview.observations
             ),
             "leader": leader and leader["name"],
             "verdict": {
@@ -149,6 +151,16 @@ class ClusterPage:
             },
         }
 
+    async def refresh_outdated_reports(self) -> None:
+        """Wait for a poll of the members, unless an open tab keeps causing them."""
+        if self._member.clock.seconds() - self._survey.polled_at >= 2 * SURVEY_SECONDS:
+            await completion_of(self._poll_members())
+
+    def _poll_members(self) -> Deferred[Mapping[int, MemberStatusResponse] | None]:
+        polled = Deferred.fromCoroutine(self._survey.poll_members(SampleWindow()))
+        message = "error while polling the members' status for the web UI"
+        return polled.addErrback(partial(self._log.failure, message))
+
     def _cached_overview(self) -> ClusterOverview:
         """
         Build the cluster overview from the members' cached status reports.
@@ -157,13 +169,7 @@ class ClusterPage:
         """
         age = self._member.clock.seconds() - self._survey.polled_at
         if age >= SURVEY_SECONDS and not self._survey.lock.locked:
-            polled = Deferred.fromCoroutine(self._survey.poll_members(SampleWindow()))
-            polled.addErrback(
-                partial(
-                    self._log.failure,
-                    "error while polling the members' status for the web UI",
-                )
-            )
+            self._poll_members()
         last = self._survey.known.get(self._member.node.member_id)
         own = MemberStatusResponse(self._own.build_brief_report(last))
         return self._build_overview(

@@ -68,6 +68,7 @@ class UiApi:
     @endpoint
     async def summarize_status(self, _request: server.Request) -> AnyResponse:
         """Summarize the cluster's health. Each visible tab polls this once a second."""
+        await self._cluster.refresh_outdated_reports()
         await self._wait_for_cpu_time()
         summary = self._cluster.status_summary()
         return self._json_response({**summary, "access": access_version(self._port)})
