@@ -72,6 +72,7 @@ class FailoverChecker(AvailabilityChecker):
                 and run.node.applied_index == leader.node.last_index
                 and run.node.saved_index == leader.node.last_index
                 and not run.node.disk_space.is_low
+                and not run.node.disk_space.is_quorum_low
                 and not run.node.proposals
                 for run in runs
             )

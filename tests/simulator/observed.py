@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.errors import WatchersFailed
+from kvd.errors import InsufficientDiskSpace, StorageError, WatchersFailed
 from kvd.raft.messages import ConfigChange, Entry, HardState, SnapshotMeta
 from kvd.replica.apply.applier import Applier, EntryResult
 from kvd.replica.apply.request import RequestId
@@ -133,7 +133,13 @@ class ObservedPersistence:
     ) -> Deferred[None]:
         saved: Deferred[None] = Deferred()
         self.save_with_callback(saved.callback, hard_state, entries, snapshot)
-        return saved
+
+        def give_up_if_full(failure: Failure) -> None:
+            # As in Storage, only the driver's saves wait for disk space.
+            failure.trap(InsufficientDiskSpace)
+            raise StorageError(str(failure.value))
+
+        return saved.addErrback(give_up_if_full)
 
     def read_entries(self, first: int, last: int) -> Deferred[list[Entry]]:
         return self._inner.read_entries(first, last).addCallback(self._count_read)

@@ -103,9 +103,7 @@ class SpaceClient(RandomClient):
         ids = self._cluster.members(leader)
         runs = [run for run in self._cluster.serving() if run.member_id in ids]
         members = cycle(runs)
-        self._wait(
-            "free disks", lambda: not any(r.node.disk_space.is_low for r in runs)
-        )
+        self._wait_for_free_disks(runs)
         # A cluster that had faults from its first moment may not have enabled v3 yet.
         self._wait("v3", lambda: all(r.cluster.feature_level > FIRST for r in runs))
 
@@ -162,21 +160,30 @@ class SpaceClient(RandomClient):
         # A snapshot of the store before the compaction would not fit.
         free_bytes = reserve * 5 // 8
 
+        def can_free_space(run: CheckedRun) -> bool:
+            # Of two disks, the low one may not hold the compacted data.
+            disk, usage = run.machine.disk, run.node.disk_space.usage
+            is_empty_wal_low = usage.wal_free_bytes < reserve and usage.wal_bytes < len(
+                VALUE
+            )
+            return not disk.separate or (
+                disk.used > reserve // 3 and not is_empty_wal_low
+            )
+
         def have_new_snapshots() -> bool:
             for disk in [run.machine.disk for run in runs]:
                 disk.capacity = disk.used + free_bytes
-            # Of two disks, the low one may never have held the compacted data.
-            newest = [
-                run.node.snapshots.newest
-                for run in runs
-                if not run.machine.disk.separate or run.machine.disk.used > reserve // 3
-            ]
+            newest = [run.node.snapshots.newest for run in runs if can_free_space(run)]
             return all(meta is not None and meta.index > before for meta in newest)
 
         self._wait("a snapshot that frees a low disk", have_new_snapshots)
         self._cluster.heal()
+        self._wait_for_free_disks(runs)
+
+    def _wait_for_free_disks(self, runs: list[CheckedRun]) -> None:
+        guards = [run.node.disk_space for run in runs]
         self._wait(
-            "free disks", lambda: not any(r.node.disk_space.is_low for r in runs)
+            "free disks", lambda: not any(g.is_low or g.is_quorum_low for g in guards)
         )
 
     def _wait(self, what: str, is_done: Callable[[], bool]) -> None:
