@@ -20,8 +20,8 @@ NOT_REACHED: Final = (
 )
 """The advice that is shown to the operator when a member is unreachable."""
 REPAIR_DISKS: Final = (
-    "repair the stuck storage, and stop no healthy member until then; members resume "
-    "automatically"
+    "repair the storage or free up space on it, and stop no healthy member until then; "
+    "members resume automatically"
 )
 NAME_ENDPOINTS: Final = "list the mount point of every embedded member in --endpoints"
 _LEASES_WARNING_RATIO: Final = 0.8
