@@ -128,24 +128,26 @@ class SingleFaultChecker(FailoverChecker):
         runs = [leader, *self._followers(leader)]
         frozen = self._random.choice((leader, self._random.choice(runs)))
         frozen.machine.disk.freeze()
-        until = cluster.timeline.now + seconds
+        until, pause_until = cluster.timeline.now + seconds, 0.0
         while cluster.timeline.now < until:
             writer = self._random.choice(runs)
             sent = [(writer, self._write(writer))]
             sent += [(run, self._read(run)) for run in runs]
+            sent_at = cluster.timeline.now
+            limit = max(FROZEN_REQUEST_SECONDS_MAX, pause_until - sent_at)
             try:
-                self._expect_all(
-                    [result for _, result in sent], FROZEN_REQUEST_SECONDS_MAX
-                )
+                self._expect_all([result for _, result in sent], limit)
             except Violated:
                 if frozen not in runs or not frozen.raft.has_unapplied_config_change:
                     raise
                 # That member cannot apply the change. The others may pause once.
                 runs.remove(frozen)
+                pause_until = (
+                    sent_at + CHANGE_PAUSE_ELECTIONS_MAX * tuning.election_seconds
+                )
                 self._expect_all(
                     [result for run, result in sent if run is not frozen],
-                    CHANGE_PAUSE_ELECTIONS_MAX * tuning.election_seconds
-                    - FROZEN_REQUEST_SECONDS_MAX,
+                    pause_until - cluster.timeline.now,
                 )
             cluster.run(tuning.tick_seconds)
 
