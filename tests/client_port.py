@@ -59,7 +59,7 @@ class FakeMember:
         self.leader = MEMBER_ID
         self.is_leader = True
         self.out_of_space = False
-        self.snapshots = SimpleNamespace(progress_bytes=0)
+        self.snapshots = SimpleNamespace(written_bytes=0)
         self.disk_space = DiskSpaceGuard(0, lambda: None)
         self.is_stalled = False
         self.saved_index = self.last_index = 8

@@ -44,7 +44,7 @@ _RETRIES_MAX: Final = 256  # waiting writes that are checked in one reactor iter
 _LOG_SECONDS: Final = 60.0  # minimum time between log messages of one kind
 _LEASES_SHARE: Final = 4  # leases may use at most a quarter of the quota
 _LEASES_WARNING_RATIO: Final = 0.8
-_OVERDRAFT_DIVISOR: Final = 4  # bytes saved to a file for each byte of overdraft
+_SAVED_PER_OVERDRAWN: Final = 4  # bytes saved to a file for each byte of overdraft
 _CHECKS_PER_QUOTA: Final = 64  # checks of the history while one quota is written
 # Eighths of the space that the live data leaves. See the diagram above.
 _KEPT, _LEADER_COMPACTS, _FOLLOWER_COMPACTS = 5, 6, 7
@@ -99,7 +99,7 @@ class Quota:
         self.limit: Final = QuotaLimit(config, member)
         self.collector: Final = GarbageCollector(v2, v3, clock, scheduler)
         self.spooler: Final = Spooler(
-            member, v2, v3, clock, scheduler, self._longest_wait_seconds
+            member, v2, v3, clock, scheduler, self._must_free_history
         )
         self._alarm: Final = NoSpaceAlarm(member, v3, self.limit, clock.seconds)
         self._timers: Final = Timers(
@@ -107,6 +107,7 @@ class Quota:
         )
         self._reserved = 0  # bytes of proposed requests that are not applied yet
         self._bytes_until_check = 0
+        self._overdraw_at_bytes = 0  # what must be saved before the next overdraft
         self._waiting: Final[dict[Deferred[None], _WaitingWrite]] = {}
         self._retry: IDelayedCall | None = None
         self._is_compacting = False
@@ -182,6 +183,8 @@ class Quota:
             self._raise_alarm()
             if not self._alarm.is_raising:
                 raise Unavailable(UnavailableReason.QUOTA, may_take_effect=False)
+        if not self._waiting:
+            self._overdraw_at_bytes = max(self._overdraw_at_bytes, self._saved_bytes())
         admitted: Deferred[None] = Deferred(self._waiting.__delitem__)
         deadline = self._clock.seconds() + self._member.request_timeout_seconds
         self._waiting[admitted] = _WaitingWrite(cost, self._scheduler.current, deadline)
@@ -238,27 +241,39 @@ class Quota:
         if self._waiting and self._retry is None:
             self._retry = self._clock.callLater(RETRY_SECONDS, self._retry_waiting)
 
-    def _longest_wait_seconds(self) -> float:
-        for write in self._waiting.values():
-            left: float = write.deadline - self._clock.seconds()
-            return self._member.request_timeout_seconds - left
-        return 0.0
+    def _garbage_bytes(self) -> int:
+        return self._v3.size - self._v3.readable_size
 
-    def _overdraft_bytes(self) -> int:
-        """
-        Return how much compacted history may exceed the quota while it is being saved.
+    def _saved_bytes(self) -> int:
+        return self.spooler.written_bytes + self._member.snapshots.written_bytes
 
-        The amount grows with the file, so a slow disk slows writes down instead of
-        stopping them until the file is complete.
+    def _must_free_history(self, wait_seconds_max: float) -> bool:
+        # Writes through other members do not wait for this one's history.
+        if self._garbage_bytes() > self.limit.enforced_bytes:
+            return True
+        waited = 0.0
+        if oldest := next(iter(self._waiting.values()), None):
+            left = oldest.deadline - self._clock.seconds()
+            waited = self._member.request_timeout_seconds - left
+        return self._v3.watchers.needs_space and waited >= wait_seconds_max
+
+    def _overdraw(self, cost: int) -> bool:
         """
-        saved = max(self.spooler.progress_bytes, self._member.snapshots.progress_bytes)
-        return min(saved // _OVERDRAFT_DIVISOR, self._v3.size - self._v3.readable_size)
+        Return whether a write may pass compacted history that is being saved to a file.
+
+        Such writes keep pace with the file, instead of stopping until it is complete.
+        """
+        fits = cost < self.free_bytes + self._garbage_bytes()
+        if not fits or self._saved_bytes() <= self._overdraw_at_bytes:
+            return False
+        self._overdraw_at_bytes += _SAVED_PER_OVERDRAWN * cost
+        return True
 
     def _retry_waiting(self) -> None:
         self._retry = None
-        now, overdraft = self._clock.seconds(), self._overdraft_bytes()
+        now = self._clock.seconds()
         for admitted, write in list(islice(self._waiting.items(), _RETRIES_MAX)):
-            if write.cost < self.free_bytes + overdraft:
+            if write.cost < self.free_bytes or self._overdraw(write.cost):
                 self._finish_waiting(admitted, None)
             elif self._is_full(write.cost):
                 self._raise_alarm()

@@ -34,6 +34,7 @@ from kvd.store.v2.machine import V2
 CHECK_SECONDS: Final = 0.1
 """How often a spool is checked. A reader that finishes sooner needs no file."""
 BLOCK_BYTES: Final = 512 << 10
+_FILL_CHUNKS: Final = 8  # encoded in one task, so that the file outpaces its reader
 FILES_MAX: Final = 8
 CLIENT_FILES: Final = 2
 """A client with this many files gets another only if one more would still fit."""
@@ -50,7 +51,9 @@ class Spooler:
     """
     Shares the readers' part of the disk budget among a member's spools.
 
-    :ivar write_wait_seconds: returns how long the oldest write has waited for space.
+    :ivar must_free_history: returns whether compacted history can no longer be kept,
+        given the seconds that a write may wait for it.
+    :ivar written_bytes: the total that has ever been written to spool files.
     """
 
     node: Node
@@ -58,7 +61,8 @@ class Spooler:
     v3: V3
     clock: IReactorTime
     scheduler: Scheduler
-    write_wait_seconds: Callable[[], float]
+    must_free_history: Callable[[float], bool]
+    written_bytes: int = 0
 
     def __attrs_post_init__(self) -> None:
         self._reserved: dict[Spool, int] = {}
@@ -90,11 +94,6 @@ class Spooler:
             and self.clock.seconds() < deadline
         ):
             await deferLater(self.clock, CHECK_SECONDS)
-
-    @property
-    def progress_bytes(self) -> int:
-        """The most that has been written to a file that is still incomplete."""
-        return max([spool.progress_bytes for spool in self._reserved], default=0)
 
     def reserve(self, spool: Spool) -> bool:
         """Reserve disk space for a spool if possible; return whether it has some."""
@@ -167,7 +166,6 @@ class Spool:
         self._is_filling = False
         self._error: Exception | None = None
         self._timer: IDelayedCall | None = None
-        self.progress_bytes = 0
 
     def start(self) -> None:
         """Reserve disk space, and start the periodic check."""
@@ -234,20 +232,21 @@ class Spool:
         # Writes may wait for the local disk, but not until they time out.
         patience = spooler.node.request_timeout_seconds / 2 if self._is_filling else 0
         is_outdated = self._compacted < store.compacted_revision
-        is_in_the_way = is_outdated and store.watchers.needs_space
-        if is_in_the_way and spooler.write_wait_seconds() >= patience:
+        if is_outdated and spooler.must_free_history(patience):
             self.abort(
                 "it kept a compaction from freeing space below quota-backend-bytes"
             )
 
     def _fill(self) -> None:
-        """Encode one chunk ahead of the reader, and write a block if it is complete."""
+        """Encode ahead of the reader, and write a block if it is complete."""
         if self._chunks is None or self._file is None:
             return
         try:
-            self._pending += next(self._chunks)
+            for _ in range(_FILL_CHUNKS):
+                if len(self._pending) < BLOCK_BYTES:
+                    self._pending += next(self._chunks)
         except StopIteration:
-            self._chunks, self.progress_bytes = None, 0
+            self._chunks = None
         except Exception as error:  # noqa: BLE001 -- raised to the reader
             self._error = error
             self.close()
@@ -263,6 +262,6 @@ class Spool:
         if isinstance(result, Failure):
             self._is_filling = False
         elif self._chunks is not None:
-            self.progress_bytes += len(block.data)
+            self._spooler.written_bytes += len(block.data)
             block.data, block.number = b"", result
             self._spooler.scheduler.queue_task(self._fill, self._flow)

@@ -62,7 +62,7 @@ class Snapshotter:
         snapshot, it is retried with exponential backoff.
     :param on_saved: called with each durable snapshot and its predecessor.
     :ivar save_seconds: the durations of snapshots, from capture until durable.
-    :ivar progress_bytes: how much of the snapshot in progress has been written.
+    :ivar written_bytes: the total that has ever been written to snapshots.
     :ivar is_out_of_space: whether a due snapshot is waiting for disk space.
     :ivar newest_since: the reactor time of the newest snapshot, or None if it predates
         this process.
@@ -91,7 +91,7 @@ class Snapshotter:
         self._on_saved = on_saved
         self._failed = failed
         self._running: Deferred[None] | None = None
-        self._running_index = self.progress_bytes = 0
+        self._running_index = self.written_bytes = 0
         self._aborted = False
         # The timer that abandons an unfinished snapshot. Set once the member is
         # stopping.
@@ -298,7 +298,7 @@ class Snapshotter:
                     return
                 size += len(batch)
                 await writer.write(batch)
-                self.progress_bytes = size
+                self.written_bytes += len(batch)
             while not self._is_covered_by_wal() and not self.is_aborted():
                 await deferLater(self._clock, WAL_POLL_SECONDS)
             if self.is_aborted():
@@ -314,7 +314,7 @@ class Snapshotter:
         finally:
             # The chunks pin history, and a traceback may keep this frame alive.
             chunks = iter(())
-            self._running, self.progress_bytes = None, 0
+            self._running = None
             if self._deadline is not None and self._deadline.active():
                 self._deadline.cancel()
         if self.is_aborted():

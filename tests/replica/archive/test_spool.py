@@ -121,6 +121,22 @@ def test_slow_snapshot_rpc_equals_a_fast_one_while_clients_write(live):
     assert not files(live)
 
 
+def write_through_a_peer(live, count):
+    """Write without this member's quota admitting the writes."""
+    put = pb.Request(put=pb.PutRequest(key=b"key0", value=bytes(20_000)))
+    for _ in range(count):
+        live.run(live.leader.node.propose("v3", put.SerializeToString()))
+
+
+def test_reader_cannot_keep_unbounded_history_of_writes_through_peers(live):
+    set_free_space(live, 70 * MIB)
+    spool, _ = open_spool(live)
+    write_through_a_peer(live, 40)
+    live.advance(2)
+    with pytest.raises(SpoolAborted):
+        next(spool)
+
+
 def test_slow_disk_slows_writes_down_instead_of_aborting_the_reader(live, monkeypatch):
     append, parts = TemporarySpoolFile.append, live.leader
 
@@ -133,9 +149,10 @@ def test_slow_disk_slows_writes_down_instead_of_aborting_the_reader(live, monkey
     chunks = (bytes(50_000) for _ in repeat(parts.v3._store.pin_history(), 10))
     spool = parts.quota.spooler.open(chunks)
     del chunks
-    for _ in range(15):
+    write_through_a_peer(live, 10)
+    for _ in range(10):
         live.run(live.v3.put("key0", "x" * 20_000))
-        assert parts.v3.size <= QUOTA_BYTES + 500_000 // 4
+        assert parts.v3.size <= QUOTA_BYTES + 200_000 + 500_000 // 4
     assert len(read(live, spool)) == 500_000
 
 

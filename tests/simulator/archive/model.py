@@ -165,7 +165,7 @@ class Member:
             v2=state.v2,
             v3=state.v3,
             spooler=Spooler(
-                self, state.v2, state.v3, self.process, scheduler, lambda: 0.0
+                self, state.v2, state.v3, self.process, scheduler, lambda _: False
             ),
             clock=self.process,
             wall_time_ns=self.wall_time_ns,
