@@ -212,7 +212,7 @@ upgrade: $(TESTS) ## upgrade clusters of earlier releases under load, member by 
 memory-limit: $(TESTS) ## write 20 times the quota to members in 512 MiB cgroups; needs root
 	@$(PYTEST) -s tests/integration/memory_cgroup.py
 
-# Scale it down with, for example, MEMORY_MIB=384 QUOTAS=3.
+# Scale it down with, for example, QUOTAS=3.
 disk-budget: $(TESTS) ## overwrite a nearly full store during backups and restarts; needs root and weed
 	@$(PYTEST) -s tests/integration/disk_budget.py
 

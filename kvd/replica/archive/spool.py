@@ -20,6 +20,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.net.admission.principals import client_network
@@ -30,6 +31,8 @@ from kvd.replica.node.interfaces import SpoolFile
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.machine import V2
+
+_log: Final = Logger()
 
 CHECK_SECONDS: Final = 0.1
 """How often a spool is checked. A reader that finishes sooner needs no file."""
@@ -206,6 +209,7 @@ class Spool:
         """Close the spool and notify its reader, unless it is closed already."""
         if self._error is None:
             self._error = SpoolAborted(f"the snapshot was aborted because {reason}")
+            _log.warn("aborting a backup because {reason}", reason=reason)
             self.close()
             self._on_abort(self._error)
 
