@@ -41,7 +41,7 @@ _FILL_CHUNKS: Final = 8  # encoded in one task, so that the file outpaces its re
 FILES_MAX: Final = 8
 CLIENT_FILES: Final = 2
 """A client with this many files gets another only if one more would still fit."""
-WAIT_SECONDS_MAX: Final = 60.0
+WAIT_SECONDS_MAX: Final = 600.0
 """How long a download waits for other readers' files, before it does without one."""
 
 
