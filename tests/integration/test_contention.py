@@ -48,8 +48,6 @@ ROLES = (
     "process_items",
     "use_double_barrier",
 )
-# Earlier releases have no semaphore or read-write lock.
-SHARED_LOCK_ROLES = [] if OLD_PYTHON else shared_lock_roles.ROLES
 WORKERS = 4
 
 
@@ -76,7 +74,6 @@ def has_enough_activity(record):
         and record.count("passed") >= 30
         and record.count("done") >= 25
         and record.count("left") >= 6
-        and (not SHARED_LOCK_ROLES or shared_lock_roles.has_enough_holds(record))
     )
 
 
@@ -97,7 +94,7 @@ class CheckedRun:
             directory / "notes",
             seed=SEED,
             root=root,
-            roles=[f"{HERE}.roles:{role}" for role in ROLES] + SHARED_LOCK_ROLES,
+            roles=[f"{HERE}.roles:{role}" for role in ROLES],
             workers=WORKERS,
             seconds=SECONDS,
         )
@@ -111,8 +108,6 @@ class CheckedRun:
         self.problems = {
             "lock": check_mutual_exclusion(record, "lock", TTL),
             "election": check_mutual_exclusion(record, "election", TTL),
-            "semaphore": check_semaphore(record, shared_lock_roles.SLOTS),
-            "read-write lock": check_read_write_lock(record),
             "observers": check_observers(record, history, f"{root}/election"),
             "barriers": check_barriers(record),
             "meetings": check_double_barrier(record, MEETING),
@@ -138,8 +133,6 @@ class CheckedRun:
 CHECKERS = (
     "lock",
     "election",
-    "semaphore",
-    "read-write lock",
     "observers",
     "barriers",
     "meetings",
@@ -182,3 +175,13 @@ def test_queue_item_that_always_fails_is_moved_to_the_dead_letter_queue(checked_
     put = {note["text"] for note in checked_run.record.of("put")}
     poison = {text for text in put if text.endswith(POISON)}
     assert poison <= set(checked_run.failed()), REPRODUCE
+
+
+@pytest.mark.skipif(bool(OLD_PYTHON), reason="earlier releases lack these recipes")
+def test_semaphore_and_read_write_lock_keep_their_guarantees(members, tmp_path):
+    """These have their own run, because their clients would slow the other recipes."""
+    roles = shared_lock_roles.ROLES
+    record = shared_lock_roles.run_workers(members, tmp_path, roles, SECONDS)
+    assert record.broken() == [], REPRODUCE
+    assert check_semaphore(record, shared_lock_roles.SLOTS) == [], REPRODUCE
+    assert check_read_write_lock(record) == [], REPRODUCE

@@ -14,9 +14,10 @@ from contextlib import suppress
 from twisted.internet.threads import deferToThread
 
 from kvd.client import LockLost, aio, recipes, sync
-from tests.integration.contention.fault_injection import LOST_SHARE
+from tests.integration.contention.fault_injection import LOST_SHARE, FaultInjectionRun
 from tests.integration.contention.program import LIMITS, RoleContext, drop_responses
 from tests.integration.contention.roles import TIMES
+from tests.integration.contention_helpers import SEED
 
 CLIENTS = ("twisted", "sync", "aio")
 SLOTS = 2
@@ -38,6 +39,20 @@ def has_enough_holds(record) -> bool:
         and alive <= {note.who for note in record.of("confirmed", of=kind)}
         for kind in KINDS
     )
+
+
+def run_workers(members, directory, roles, seconds):
+    """Run four workers with faults for that long, and return their merged logs."""
+    run = FaultInjectionRun(
+        members,
+        directory / "notes",
+        seed=SEED,
+        root=f"/{directory.name}",
+        roles=roles,
+        workers=4,
+        seconds=seconds,
+    )
+    return run.run(has_enough_holds, lambda _: True)
 
 
 def steps(work: RoleContext, kind: str, held):

@@ -10,14 +10,13 @@ import pytest
 
 from tests.integration.conftest import require
 from tests.integration.contention.checkers import check_read_write_lock, check_semaphore
-from tests.integration.contention.fault_injection import FaultInjectionRun
 from tests.integration.contention.shared_lock_roles import (
     CLIENTS,
     ROLES,
     SLOTS,
-    has_enough_holds,
+    run_workers,
 )
-from tests.integration.contention_helpers import HERE, REPRODUCE, SECONDS, SEED
+from tests.integration.contention_helpers import HERE, REPRODUCE, SECONDS
 from tests.servers import Implementation, cluster, kill_all, missing_tools, start_all
 
 
@@ -33,31 +32,19 @@ def members(request, tmp_path_factory):
         kill_all(servers)
 
 
-def contend(members, directory, roles, seconds):
-    print(REPRODUCE)
-    run = FaultInjectionRun(
-        members,
-        directory / "notes",
-        seed=SEED,
-        root=f"/{directory.name}",
-        roles=roles,
-        workers=4,
-        seconds=seconds,
-    )
-    return run.run(has_enough_holds, lambda _: True)
-
-
 @pytest.mark.parametrize("client", CLIENTS)
 def test_shared_locks_keep_their_guarantees(members, tmp_path, monkeypatch, client):
     monkeypatch.setenv("KVD_CONTENTION_CLIENTS", client)
-    record = contend(members, tmp_path, ROLES, SECONDS)
+    record = run_workers(members, tmp_path, ROLES, SECONDS)
     assert record.broken() == []
-    assert check_semaphore(record, SLOTS) + check_read_write_lock(record) == []
+    assert check_semaphore(record, SLOTS) + check_read_write_lock(record) == [], (
+        REPRODUCE
+    )
     assert check_semaphore(record, SLOTS - 1), "the semaphore was never full"
 
 
 def test_checkers_catch_contenders_that_do_not_wait(members, tmp_path):
     roles = [f"{HERE}.shared_lock_roles:never_wait", *ROLES]
-    record = contend(members, tmp_path, roles, 0)
+    record = run_workers(members, tmp_path, roles, 0)
     assert check_semaphore(record, SLOTS)
     assert check_read_write_lock(record)
