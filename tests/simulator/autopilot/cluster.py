@@ -17,6 +17,7 @@ from random import Random
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import CancelledError
 
+from kvd.base.process.exit_status import ExitStatus
 from kvd.config import Config
 from kvd.errors import Quarantined, RequestError
 from kvd.raft.messages import ConfigChangeKind
@@ -84,8 +85,8 @@ class Service(MemoryService):
     def _create_worker(self):
         return SimulatedWorker(self.reactor, self._host.disk, self._host.random)
 
-    async def _create_components(self, storage, identity, log):
-        parts = await super()._create_components(storage, identity, log)
+    def _create_components(self, recovered):
+        parts = super()._create_components(recovered)
         self._host.cluster.on_member_started(self._host, parts)
         return parts
 
@@ -96,7 +97,7 @@ class Service(MemoryService):
     def _on_fatal_error(self, error):
         if isinstance(error, Quarantined):
             self._host.cluster.counts["removed_member_restarted"] += 1
-            self._exit_process()
+            self._fail(ExitStatus(1))
         else:
             super()._on_fatal_error(error)
 
