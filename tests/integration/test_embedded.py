@@ -49,6 +49,7 @@ def configurations(directory):
                 initial_cluster=tuple(peers.items()),
                 heartbeat_interval=50,
                 election_timeout=500,
+                bcrypt_cost=4,  # On a busy machine, low-priority hashing can time out.
             )
         )
     return made
