@@ -233,11 +233,9 @@ class Store:
         modified = mod_revision_of(record)
         history = self.histories.get(key)
         if modified < self.log.first + (self._changes_to_discard is not None):
-            revisions = bytearray()
-            if history is not None:
-                older, revisions = history
-                if older is not None:
-                    self._uncount_history(older)
+            older, revisions = (None, bytearray()) if history is None else history
+            if older is not None:
+                self._uncount_history(older)
             history = record, revisions
             self.histories.put(key, history)
             return history
