@@ -29,6 +29,7 @@ from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.node.disk_budget import DiskUsage
 from kvd.replica.node.interfaces import SpoolFile
 from kvd.replica.node.node import Node
+from kvd.replica.node.snapshots import BATCH_SECONDS_MAX, URGENT_WRITES
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.machine import V2
 
@@ -49,6 +50,15 @@ class SpoolAborted(ArchiveError):
     """Writes needed the memory or disk space of a spool, or its file is unreadable."""
 
 
+@attrs.frozen
+class _Promise:
+    """Disk space for a client that has waited, and is about to open a spool."""
+
+    address: str
+    size: int
+    deadline: float
+
+
 @attrs.define(eq=False, slots=False)
 class Spooler:
     """
@@ -57,6 +67,7 @@ class Spooler:
     :ivar must_free_history: returns whether compacted history can no longer be kept,
         given the seconds that a write may wait for it.
     :ivar written_bytes: the total that has ever been written to spool files.
+    :ivar writes: the number of blocks that are waiting for the disk.
     """
 
     node: Node
@@ -66,9 +77,11 @@ class Spooler:
     scheduler: Scheduler
     must_free_history: Callable[[float], bool]
     written_bytes: int = 0
+    writes: int = 0
 
     def __attrs_post_init__(self) -> None:
         self._reserved: dict[Spool, int] = {}
+        self._promises: list[_Promise] = []
         self._evicted_on: DiskUsage | None = None
 
     def open(
@@ -85,18 +98,29 @@ class Spooler:
         :param address: the IP address of the reader, if it is a client.
         """
         spool = Spool(self, chunks, on_abort, address)
+        for promise in self._valid_promises():
+            if promise.address == address:
+                self._promises.remove(promise)
+                self._reserved[spool] = promise.size
+                break
         spool.start()
         return spool
 
     async def wait_for_space(self, address: str) -> None:
-        """Before a capture, wait while other readers use the space that it needs."""
+        """
+        Before a capture, wait while other readers use the space that it needs.
+
+        The space is then kept for :meth:`open`, for at most the request timeout.
+        """
         deadline = self.clock.seconds() + WAIT_SECONDS_MAX
-        while (
-            self._reserved
-            and not self._fits(address)
-            and self.clock.seconds() < deadline
-        ):
+        while not self._fits(address):
+            is_in_use = self._reserved or self._valid_promises()
+            if not is_in_use or self.clock.seconds() >= deadline:
+                return
             await deferLater(self.clock, CHECK_SECONDS)
+        deadline = self.clock.seconds() + self.node.request_timeout_seconds
+        promise = _Promise(address, self._snapshot_bytes(), deadline)
+        self._promises = [*self._valid_promises(), promise]
 
     def reserve(self, spool: Spool) -> bool:
         """Reserve disk space for a spool if possible; return whether it has some."""
@@ -116,6 +140,10 @@ class Spooler:
             if self._spare_bytes(usage) < 0:
                 next(reversed(self._reserved)).abort("the member needs its disk space")
 
+    def _valid_promises(self) -> list[_Promise]:
+        now = self.clock.seconds()
+        return [promise for promise in self._promises if promise.deadline > now]
+
     def _snapshot_bytes(self) -> int:
         return self.v2.encoded_size + self.v3.encoded_size
 
@@ -127,9 +155,12 @@ class Spooler:
 
     def _fits(self, address: str) -> bool:
         usage, size = self.node.disk_space.usage, self._snapshot_bytes()
+        promises = self._valid_promises()
         held = [client_network(spool.address) for spool in self._reserved]
+        held += [client_network(promise.address) for promise in promises]
         files = 1 if held.count(client_network(address)) < CLIENT_FILES else 2
         total_bytes = files * size + sum(self._reserved.values())
+        total_bytes += sum(promise.size for promise in promises)
         return (
             usage is not None
             and len(held) + files <= FILES_MAX
@@ -166,7 +197,8 @@ class Spool:
         self._pending = bytearray()
         self._blocks: deque[_Block] = deque()
         self._file: SpoolFile | None = None
-        self._is_filling = False
+        self._is_filling = self._is_queued = False
+        self._writes = 0
         self._error: Exception | None = None
         self._timer: IDelayedCall | None = None
 
@@ -225,47 +257,69 @@ class Spool:
         return data
 
     def _check(self) -> None:
-        spooler, store = self._spooler, self._spooler.v3
+        spooler = self._spooler
         self._timer = spooler.clock.callLater(CHECK_SECONDS, self._check)
         spooler.evict_if_short()
         if self._chunks is None:
             return
         if self._file is None and spooler.reserve(self):
             self._file, self._is_filling = spooler.node.create_spool_file(), True
-            spooler.scheduler.queue_task(self._fill, self._flow)
+            self._queue_fill()
         # Writes may wait for the local disk, but not until they time out.
         patience = spooler.node.request_timeout_seconds / 2 if self._is_filling else 0
-        is_outdated = self._compacted < store.compacted_revision
-        if is_outdated and spooler.must_free_history(patience):
+        if self._is_outdated() and spooler.must_free_history(patience):
             self.abort(
                 "it kept a compaction from freeing space below quota-backend-bytes"
             )
 
+    def _is_outdated(self) -> bool:
+        """Return whether the captured state keeps compacted history in memory."""
+        return self._compacted < self._spooler.v3.compacted_revision
+
+    def _can_write(self) -> bool:
+        is_urgent = self._is_outdated() and self._spooler.writes < URGENT_WRITES
+        return self._is_filling and (is_urgent or not self._writes)
+
+    def _queue_fill(self) -> None:
+        if self._chunks is not None and self._can_write() and not self._is_queued:
+            self._is_queued = True
+            self._spooler.scheduler.queue_task(self._fill, self._flow)
+
     def _fill(self) -> None:
-        """Encode ahead of the reader, and write a block if it is complete."""
+        """Encode ahead of the reader: briefly, unless each write now costs memory."""
+        self._is_queued, clock = False, self._spooler.clock
+        deadline = clock.seconds() + BATCH_SECONDS_MAX
+        for _ in range(_FILL_CHUNKS * (URGENT_WRITES if self._is_outdated() else 1)):
+            if not self._can_write() or clock.seconds() > deadline:
+                break
+            self._encode_chunk()
+        self._queue_fill()
+
+    def _encode_chunk(self) -> None:
+        """Encode a chunk, and write the block if that completes it."""
         if self._chunks is None or self._file is None:
             return
         try:
-            for _ in range(_FILL_CHUNKS):
-                if len(self._pending) < BLOCK_BYTES:
-                    self._pending += next(self._chunks)
+            self._pending += next(self._chunks)
         except StopIteration:
             self._chunks = None
         except Exception as error:  # noqa: BLE001 -- raised to the reader
             self._error = error
             self.close()
-        else:
-            if len(self._pending) < BLOCK_BYTES:
-                self._spooler.scheduler.queue_task(self._fill, self._flow)
-                return
+        if len(self._pending) >= BLOCK_BYTES:
             block = _Block(self._take_pending())
             self._blocks.append(block)
+            self._writes += 1
+            self._spooler.writes += 1
             self._file.append(block.data).addBoth(self._on_written, block)
 
     def _on_written(self, result: int | Failure, block: _Block) -> None:
+        self._writes -= 1
+        self._spooler.writes -= 1
         if isinstance(result, Failure):
             self._is_filling = False
-        elif self._chunks is not None:
+        # A failed write may be partial, so the blocks behind it must stay in memory.
+        elif self._is_filling:
             self._spooler.written_bytes += len(block.data)
             block.data, block.number = b"", result
-            self._spooler.scheduler.queue_task(self._fill, self._flow)
+            self._queue_fill()

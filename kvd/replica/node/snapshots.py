@@ -40,6 +40,12 @@ How long to encode snapshot chunks before writing them to disk as one batch.
 
 Encoding continues for longer if the snapshot must keep pace with a growing Raft log.
 """
+URGENT_WRITES: Final = 16
+"""
+How many ordinary writes an encoder may submit at once while it pins compacted history.
+
+That history grows with every write through any member, until the encoder has finished.
+"""
 IDLE_SECONDS: Final = 10.0
 IDLE_BYTES: Final = 1 << 20
 """A member is idle if its Raft log grows by at most this much in ``IDLE_SECONDS``."""
@@ -261,6 +267,8 @@ class Snapshotter:
         size = 0
         started_at = self._clock.seconds()
         usual = self._settings.snapshot_write_bytes
+        if self._applier.has_compacted_history():
+            min_bytes = max(min_bytes, URGENT_WRITES * usual)
         for chunk in chunks:
             batch.append(chunk)
             size += len(chunk)

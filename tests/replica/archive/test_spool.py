@@ -229,3 +229,62 @@ def test_further_reader_waits_for_space_but_not_forever(live, monkeypatch, is_cl
     live.advance(1)
     assert waiting.called is is_closed
     live.run(waiting)
+
+
+@pytest.mark.parametrize("is_opened", [False, True])
+def test_simultaneous_readers_are_not_promised_the_same_space(
+    live, monkeypatch, is_opened
+):
+    monkeypatch.setattr(DiskUsage, "spool_budget_bytes", lambda *_: 210_000)
+    spooler = live.leader.quota.spooler
+    first, second = (Deferred.fromCoroutine(spooler.wait_for_space("")) for _ in "12")
+    assert (first.called, second.called) == (True, False)
+    if is_opened:
+        write_through_a_peer(live, 1)  # The store outgrows the budget meanwhile.
+        open_spool(live)
+    live.advance(live.leader.node.request_timeout_seconds + 1)
+    assert (bool(files(live)), second.called) == (is_opened, not is_opened)
+
+
+@pytest.fixture
+def appends(monkeypatch):
+    """The writes to spool files. Each is made only when its Deferred is fired."""
+    append, held = TemporarySpoolFile.append, []
+
+    def hold(file, block):
+        held.append(Deferred().addCallback(lambda _: append(file, block)))
+        return held[-1]
+
+    monkeypatch.setattr(TemporarySpoolFile, "append", hold)
+    return held
+
+
+def compact(live):
+    live.run(live.v3.compact(live.leader.v3.revision))
+    live.advance(0.5)
+
+
+def test_encoders_take_more_of_the_disk_once_they_pin_compacted_history(live, appends):
+    for _ in range(2):
+        live.leader.quota.spooler.open(repeat(bytes(10_000), 100))
+    live.advance(1)
+    assert len(appends) == 2
+    compact(live)
+    appends.pop().callback(None)
+    live.advance(1)
+    assert len(appends) == spools.URGENT_WRITES
+
+
+def test_blocks_behind_a_partial_write_are_served_from_memory(live, appends):
+    chunks = [bytes([number]) * 10_000 for number in range(30)]
+    spool = live.leader.quota.spooler.open(iter(chunks))
+    compact(live)
+    first, second, *others = appends
+    first.callback(None)
+    live.advance(1)
+    live.leader.storage._disk._find_inode(*files(live)).data += b"partial"
+    second.errback(OSError(errno.ENOSPC, "no space left on device"))
+    for write in others:
+        write.callback(None)
+    live.advance(1)
+    assert read(live, spool) == b"".join(chunks)

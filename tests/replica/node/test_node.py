@@ -940,6 +940,12 @@ def test_quickly_encoded_snapshot_chunks_are_batched_into_one_write(
     assert len(snapshots._encode_next_batch(chunks(), 0)) == chunks_per_write * 1_000
 
 
+def test_snapshot_that_pins_compacted_history_is_written_in_larger_batches():
+    snapshots = World(1, snapshot_write_bytes=1_000).start()[1].node.snapshots
+    snapshots._applier = SimpleNamespace(has_compacted_history=lambda: True)
+    assert len(snapshots._encode_next_batch(iter([bytes(1_000)] * 99), 0)) == 16_000
+
+
 def test_leader_sends_entries_before_writing_them_to_its_wal():
     world = World(3).start()
     world.run(1.0)
