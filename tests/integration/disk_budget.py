@@ -29,7 +29,7 @@ from kvd.store.protobuf import messages as pb
 from tests.integration.memory_cgroup import Cgroup, call_v2, channel_to, quota_bytes
 from tests.polling import until
 from tests.s3.seaweedfs import BUCKET, KEY_ID, SECRET, run_seaweedfs
-from tests.servers import Implementation, cluster, kill_all, start_all
+from tests.servers import Implementation, call_v3, cluster, kill_all, start_all, try_v3
 
 MEMORY_BYTES = int(os.environ.get("MEMORY_MIB", "512")) << 20
 QUOTAS = float(os.environ.get("QUOTAS", "20"))
@@ -154,7 +154,15 @@ def make_writers(members, live_bytes):
     return [Writer(members[at % 3], keys[at::WRITERS]) for at in range(WRITERS)]
 
 
-def save_two_backups(members, directory):
+def move_leader_to_first(members):
+    """Try to make the member with the smallest disk lead; return whether it does."""
+    target = call_v3(members[0], "maintenance/status")["header"]["member_id"]
+    for member in members[1:]:
+        try_v3(member, "maintenance/transfer-leadership", targetID=target)
+    return members[0].leader_name() == members[0].options["name"]
+
+
+def save_two_backups(members, directory, check_writers):
     """Download them from the leader, which is also the member that uploads."""
     name = until(members[0].leader_name)
     (leader,) = [member for member in members if member.options["name"] == name]
@@ -163,10 +171,18 @@ def save_two_backups(members, directory):
         subprocess.Popen([*kvctl, "backup", "save", f"{directory}-{number}"])
         for number in range(2)
     ]
-    assert [save.wait() for save in saves] == [0, 0]
+    try:
+        while (codes := [save.poll() for save in saves]) != [0, 0]:
+            assert not any(codes)
+            check_writers()
+            time.sleep(0.1)
+    finally:
+        for save in saves:
+            save.kill()
+            save.wait()
 
 
-def restart_each(members, writers):
+def restart_each(members, writers, check_writers):
     for at, member in enumerate(members):
         for writer in writers:
             writer.move_to(members[at - 1])
@@ -174,6 +190,7 @@ def restart_each(members, writers):
         member.stop()
         member.start()
         member.wait_ready()
+        check_writers()
 
 
 def test_clients_get_no_error_and_backups_succeed(members, link, tmp_path):
@@ -188,21 +205,26 @@ def test_clients_get_no_error_and_backups_succeed(members, link, tmp_path):
             member.stop()
             member.options["backup-url"] = f"s3://{BUCKET}/archive"
         start_all(members)
+        until(lambda: move_leader_to_first(members))
+        link.copied_bytes = 0
         until(lambda: link.copied_bytes > SLOW_BYTES_PER_SECOND)
         running = [pool.submit(writer.write, done) for writer in writers]
+
+        def check_writers():
+            assert not [future.result() for future in running if future.done()]
 
         def write_until(share):
             target = quota * (0.75 + QUOTAS * share)
             while sum(writer.written_bytes for writer in writers) < target:
-                assert not [future.result() for future in running if future.done()]
+                check_writers()
                 time.sleep(0.1)
 
         for share in (0.1, 0.4):
             write_until(share)
-            save_two_backups(members, tmp_path / f"backup-{share}")
+            save_two_backups(members, tmp_path / f"backup-{share}", check_writers)
             write_until(share + 0.2)
             link.bytes_per_second = 0
-        restart_each(members, writers)
+        restart_each(members, writers, check_writers)
         write_until(1.0)
     assert not any(future.result() for future in running)
     print("quotas written:", sum(it.written_bytes for it in writers) / quota)
