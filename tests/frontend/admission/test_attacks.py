@@ -220,9 +220,10 @@ def test_unread_range_streams_share_their_records_with_the_store(
 
 
 def test_stalled_backup_is_aborted_when_a_write_needs_the_history_that_it_retains(
-    start_member,
+    start_member, monkeypatch
 ):
-    """A4."""
+    """A4. Only a backup without a spool file retains history."""
+    monkeypatch.setattr("kvd.replica.archive.spool.FILES_MAX", 0)
     member = start_member(quota_backend_bytes=10 * MIB)
     put = pb.PutRequest(key=b"a", value=bytes(MIB))
 
