@@ -201,7 +201,7 @@ def trace(monkeypatch):
         "cluster.Cluster.deadline": lambda cluster: cluster._total_seconds,
         "v3.lock.Client": lambda *_, **__: nullcontext(SimpleNamespace(lock=interrupt)),
         "v3.leases.keep_alive.__defaults__": (interrupt,),
-        "members.check_health.__defaults__": (interrupt,),
+        "health.check_health.__defaults__": (interrupt,),
     }.items():
         monkeypatch.setattr(f"kvd.cli.kvctl.{name}", fake)
     return run
