@@ -274,7 +274,7 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
         self._scope = await asyncio.timeout(None).__aenter__()
         loop = asyncio.get_running_loop()
         on_lost = partial(_call_in_loop, loop, self._cancel_block_if_lost)
-        self._session.thread.submit(
+        self._client_session.thread.submit(
             lambda: self._object.when_lost().addCallback(lambda _: on_lost())
         )
         return self
@@ -342,7 +342,7 @@ class Election(proxies.Recipe[recipes.Election]):
 
     def observe(self) -> Stream[recipes.Leader | None]:
         """Return a stream of leaders, starting with the current one."""
-        return Stream(self._session, self._twisted_object.observe())
+        return Stream(self._client_session, self._twisted_object.observe())
 
 
 @checked
@@ -507,7 +507,7 @@ class Client(proxies.BaseClient):
 
         Without ``after``, it starts at ``async with`` or with the first iteration.
         """
-        return Watch(self._session, self._twisted_object.watch(keys, **options))
+        return Watch(self._client_session, self._twisted_object.watch(keys, **options))
 
     def config(
         self,

@@ -193,7 +193,7 @@ class BackgroundCall(Generic[T]):
     :param discard: undoes a result that the caller does not take.
     """
 
-    _session: ClientSession
+    _client_session: ClientSession
     _start: Callable[[], Deferred[T]]
     _is_wait: bool = False
     _timeout: float | None = None
@@ -211,10 +211,10 @@ class BackgroundCall(Generic[T]):
         """
         if sys.is_finalizing():
             raise Closed("the interpreter is exiting")
-        if self._session.thread.is_current:
+        if self._client_session.thread.is_current:
             raise RuntimeError("a decode or validate function must not use the client")
         self._notify = notify
-        self._session.thread.submit(self._run)
+        self._client_session.thread.submit(self._run)
 
     def result(self) -> T:
         """Return the result of the completed operation, or raise its error."""
@@ -226,7 +226,7 @@ class BackgroundCall(Generic[T]):
         """
         Cancel the reactor-thread operation, or discard its result if it has completed.
         """
-        self._session.thread.submit(self._cancel)
+        self._client_session.thread.submit(self._cancel)
 
     def _run(self) -> None:
         self._pending = (
@@ -237,7 +237,7 @@ class BackgroundCall(Generic[T]):
         self._pending.addBoth(self._on_completed)
 
     def _start_cancelable_wait(self) -> Deferred[T]:
-        session = self._session
+        session = self._client_session
         if session.is_closed:
             return fail(CancelledError())
         # Register the client, so that its pending releases are awaited at interpreter
@@ -251,22 +251,22 @@ class BackgroundCall(Generic[T]):
         return pending
 
     def _on_completed(self, outcome: T | Failure) -> None:
-        self._session.waits.discard(self._pending)
+        self._client_session.waits.discard(self._pending)
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if isinstance(outcome, Failure) and outcome.check(CancelledError):
             outcome = Failure(
                 Closed("the client is closed")
-                if self._session.is_closed
+                if self._client_session.is_closed
                 else TimeoutError(f"timed out after {self._timeout} seconds")
             )
         self._outcome = outcome
-        self._session.thread.reactor.wake_when_idle(self._notify)
+        self._client_session.thread.reactor.wake_when_idle(self._notify)
 
     def _cancel(self) -> None:
         pending, self._pending = self._pending, None
         if pending is not None:
-            self._session.waits.discard(pending)
+            self._client_session.waits.discard(pending)
             pending.cancel()
             pending.addCallback(lambda _: self._discard_outcome())
 

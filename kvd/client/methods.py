@@ -211,7 +211,7 @@ def close(client: BaseClient) -> BackgroundCall[None]:
 
     Locks and leases that are still held expire after their TTL.
     """
-    session = client._session
+    session = client._client_session
     return BackgroundCall(session, lambda: run_shielded(session.close()))
 
 
@@ -286,7 +286,7 @@ def wait_registered(
 def wait_lost(owned: Proxy[Any], timeout: float | None = None) -> BackgroundCall[str]:
     """Wait until this is lost or released, and return the reason."""
     return BackgroundCall(
-        owned._session, owned._twisted_object.when_lost, True, timeout
+        owned._client_session, owned._twisted_object.when_lost, True, timeout
     )
 
 

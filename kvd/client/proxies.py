@@ -66,7 +66,7 @@ class Proxy(Generic[X]):
     """The base class of proxies for a Twisted object of type ``X``."""
 
     @property
-    def _session(self) -> ClientSession:
+    def _client_session(self) -> ClientSession:
         raise NotImplementedError
 
     @property
@@ -81,7 +81,7 @@ class Proxy(Generic[X]):
     ) -> BackgroundCall[T]:
         """Prepare a reactor-thread call that the client's request timeouts limit."""
         return BackgroundCall(
-            self._session, partial(method, self._twisted_object, *args, **kwargs)
+            self._client_session, partial(method, self._twisted_object, *args, **kwargs)
         )
 
     def _prepare_wait(
@@ -92,7 +92,7 @@ class Proxy(Generic[X]):
         writes: bool = False,
     ) -> BackgroundCall[T]:
         """Prepare a reactor-thread call that waits for the cluster or other clients."""
-        session, start = self._session, partial(method, self._twisted_object)
+        session, start = self._client_session, partial(method, self._twisted_object)
         limit = session.client.timeouts.limit_wait
         return BackgroundCall(
             session, lambda: limit(start, timeout, writes=writes), True
@@ -107,7 +107,7 @@ class Proxy(Generic[X]):
         The result is wrapped in a proxy of class ``kind``, and is released if the
         caller gives up.
         """
-        session = self._session
+        session = self._client_session
         acquire, timeout = acquisition
 
         def start() -> Deferred[R]:
@@ -154,13 +154,13 @@ class BaseClient(Proxy[v3.Client]):
         return self._twisted_object.endpoints
 
     @property
-    def _session(self) -> ClientSession:
+    def _client_session(self) -> ClientSession:
         pid = os.getpid()
         return self._sessions.get(pid) or self._create_session(pid)
 
     @property
     def _twisted_object(self) -> v3.Client:
-        return self._session.client
+        return self._client_session.client
 
     def _create_session(self, pid: int) -> ClientSession:
         thread = reactor_thread(pid)
@@ -176,7 +176,7 @@ class BaseClient(Proxy[v3.Client]):
 
         The call after the last page returns None.
         """
-        session = self._session
+        session = self._client_session
         pages = session.client.pages(keys, page, timeout)
 
         async def read_next_page() -> v3.Listing | None:
@@ -210,15 +210,15 @@ class Recipe(Proxy[X]):
         self._client = client
         self._make = make
         # Create the Twisted recipe now, so that invalid arguments raise here.
-        self._made = {self._session: make(self._session.client)}
+        self._made = {self._client_session: make(self._client_session.client)}
 
     @property
-    def _session(self) -> ClientSession:
-        return self._client._session  # noqa: SLF001
+    def _client_session(self) -> ClientSession:
+        return self._client._client_session  # noqa: SLF001
 
     @property
     def _twisted_object(self) -> X:
-        session = self._session
+        session = self._client_session
         if session not in self._made:
             self._made[session] = self._make(session.client)
         return self._made[session]
@@ -235,7 +235,7 @@ class Resource(Proxy[X]):
         return repr(self._object)
 
     @property
-    def _session(self) -> ClientSession:
+    def _client_session(self) -> ClientSession:
         return self._owner
 
     @property
@@ -473,7 +473,7 @@ class BaseStream(AutoClosingResource[Stream[T]]):
             return Deferred.fromCoroutine(reader.next())
 
         return BackgroundCall(
-            self._session, start, True, timeout, reader.unread.appendleft
+            self._client_session, start, True, timeout, reader.unread.appendleft
         )
 
 
@@ -570,7 +570,8 @@ class BaseWatchedDirectory(AutoClosingResource[WatchedDirectory[Live]]):
         # The stream keeps a reference to this proxy, so that the proxy is not
         # garbage-collected and closed while the stream is in use.
         return kind(
-            self._session, _SnapshotStream(self._twisted_object, partial(read, self))
+            self._client_session,
+            _SnapshotStream(self._twisted_object, partial(read, self)),
         )
 
 

@@ -269,7 +269,7 @@ class Election(proxies.Recipe[recipes.Election]):
 
     def observe(self) -> Stream[recipes.Leader | None]:
         """Return a stream of leaders, starting with the current one."""
-        return Stream(self._session, self._twisted_object.observe())
+        return Stream(self._client_session, self._twisted_object.observe())
 
 
 @checked
@@ -444,7 +444,7 @@ class Client(proxies.BaseClient):
         _run_in_reactor_thread(
             self._prepare_wait(lambda _: watch.start_receiving(), timeout)
         )
-        return Stream(self._session, watch)
+        return Stream(self._client_session, watch)
 
     def config(
         self,

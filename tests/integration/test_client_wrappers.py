@@ -115,7 +115,7 @@ def revoke(client, held):
 def stalled(client):
     """Keep the reactor thread from running, as in a paused process."""
     is_stalled, resume = threading.Event(), threading.Event()
-    client._session.thread.submit(lambda: (is_stalled.set(), resume.wait()))
+    client._client_session.thread.submit(lambda: (is_stalled.set(), resume.wait()))
     is_stalled.wait()
     try:
         yield
@@ -640,7 +640,7 @@ def test_task_canceled_as_its_result_arrives_leaks_no_lock_and_loses_no_event(
         # The event loop is blocked, so the call completes without waking its task.
         trigger()
         client.get("k")  # The reactor thread has started the call by now.
-        until(lambda: not other._session.waits)
+        until(lambda: not other._client_session.waits)
         task.cancel()
         await asyncio.wait([task])
         assert task.cancelled()
@@ -774,7 +774,7 @@ def test_leases_are_renewed_while_the_calling_thread_or_its_event_loop_is_blocke
 
 
 def test_burst_of_calls_does_not_keep_timers_from_running(client):
-    thread, order = client._session.thread, []
+    thread, order = client._client_session.thread, []
     with stalled(client):
         thread.submit(lambda: thread.reactor.callLater(0, order.append, "timer"))
         for number in range(1000):
