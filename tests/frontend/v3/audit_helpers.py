@@ -51,6 +51,7 @@ class AuditedPort:
             make_routes=port.make_routes,
             rpcs=api.rpcs,
             certificate_names_of=lambda _transport: (),
+            is_leaderless=lambda: False,
             audit=None,
         )
         port.site.start_serving()
