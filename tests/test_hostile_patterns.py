@@ -44,6 +44,9 @@ WORST = {
         option("a", "%"),
         *(b"a://" + option(unit, "%") for unit in ("a", "a.", "/%41")),
     ],
+    "kvd.net.client_core._BASIC_CHALLENGE": [
+        option(unit, "!") for unit in (" ", ", ", ",basi")
+    ],
     "kvd.replica.archive.encryption._KEY": [fill("a")],
     "kvd.replica.archive.encryption._DIRECTORY": [fill("1"), fill("-", "!", "1")],
     "kvd.server.bootstrap.restore._HEADER": [fill("1", begin="kvd-backup 1 ")],
