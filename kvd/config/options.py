@@ -427,6 +427,7 @@ class Config:
         "periodic mode, a number of revisions in revision mode; 0 keeps as much as "
         "fits in the quota; auto compacts history once it is both older than "
         "an hour and larger than 64 MiB and the live data",
+        difference="The default in etcd is 0",
     )
     watch_progress_notify_interval: int = etcd_option(
         600_000,
