@@ -105,6 +105,8 @@ class FaultInjectionRun:
                 worker.start()
             self._await(BEGIN_SECONDS, self._all_started)
             self._inject_faults()
+            # A worker that was just restarted does not handle SIGTERM yet.
+            self._await(BEGIN_SECONDS, self._all_started)
             self._await(SETTLE_SECONDS, enough)
             (self._directory / CALM).touch()
             self._await(SETTLE_SECONDS, at_rest)
