@@ -233,3 +233,7 @@ def invariant(condition: object, why: str) -> None:
     """Raise :class:`InvariantViolated` if the condition is false, even under ``-O``."""
     if not condition:
         raise InvariantViolated(why)
+
+
+class ArchiveError(KvdError):
+    """A backup archive cannot be used as configured, or lacks the requested point."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.task import Clock
 
-from kvd.frontend.admin.audit_log import WRITE_SECONDS, AuditLog
+from kvd.features.audit.log import WRITE_SECONDS, AuditLog
 from tests.client_port import NOW_NS
 
 

@@ -17,11 +17,11 @@ from zope.interface import directlyProvides
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.errors import KvdError, PeerError, Unavailable, UnavailableReason
+from kvd.features.audit.v2 import Audit
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.space.quota import Quota
-from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpcs
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.http.bridge import ResourceBridge

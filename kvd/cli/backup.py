@@ -21,7 +21,7 @@ from kvd.cli.kvctl.flags import PATH, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.errors import CorruptionError, StorageError
-from kvd.replica.storage.backup import (
+from kvd.features.backup.data_dir_copy import (
     UNFINISHED,
     BackupSummary,
     ContentsReader,
@@ -133,7 +133,7 @@ def write_backup(
     """
     Write a backup and print its progress.
 
-    See :func:`kvd.replica.storage.backup.back_up`.
+    See :func:`kvd.features.backup.data_dir_copy.back_up`.
 
     :raises CommandError: if no backup was made.
     """

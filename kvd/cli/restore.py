@@ -22,11 +22,10 @@ from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import SOURCE_OPTIONS
 from kvd.config import BUMP_REVISION_MAX
 from kvd.config.values import AutoOrInteger
-from kvd.errors import StorageError, UpgradeRequired
-from kvd.replica.archive.planner import LATEST, RecoveryTarget
-from kvd.replica.archive.stores import ArchiveError
+from kvd.errors import ArchiveError, StorageError, UpgradeRequired
+from kvd.features.backup.planner import LATEST, RecoveryTarget
+from kvd.features.backup.restore import create_data_dir
 from kvd.replica.storage.data_dir import StorageSettings
-from kvd.server.bootstrap.restore import create_data_dir
 
 
 def _target(text: str) -> str:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from twisted.internet.defer import Deferred, succeed
 
@@ -22,7 +22,6 @@ from kvd.frontend.admin.top_clients import TopClients
 from kvd.frontend.grpc.services import Services
 from kvd.frontend.heartbeats import Heartbeats
 from kvd.frontend.passwords.checks import PasswordChecks
-from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import Authorization
 from kvd.frontend.v2.keys import PREFIX, Keys
@@ -64,11 +63,15 @@ _LINK_TARGETS: Final = ("/", "/ui", "/ui/", "/health", "/metrics", "/version")
 _PATH_LENGTH_MAX: Final = 64 << 10
 
 
+class RequestRecorder(Protocol):
+    """Records the requests that may change something, as the audit log does."""
+
+    def wrap_handler(self, handler: Handler, *, is_for_keys: bool = False) -> Handler:
+        """Return a handler that calls ``handler`` and records the outcome."""
+
+
 def _without_audit(handler: Handler, *, is_for_keys: bool = False) -> Handler:
-    """
-    Return a handler unchanged. This replaces ``Audit.wrap_handler`` if auditing is
-    disabled.
-    """
+    """Return a handler unchanged, in place of ``RequestRecorder.wrap_handler``."""
     del is_for_keys
     return handler
 
@@ -104,7 +107,7 @@ class ClientPort(HttpPort):
         rpcs: Rpcs,
         is_leaderless: Callable[[], bool],
         certificate_names_of: Callable[[object], tuple[str, ...]],
-        audit: Audit | None,
+        audit: RequestRecorder | None,
     ) -> None:
         config, clock, wall_time_ns = member.config, member.clock, member.wall_time_ns
         super().__init__(

@@ -12,10 +12,21 @@ from kvd.base.after_reading import AfterReading
 from kvd.base.process.allocator import malloc_trim, resident_bytes
 from kvd.base.process.host import Process, StallWatchdog, Standalone
 from kvd.base.reactor import Reactor
+from kvd.bootstrap.forced_log import committed_removals
+from kvd.bootstrap.identity import CLUSTER_VERSION, InitialLog
 from kvd.config import Config
 from kvd.config.options import WRITE_BYTES_MAX
-from kvd.errors import ConfigError
-from kvd.frontend.admin.audit_log import AuditLog
+from kvd.errors import ArchiveError, ConfigError
+from kvd.features.audit.log import AuditLog
+from kvd.features.audit.v2 import Audit as AuditOfV2
+from kvd.features.audit.v3 import Audit as AuditOfV3
+from kvd.features.autopilot.member import RunningMember
+from kvd.features.backup.encryption import EncryptingStore, load_key
+from kvd.features.backup.source import BackupSource
+from kvd.features.backup.stores import DirectoryStore, open_store
+from kvd.features.backup.uploader import Uploader
+from kvd.features.ui.member_report import METRICS
+from kvd.features.ui.service import EARLY_REQUEST_PREFIXES, WebUi
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.frontend.admin.versions import version_json
@@ -24,18 +35,11 @@ from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources
 from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
 from kvd.frontend.passwords.checks import LowPriorityThreads, PasswordChecks
 from kvd.frontend.space.quota import Quota, watcher_history_bytes_max
-from kvd.frontend.ui.member_report import METRICS
-from kvd.frontend.v2.audit import Audit as AuditOfV2
-from kvd.frontend.v3.audit import Audit as AuditOfV3
 from kvd.frontend.v3.context import ServiceContext
 from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
 from kvd.replica.apply.applier import Applier
-from kvd.replica.archive.encryption import EncryptingStore, load_key
-from kvd.replica.archive.source import BackupSource
-from kvd.replica.archive.stores import ArchiveError, DirectoryStore, open_store
-from kvd.replica.archive.uploader import Uploader
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
@@ -46,12 +50,9 @@ from kvd.replica.storage.worker import ThreadWorker
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
-from kvd.server.bootstrap.forced_log import committed_removals
-from kvd.server.bootstrap.identity import CLUSTER_VERSION, InitialLog
 from kvd.server.memory_backstop import MemoryBackstop
 from kvd.server.peer_check import PeerCheck
 from kvd.server.v3_api import V3Api
-from kvd.server.web_ui import EARLY_REQUEST_PREFIXES, WebUi
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.directory_ids import DirectoryIds
 from kvd.store.membership.machine import ClusterMachine
@@ -414,6 +415,25 @@ class Components:
             randbelow=self.environment.randbelow,
         )
 
+    def for_autopilot(self) -> RunningMember:
+        """Return the components that autopilot uses."""
+        ui = self.web_ui
+        return RunningMember(
+            config=self.config,
+            settings=self.settings,
+            clock=self.environment.reactor,
+            identity=self.identity,
+            directory=self.directory,
+            storage=self.storage,
+            transport=self.transport,
+            raft=self.raft,
+            node=self.node,
+            cluster=self.cluster,
+            uploader=self.uploader,
+            fatal=self.fatal,
+            report_data_set_aside=ui.record_data_set_aside if ui else lambda: None,
+        )
+
     # -- client and operator APIs ------------------------------------------------------
 
     @cached_property
@@ -581,8 +601,11 @@ class Components:
                     iterations=self.process.iteration_times,
                     certificates=self.environment.certificates,
                     handshakes=self.environment.handshakes,
-                    audit_log=self.audit_log,
-                    uploader=self.uploader,
+                    features=[
+                        feature.metrics
+                        for feature in (self.audit_log, self.uploader)
+                        if feature is not None
+                    ],
                 ),
             )
         )

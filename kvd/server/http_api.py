@@ -20,13 +20,16 @@ from twisted.web.server import Request
 from werkzeug.exceptions import NotFound
 
 from kvd.errors import Unavailable
+from kvd.features.backup.routes import BackupApi
+from kvd.features.backup.source import BackupSource
+from kvd.features.backup.uploader import Uploader
+from kvd.features.ui.service import WebUi
+from kvd.features.ui.site import UiApi
+from kvd.features.ui.static_files import redirect_to_ui, should_redirect_to_ui
 from kvd.frontend.admin.debug_vars import handle_debug_vars
 from kvd.frontend.admin.log_level import put_log_level
 from kvd.frontend.admin.status import StatusEndpoints, handle_livez, handle_readyz
-from kvd.frontend.backup import BackupApi
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.ui.site import UiApi
-from kvd.frontend.ui.static_files import redirect_to_ui, should_redirect_to_ui
 from kvd.frontend.v2.auth import AuthApi
 from kvd.frontend.v2.discovery_tokens import DiscoveryTokens
 from kvd.frontend.v2.imports import ImportApi
@@ -44,9 +47,6 @@ from kvd.net.http.resources import (
     render_routing_error,
     url_map_of,
 )
-from kvd.replica.archive.source import BackupSource
-from kvd.replica.archive.uploader import Uploader
-from kvd.server.web_ui import WebUi
 
 _READ_METHODS: Final = ("GET", "HEAD")
 

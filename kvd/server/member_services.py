@@ -22,6 +22,8 @@ from twisted.python.failure import Failure
 
 from kvd.base.completion import completion_of
 from kvd.base.reactor import Reactor
+from kvd.bootstrap.identity import InitialLog
+from kvd.bootstrap.start import Bootstrap
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.port import DRAIN_SECONDS, LAST_REQUEST_SECONDS
 from kvd.net.listeners.listeners import ListenerGroup
@@ -31,12 +33,10 @@ from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.transport import AmpTransport
-from kvd.server.bootstrap.identity import InitialLog
-from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.components import Components
 
 if TYPE_CHECKING:
-    from kvd.server.autopilot.autopilot import Autopilot
+    from kvd.features.autopilot.autopilot import Autopilot
 
 _log: Final = Logger("kvd.server.service.KvdService")
 _POLL_SECONDS: Final = 0.01

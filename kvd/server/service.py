@@ -20,6 +20,11 @@ from kvd.base.process.logs import EMBEDDING
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.reactor import Reactor
 from kvd.base.services import FunctionService
+from kvd.bootstrap.directories import describe_storage_error, storage_settings
+from kvd.bootstrap.discover import describe_discovery_failure, peer_urls
+from kvd.bootstrap.discovery.failures import ClusterIsFull
+from kvd.bootstrap.force import replace_default_peer_url
+from kvd.bootstrap.start import Bootstrap
 from kvd.config import Config
 from kvd.errors import (
     CorruptionError,
@@ -30,8 +35,8 @@ from kvd.errors import (
     StorageError,
     UpgradeRequired,
 )
-from kvd.frontend.admin.audit_log import AuditLog
-from kvd.frontend.admin.metrics_port import (
+from kvd.features.audit.log import AuditLog
+from kvd.features.metrics_port import (
     MetricsPort,
     handle_without_raft,
     metrics_settings,
@@ -44,12 +49,7 @@ from kvd.net.listeners.service import CHILD_STOP_SECONDS, PortService
 from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.open import open_storage
 from kvd.replica.storage.worker import ThreadWorker, Worker
-from kvd.server.bootstrap.directories import describe_storage_error, storage_settings
-from kvd.server.bootstrap.discover import describe_discovery_failure, peer_urls
-from kvd.server.bootstrap.force import replace_default_peer_url
-from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.components import Components, Environment
-from kvd.server.discovery.failures import ClusterIsFull
 from kvd.server.member_services import (
     AmpPeerService,
     KleinApiService,
@@ -63,7 +63,7 @@ from kvd.server.root_password import enable_auth, keep_auth_enabled, read_root_p
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
 if TYPE_CHECKING:
-    from kvd.server.autopilot.autopilot import Autopilot
+    from kvd.features.autopilot.autopilot import Autopilot
 
 _REPAIR_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
@@ -208,7 +208,7 @@ class KvdService(PortService):
         if autopilot := self._autopilot:
             yield FunctionService(
                 "autopilot",
-                lambda: autopilot.start(member),
+                lambda: autopilot.start(member.for_autopilot()),
                 lambda: autopilot.stop(is_graceful=not has_failed()),
             )
         yield FunctionService(
@@ -238,11 +238,14 @@ class KvdService(PortService):
             task.cancel()
 
     def _create_autopilot(self) -> Autopilot:
-        from kvd.server.autopilot.autopilot import Autopilot  # noqa: PLC0415 -- lazy
+        from kvd.features.autopilot.autopilot import Autopilot  # noqa: PLC0415 -- lazy
 
+        environment = self._environment()
         return Autopilot(
             config=self.config,
-            environment=self._environment(),
+            reactor=environment.reactor,
+            connect=environment.connect,
+            randbelow=environment.randbelow,
             disk=self._disk,
             create_worker=self._create_worker,
             peer_ports=self._peer_ports,

@@ -7,9 +7,9 @@ from functools import cached_property, partial
 import attrs
 
 from kvd.errors import invariant
+from kvd.features.audit.v3 import Audit
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.passwords.checks import PasswordChecks
-from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.auth.authorization import Authorization, Tokens
 from kvd.frontend.v3.auth.service import AuthService
 from kvd.frontend.v3.auth.signed_tokens import SignedTokens

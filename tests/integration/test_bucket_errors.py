@@ -8,13 +8,9 @@ from itertools import chain, cycle, repeat
 
 import pytest
 
-from kvd.replica.archive import stores
-from kvd.replica.archive.stores import (
-    ArchiveCorrupt,
-    ArchiveError,
-    ArchiveUnreachable,
-    open_store,
-)
+from kvd.errors import ArchiveError
+from kvd.features.backup import stores
+from kvd.features.backup.stores import ArchiveCorrupt, ArchiveUnreachable, open_store
 from tests.net.tls.helpers import Certificates
 
 

@@ -14,10 +14,11 @@ from pathlib import Path
 import pytest
 
 from kvd.client.v3 import Client, Relisted, prefix
-from kvd.replica.archive.stores import ArchiveError, open_store
+from kvd.errors import ArchiveError
+from kvd.features.backup.stores import open_store
+from tests.features.backup.stores_helpers import check_store_contract
 from tests.integration.reactor_thread import react
 from tests.polling import until
-from tests.replica.archive.stores_helpers import check_store_contract
 from tests.s3.seaweedfs import BUCKET, KEY_ID, SECRET, run_seaweedfs
 from tests.servers import Implementation, cluster, kill_all, start_all
 

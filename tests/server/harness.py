@@ -277,7 +277,7 @@ def skip_bootstrap_agreement(monkeypatch, response=None):
     """Make the bootstrap agreement succeed, although no peer is reachable afterward."""
     response = response or succeed(InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
     monkeypatch.setattr(
-        "kvd.server.bootstrap.start.BootstrapAgreement", FakeAgreement(response)
+        "kvd.bootstrap.start.BootstrapAgreement", FakeAgreement(response)
     )
 
 

@@ -16,6 +16,11 @@ from twisted.internet.defer import fail, succeed
 
 from kvd.base.process.descriptors import ConnectionLimits
 from kvd.base.process.systemd import EXIT_NO_RESTART
+from kvd.bootstrap.directories import describe_storage_error
+from kvd.bootstrap.identity import (
+    initial_member_identity,
+    initial_member_records,
+)
 from kvd.config import Config, TokenSigning
 from kvd.config.options import BY_NAME, WRITE_BYTES_MAX
 from kvd.errors import (
@@ -28,6 +33,7 @@ from kvd.errors import (
     RequestError,
     StorageError,
 )
+from kvd.features.ui.service import WebUi
 from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import AppendEntries, Entry, EntryKind, Heartbeat
@@ -45,13 +51,7 @@ from kvd.replica.storage.directory_identity import (
     encode_directory_identity,
 )
 from kvd.replica.transport.settings import PeerSettings
-from kvd.server.bootstrap.directories import describe_storage_error
-from kvd.server.bootstrap.identity import (
-    initial_member_identity,
-    initial_member_records,
-)
 from kvd.server.components import Components, node_settings
-from kvd.server.web_ui import WebUi
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.directory_ids import InitialMembers
 from kvd.store.membership.feature_level import NEWEST
@@ -77,7 +77,7 @@ from tests.server.harness import (
 @pytest.fixture
 def harness():
     yield from recording_log(
-        MemberHarness(), "kvd.server.service", "kvd.server.bootstrap.start"
+        MemberHarness(), "kvd.server.service", "kvd.bootstrap.start"
     )
 
 
@@ -829,7 +829,7 @@ FACTS = ClusterInfo(
 
 def test_joining_member_waits_for_the_leader(harness, monkeypatch):
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
+        "kvd.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
     harness.start(EXISTING)
     harness.run(0.5)
@@ -844,7 +844,7 @@ def test_joining_member_waits_for_the_leader(harness, monkeypatch):
     harness.stop()
     # Resuming the join is safe, even if no peer responds.
     harness.lines.clear()
-    monkeypatch.setattr("kvd.server.bootstrap.join.query_members", fake_member_query())
+    monkeypatch.setattr("kvd.bootstrap.join.query_members", fake_member_query())
     harness.start(EXISTING)
     harness.run(0.5)
     harness.line(level="info", text="starting member default (ID 1) of cluster c1")
@@ -853,7 +853,7 @@ def test_joining_member_waits_for_the_leader(harness, monkeypatch):
 
 def test_joining_member_keeps_its_term_across_a_restart(harness, monkeypatch):
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
+        "kvd.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
     harness.start(EXISTING)
     harness.run(0.5)
@@ -863,7 +863,7 @@ def test_joining_member_keeps_its_term_across_a_restart(harness, monkeypatch):
     harness.run(5)
     harness.stop()
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
+        "kvd.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
     harness.start(EXISTING)
     harness.run(0.5)
@@ -878,7 +878,7 @@ def test_joined_member_ignores_the_initial_cluster_options_on_restart(
 ):
     """The data directory holds its identity even before the first snapshot arrives."""
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
+        "kvd.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
     harness.start(EXISTING)
     harness.run(0.5)
@@ -907,7 +907,7 @@ def test_joining_member_that_was_never_added_to_the_cluster_stores_no_identity(
     facts = attrs.evolve(FACTS, members=FACTS.members[1:])
     responses = succeed(facts), succeed(facts)
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", fake_member_query(*responses)
+        "kvd.bootstrap.join.query_members", fake_member_query(*responses)
     )
     harness.start(EXISTING)
     harness.run(0.5)

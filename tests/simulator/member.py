@@ -9,7 +9,10 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from kvd.bootstrap.identity import InitialLog
+from kvd.bootstrap.start import Bootstrap
 from kvd.config import Config
+from kvd.features.backup.data_dir_copy import back_up
 from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.auth.authorization import Tokens
 from kvd.frontend.v3.calls import Rpcs
@@ -17,7 +20,6 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.raft.messages import Configuration
 from kvd.raft.state import State
 from kvd.replica.node.interfaces import Persistence
-from kvd.replica.storage.backup import back_up
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.transport.commands import ConnectionPurpose, RejectionCode
@@ -25,8 +27,6 @@ from kvd.replica.transport.inbound_connection import HelloFields
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
-from kvd.server.bootstrap.identity import InitialLog
-from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.v3_api import V3Api
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds

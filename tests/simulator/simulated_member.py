@@ -14,6 +14,12 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
+from kvd.bootstrap.identity import (
+    InitialLog,
+    bootstrap_log,
+    initial_member_identity,
+    initial_member_records,
+)
 from kvd.config import Config
 from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
@@ -25,12 +31,6 @@ from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.open import OpenedStorage, open_storage
-from kvd.server.bootstrap.identity import (
-    InitialLog,
-    bootstrap_log,
-    initial_member_identity,
-    initial_member_records,
-)
 from kvd.server.components import pending_removals
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine

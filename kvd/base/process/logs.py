@@ -67,13 +67,14 @@ ETCD_LEVELS: Final = {
     for word in words
 }
 # Maps Python packages to the component names that operators see in the server log and
-# use in log-package-levels. A name must stay the same when its package moves.
+# use in log-package-levels. A name must stay the same when its package moves. The
+# first match applies.
 COMPONENTS: Final = {
     "kvd.frontend.v2": "api_v2",
     "kvd.frontend.v3": "api_v3",
-    "kvd.server.bootstrap": "bootstrap",
     "kvd.frontend.metrics": "diagnostics",
-    "kvd.server.discovery": "discovery",
+    "kvd.bootstrap.discovery": "discovery",
+    "kvd.bootstrap": "bootstrap",
     "kvd.frontend.grpc": "grpc",
     "kvd.net.http": "http",
     "kvd.net.http2": "http2",
@@ -86,7 +87,18 @@ COMPONENTS: Final = {
     "kvd.replica.storage": "storage",
     "kvd.net.tls": "tls",
     "kvd.base.after_reading": "turn",
+    "kvd.features.ui": "web",
+}
+# Code that has moved since 26.12.0 keeps its logger names, and its former module path
+# remains valid in log-package-levels.
+_MOVED: Final = {
+    "kvd.features.audit.log": "operations.audit_log",
+    "kvd.features.autopilot": "server.autopilot",
+    "kvd.features.backup": "replica.archive",
+    "kvd.replica.spool": "replica.archive.spool",
     "kvd.frontend.ui": "web",
+    "kvd.server.bootstrap": "bootstrap",
+    "kvd.server.discovery": "discovery",
 }
 # Maps etcd's package names to the kvd components that log the same events.
 _ETCD_PACKAGES: Final = {
@@ -113,7 +125,7 @@ def _logger_name(namespace: str) -> str:
     """
     Convert a logger's module path to the name shown in logs, such as ``kvd.peer``.
     """
-    for package, component in COMPONENTS.items():
+    for package, component in (COMPONENTS | _MOVED).items():
         if f"{namespace}.".startswith(f"{package}."):
             return f"kvd.{component}{namespace.removeprefix(package)}"
     return namespace

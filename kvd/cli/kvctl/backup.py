@@ -24,19 +24,19 @@ from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transport import ClientRequest, EndpointResponse
-from kvd.errors import StorageError, UpgradeRequired
-from kvd.replica.apply.sections import SectionReader
-from kvd.replica.archive.encryption import load_key
-from kvd.replica.archive.planner import LATEST, Catalog, RecoveryTarget
-from kvd.replica.archive.replay import Progress, Restored, restore
-from kvd.replica.archive.retries import RetryingStore
-from kvd.replica.archive.stores import (
-    ArchiveError,
-    ArchiveUnreachable,
-    ObjectStore,
-    write_atomically,
+from kvd.errors import ArchiveError, StorageError, UpgradeRequired
+from kvd.features.backup.encryption import load_key
+from kvd.features.backup.planner import LATEST, Catalog, RecoveryTarget
+from kvd.features.backup.replay import Progress, Restored, restore
+from kvd.features.backup.restore import (
+    LoadedBackup,
+    Source,
+    encode_saved_backup,
+    load_backup,
 )
-from kvd.replica.archive.timelines import (
+from kvd.features.backup.retries import RetryingStore
+from kvd.features.backup.stores import ArchiveUnreachable, ObjectStore, write_atomically
+from kvd.features.backup.timelines import (
     OBJECT_BYTES,
     BackupTimeline,
     RestorePoint,
@@ -45,12 +45,7 @@ from kvd.replica.archive.timelines import (
     save_snapshot,
     timeline_names,
 )
-from kvd.server.bootstrap.restore import (
-    LoadedBackup,
-    Source,
-    encode_saved_backup,
-    load_backup,
-)
+from kvd.replica.apply.sections import SectionReader
 from kvd.store.state_machine import run_to_completion
 
 CATCH_UP_SECONDS: Final = 15
@@ -65,7 +60,7 @@ class _BackupDownload(NamedTuple):
 
 
 def _send(context: Context, request: ClientRequest) -> EndpointResponse:
-    """Send a request that :mod:`kvd.frontend.backup` serves, and check its status."""
+    """Send a request to :mod:`kvd.features.backup.routes`, and check its status."""
     response = context.connect(sync=False).send(request)
     if response.status != 200:
         advice = {

@@ -20,10 +20,10 @@ from kvd.cli.kvctl.errors import (
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import MemberStatusCollector, parse_metrics
 from kvd.cli.kvctl.membership import MembershipClient
-from kvd.frontend.checks.findings import Level
-from kvd.frontend.checks.links import check_links
-from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.observations import Metrics, Observation
+from kvd.health.findings import Level
+from kvd.health.links import check_links
+from kvd.health.member import Member
+from kvd.health.observations import Metrics, Observation
 
 INTERVAL_SECONDS: Final = 10
 _HEALTH: Final = "/health"

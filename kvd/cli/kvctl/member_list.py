@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.errors import InvalidResponse
-from kvd.frontend.checks.member import Member
+from kvd.health.member import Member
 
 MEMBERS_PATH: Final = "/v2/members"
 _ID_PATTERN: Final = re.compile("[0-9a-f]{0,16}")

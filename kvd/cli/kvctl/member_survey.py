@@ -18,8 +18,8 @@ from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_list import MEMBERS_PATH
 from kvd.cli.kvctl.membership import MembershipClient
 from kvd.cli.kvctl.transport import EndpointResponse
-from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.observations import (
+from kvd.health.member import Member
+from kvd.health.observations import (
     Metrics,
     Observation,
     unreachable_observation,

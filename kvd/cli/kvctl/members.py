@@ -14,7 +14,7 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
 )
 from kvd.cli.kvctl.membership import MembershipClient
-from kvd.frontend.checks.member import Member
+from kvd.health.member import Member
 
 _REJECTED_CHANGE_HINT: Final = (
     "a membership change is also rejected if too few members would be running for a "

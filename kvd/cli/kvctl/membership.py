@@ -26,7 +26,7 @@ from kvd.cli.kvctl.gateway import BlockingGatewayClient, Message, is_auth_error
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_member, parse_members
 from kvd.cli.kvctl.node import encode_json
 from kvd.cli.kvctl.transport import JSON, ClientRequest
-from kvd.frontend.checks.member import Member
+from kvd.health.member import Member
 
 T = TypeVar("T")
 _MEMBER_NOT_FOUND: Final = "member not found"

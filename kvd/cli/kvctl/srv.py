@@ -10,11 +10,11 @@ from typing import Final
 from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.bootstrap.discovery.dns_client import DnsClient
+from kvd.bootstrap.discovery.failures import LookupFailed, Unreachable
+from kvd.bootstrap.discovery.srv import DnsLookup
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.library import background_reactor, run_coroutine
-from kvd.server.discovery.dns_client import DnsClient
-from kvd.server.discovery.failures import LookupFailed, Unreachable
-from kvd.server.discovery.srv import DnsLookup
 
 TARGETS_MAX: Final = 1000
 TOTAL_SECONDS: Final = 6.0

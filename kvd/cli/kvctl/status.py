@@ -11,9 +11,9 @@ from kvd.cli.kvctl.errors import BAD_CONNECTION, NOT_HEALTHY, command_error
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import MemberListUnavailable, MemberStatusCollector
 from kvd.cli.kvctl.top import member_state
-from kvd.frontend.checks.findings import Level
-from kvd.frontend.checks.observations import NOTHING, Observation, format_bytes
-from kvd.frontend.checks.quorum import check_quorum
+from kvd.health.findings import Level
+from kvd.health.observations import NOTHING, Observation, format_bytes
+from kvd.health.quorum import check_quorum
 
 
 def run(context: Context) -> int:

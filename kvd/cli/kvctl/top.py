@@ -21,7 +21,7 @@ from kvd.cli.kvctl.member_survey import (
     MemberStatusCollector,
 )
 from kvd.cli.kvctl.top_clients import SORT_KEYS, ClientUsageCollector
-from kvd.frontend.checks.observations import (
+from kvd.health.observations import (
     NOTHING,
     Observation,
     format_bytes,

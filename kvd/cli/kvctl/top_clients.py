@@ -15,7 +15,7 @@ from kvd.cli.kvctl.errors import ClusterError
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import DiscoveredCluster
 from kvd.cli.kvctl.transport import ClientRequest
-from kvd.frontend.checks.observations import format_bytes
+from kvd.health.observations import format_bytes
 from kvd.net.client_core import parse_endpoint
 
 _PATH: Final = "/debug/clients"

@@ -1,6 +1,5 @@
 """
-Administration that the APIs share: version, health, log level, membership changes
-and the audit log.
+Administration that the APIs share: version, health, log level and membership changes.
 
 This package may import the layers below ``frontend``, and siblings that do not import
 it.

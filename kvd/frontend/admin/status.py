@@ -19,7 +19,7 @@ from kvd.errors import Unavailable
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.versions import version_json
-from kvd.frontend.checks.observations import describe_stuck_save
+from kvd.health.observations import describe_stuck_save
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Request, Response
 from kvd.net.http.json_text import quoted

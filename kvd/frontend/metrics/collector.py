@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from operator import add
 
 import attrs
@@ -12,7 +12,6 @@ from prometheus_client.registry import Collector
 from kvd.base.histogram import Histogram
 from kvd.base.process.host import StallWatchdog
 from kvd.base.process.logs import version_string
-from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.admin.versions import cluster_version
 from kvd.frontend.client_port import ClientPort
@@ -30,7 +29,6 @@ from kvd.frontend.v3.lease.clock import LeaseClock
 from kvd.frontend.v3.watch.service import Watches
 from kvd.net.admission.control import EVENTS
 from kvd.raft.status import RaftStatus
-from kvd.replica.archive.uploader import Uploader
 from kvd.replica.node.node import Node
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.transport import AmpTransport
@@ -62,15 +60,15 @@ _STATUS_WORDS = {
 @attrs.frozen(kw_only=True)
 class RuntimeMetricSources:
     """
-    Sources of metrics outside the Raft node: event loop, GC, TLS and audit log.
+    Sources of metrics outside the Raft node: event loop, GC, TLS and features.
 
     :ivar pauses: garbage collection pauses by generation. Empty if not measured.
     :ivar iterations: CPU time per event-loop iteration, or None if not measured.
     :ivar certificates: returns the name and remaining days of each TLS certificate.
     :ivar handshakes: returns the number of TLS handshakes in flight on the busiest
         port, and the limit.
-    :ivar audit_log: None if audit logging is disabled.
-    :ivar uploader: None if continuous backup is disabled.
+    :ivar features: each returns the current values of an optional feature's metrics,
+        by name.
     """
 
     loop: StallWatchdog
@@ -78,8 +76,7 @@ class RuntimeMetricSources:
     iterations: Histogram | None = None
     certificates: Callable[[], Sequence[tuple[str, float]]] = tuple
     handshakes: Callable[[], tuple[int, int]] = lambda: (0, 0)
-    audit_log: AuditLog | None = None
-    uploader: Uploader | None = None
+    features: Sequence[Callable[[], Mapping[str, float]]] = ()
 
 
 @attrs.frozen(eq=False, kw_only=True)
@@ -121,13 +118,8 @@ class MemberCollector(Collector):
         yield from self._queue_and_limit_samples()
         yield from self._process_samples()
         yield Sample("kvd_out_of_space", status.out_of_space)
-        if (backup := self.runtime.uploader) is not None:
-            yield from unlabeled_samples(
-                kvd_backup_lag_seconds=backup.lag_seconds,
-                kvd_backup_last_success_timestamp_seconds=backup.restorable_ns / 1e9,
-                kvd_backup_failing=backup.is_failing,
-                kvd_backup_failures_total=backup.failures,
-            )
+        for metrics in self.runtime.features:
+            yield from unlabeled_samples(**metrics())
 
     def _server_samples(self, raft: RaftStatus) -> Iterator[Sample]:
         node, cluster = self.node, self.site.member.cluster
@@ -334,13 +326,12 @@ class MemberCollector(Collector):
         )
 
     def _process_samples(self) -> Iterator[Sample]:
-        loop, audit_log = self.runtime.loop, self.runtime.audit_log
+        loop = self.runtime.loop
         yield from unlabeled_samples(
             kvd_event_loop_lag_seconds=loop.lag_seconds,
             kvd_event_loop_iteration_seconds=self.runtime.iterations,
             kvd_event_loop_stalls_total=loop.stalls,
             kvd_event_loop_longest_stall_seconds=loop.longest_seconds,
-            kvd_audit_lines_lost_total=audit_log.lost if audit_log else None,
         )
         for generation, paused in enumerate(self.runtime.pauses):
             yield Sample("kvd_gc_pause_seconds", paused, (str(generation),))

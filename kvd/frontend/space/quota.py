@@ -26,8 +26,8 @@ from kvd.frontend.space.garbage_collector import GarbageCollector
 from kvd.frontend.space.limit import UNLIMITED, QuotaLimit, with_headroom
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
-from kvd.replica.archive.spool import Spooler
 from kvd.replica.node.node import Node
+from kvd.replica.spool import Spooler
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.watch_hub import UNDELIVERED_BYTES_MAX

@@ -15,8 +15,8 @@ from typing import Final, Protocol
 
 import yaml
 
+from kvd.config.setting import Setting, quote_for_log
 from kvd.errors import ConfigError
-from kvd.server.options.setting import Setting, quote_for_log
 
 BYTES_MAX: Final = 64 << 10
 _DEPTH_MAX: Final = 8

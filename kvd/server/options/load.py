@@ -14,8 +14,10 @@ from typing import Any, Final
 
 import attrs
 
+from kvd.bootstrap.option_checks import bootstrap_problems
 from kvd.config import Config
 from kvd.config.options import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS
+from kvd.config.setting import Setting, format_problem, quote_for_log
 from kvd.config.values import (
     Integer,
     Milliseconds,
@@ -27,14 +29,12 @@ from kvd.errors import ConfigError
 from kvd.server.options.advertised_urls import replace_localhost_defaults
 from kvd.server.options.checks import (
     DISCOVERY_OPTIONS,
-    bootstrap_problems,
     cross_option_problems,
     proxy_problems,
 )
 from kvd.server.options.config_file import parse_config_file
 from kvd.server.options.memory_limit import fit_memory_limit
 from kvd.server.options.schemes import scheme_warnings, secure_default_urls
-from kvd.server.options.setting import Setting, format_problem, quote_for_log
 from kvd.server.options.unsupported_options import (
     NO_SUCH_FEATURE,
     UNSUPPORTED_BY_NAME,

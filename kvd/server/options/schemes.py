@@ -11,8 +11,8 @@ import attrs
 
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.config import Config
+from kvd.config.setting import Setting, format_problem
 from kvd.net.tls.settings import TlsSettings, tls_settings
-from kvd.server.options.setting import Setting, format_problem
 
 
 def secure_default_urls(config: Config, given: Mapping[str, Setting]) -> Config:

@@ -24,7 +24,7 @@ from kvd.base.services import FunctionService
 from kvd.config import Config
 from kvd.config.values import Urls
 from kvd.errors import ConfigError, StorageError
-from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
+from kvd.features.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
 from kvd.net.http.port import DRAIN_SECONDS
 from kvd.net.listeners.listeners import ListenerGroup, endpoint

@@ -9,8 +9,8 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.member_survey import MemberStatusCollector
 from kvd.cli.kvctl.transport import EndpointResponse
-from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.observations import Observation
+from kvd.health.member import Member
+from kvd.health.observations import Observation
 from kvd.net.client_core import parse_endpoint
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.cli.kvctl.member_list import parse_members
-from kvd.frontend.checks.member import Member
+from kvd.health.member import Member
 
 
 def test_unstarted_member_is_displayed_by_its_member_id():

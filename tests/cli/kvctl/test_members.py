@@ -4,7 +4,7 @@ import pytest
 
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.members import new_member_environment
-from kvd.frontend.checks.member import Member
+from kvd.health.member import Member
 from tests.cli.kvctl.fake_transport import make_context, run, run_command
 
 ONE = {

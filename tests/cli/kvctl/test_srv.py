@@ -6,11 +6,11 @@ import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
+from kvd.bootstrap.discovery.dns_client import DnsClient
+from kvd.bootstrap.discovery.failures import LookupFailed
+from kvd.bootstrap.discovery.srv import SrvTarget
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.srv import TARGETS_MAX, TOTAL_SECONDS, look_up_client_urls
-from kvd.server.discovery.dns_client import DnsClient
-from kvd.server.discovery.failures import LookupFailed
-from kvd.server.discovery.srv import SrvTarget
 
 
 class FakeRecords:

@@ -15,7 +15,7 @@ from kvd.cli.kvctl.top import (
     format_member_notes,
     format_plain,
 )
-from kvd.frontend.checks.observations import format_bytes, replication_lag
+from kvd.health.observations import format_bytes, replication_lag
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.cli.kvctl.fake_transport import Terminal
 from tests.cli.kvctl.observations import (

@@ -13,7 +13,7 @@ from twisted.internet.task import Clock
 
 from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
+from kvd.features.metrics_port import MetricsPort, metrics_settings
 from kvd.raft.messages import Configuration, RaftRole
 from tests.frontend.v2.accounts import enable_auth, request_as
 

@@ -8,7 +8,7 @@ from kvd.config import Config
 from kvd.frontend.admin.top_clients import ROWS_MAX, TopClients
 from kvd.net.admission.control import AdmissionControl
 from kvd.testing import InMemoryMember
-from tests.frontend.backup_helpers import enable_v2_auth, enable_v3_auth
+from tests.features.backup.routes_helpers import enable_v2_auth, enable_v3_auth
 
 
 class Ranking:

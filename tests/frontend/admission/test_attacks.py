@@ -223,7 +223,7 @@ def test_stalled_backup_is_aborted_when_a_write_needs_the_history_that_it_retain
     start_member, monkeypatch
 ):
     """A4. Only a backup without a spool file retains history."""
-    monkeypatch.setattr("kvd.replica.archive.spool.FILES_MAX", 0)
+    monkeypatch.setattr("kvd.replica.spool.FILES_MAX", 0)
     member = start_member(quota_backend_bytes=10 * MIB)
     put = pb.PutRequest(key=b"a", value=bytes(MIB))
 

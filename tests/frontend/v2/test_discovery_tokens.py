@@ -6,9 +6,9 @@ import json
 
 import pytest
 
+from kvd.bootstrap.discovery.registry import SIZE_MAX as ACCEPTED_MAX
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v2.discovery_tokens import SIZE_MAX
-from kvd.server.discovery.registry import SIZE_MAX as ACCEPTED_MAX
 from tests.frontend.v2.accounts import enable_auth, request_as
 
 FORM = "application/x-www-form-urlencoded"

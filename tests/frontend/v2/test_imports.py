@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.v2.audit import Audit
+from kvd.features.audit.v2 import Audit
 from tests.audit_lines import AuditLines
 from tests.client_port import Port
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth

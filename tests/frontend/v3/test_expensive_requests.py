@@ -17,8 +17,8 @@ from google.protobuf.descriptor import FieldDescriptor
 from twisted.internet.task import Clock
 
 from kvd.config import Config
+from kvd.features.audit.v3 import Audit
 from kvd.frontend.passwords.checks import PasswordChecks
-from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.calls import Caller, Rpc
 from kvd.frontend.v3.gateway import handler as gateway
 from kvd.server.v3_api import V3Api

@@ -5,7 +5,7 @@ import pytest
 from kvd.frontend.v3.migration import MigrationService
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.importing import BAD_REVISIONS
-from tests.frontend.v3.audit_helpers import AuditedPort, base64, put
+from tests.features.audit.v3_helpers import AuditedPort, base64, put
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.v3.calls import Caller
 from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.wire import varint
+from tests.features.audit.v3_helpers import AuditedPort
 from tests.frontend.grpc.calls import OBSERVE, WATCH, GrpcClient, framed
-from tests.frontend.v3.audit_helpers import AuditedPort
 
 PADDING_BYTES = 100_000
 LOCK = "/v3lockpb.Lock/Lock"

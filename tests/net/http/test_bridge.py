@@ -7,7 +7,7 @@ from klein import Klein
 from twisted.internet.defer import Deferred
 from twisted.web.server import Request
 
-from kvd.frontend.v2.audit import Audit
+from kvd.features.audit.v2 import Audit
 from kvd.frontend.v3.calls import Rpc, build_rpc_table
 from kvd.frontend.v3.health import HealthService
 from kvd.net.http.bridge import ResourceBridge

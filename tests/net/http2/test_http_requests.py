@@ -10,7 +10,7 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 
 from kvd.config import Config
-from kvd.frontend.admin.metrics_port import MetricsPort
+from kvd.features.metrics_port import MetricsPort
 from kvd.net.http.common_responses import EMPTY
 from kvd.net.http2.frames import PREFACE
 from kvd.net.tls.contexts import _select_protocol

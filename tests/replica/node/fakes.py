@@ -9,6 +9,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
+from kvd.bootstrap.identity import bootstrap_log
 from kvd.config import Config
 from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
 from kvd.net.admission.control import AdmissionControl
@@ -20,7 +21,6 @@ from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_budget import DiskUsage
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
-from kvd.server.bootstrap.identity import bootstrap_log
 from kvd.store.membership.feature_level import FIRST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord

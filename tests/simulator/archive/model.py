@@ -11,16 +11,16 @@ from types import SimpleNamespace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from kvd.errors import Unavailable, UnavailableReason
+from kvd.errors import ArchiveError, Unavailable, UnavailableReason
+from kvd.features.backup.encryption import EncryptingStore
+from kvd.features.backup.replay import ReplayedState
+from kvd.features.backup.source import BackupSource
+from kvd.features.backup.stores import ArchiveCorrupt, ArchiveUnreachable
+from kvd.features.backup.uploader import Uploader
 from kvd.raft.log import Log
 from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
-from kvd.replica.archive.encryption import EncryptingStore
-from kvd.replica.archive.replay import ReplayedState
-from kvd.replica.archive.source import BackupSource
-from kvd.replica.archive.spool import Spooler
-from kvd.replica.archive.stores import ArchiveCorrupt, ArchiveError, ArchiveUnreachable
-from kvd.replica.archive.uploader import Uploader
+from kvd.replica.spool import Spooler
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.state_machine import IncrementalApply, run_to_completion
 from kvd.testing.clock import MachineClock, SimulatedProcess

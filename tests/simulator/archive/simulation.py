@@ -14,12 +14,12 @@ from unittest.mock import patch
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from kvd.errors import ArchiveError
+from kvd.features.backup import claims, ownership, replay, timelines, uploader
+from kvd.features.backup.encryption import BackupKey
+from kvd.features.backup.planner import LATEST, RecoveryTarget
+from kvd.features.backup.retries import RetryingStore
 from kvd.replica.apply import revision_bump
-from kvd.replica.archive import claims, ownership, replay, timelines, uploader
-from kvd.replica.archive.encryption import BackupKey
-from kvd.replica.archive.planner import LATEST, RecoveryTarget
-from kvd.replica.archive.retries import RetryingStore
-from kvd.replica.archive.stores import ArchiveError
 from kvd.store.protobuf import messages
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing.clock import Timeline

@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import attrs
 
+from kvd.features.autopilot import autopilot, policy
+from kvd.features.autopilot.newcomer import NewMemberStartup
+from kvd.features.autopilot.survey import PeerSurveyor
 from kvd.replica.storage import set_aside
-from kvd.server.autopilot import autopilot, policy
-from kvd.server.autopilot.newcomer import NewMemberStartup
-from kvd.server.autopilot.survey import PeerSurveyor
 from kvd.store.membership import codec
 
 _propose_list = NewMemberStartup._propose_bootstrap_list

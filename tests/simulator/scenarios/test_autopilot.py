@@ -7,9 +7,9 @@ from twisted.logger import capturedLogs, formatEvent
 
 from kvd.config import Config
 from kvd.errors import StorageError
-from kvd.frontend.ui.member_history import Incident
+from kvd.features.autopilot.archives import StartupArchives
+from kvd.features.ui.member_history import Incident
 from kvd.replica.storage.segments import segment_name
-from kvd.server.autopilot.archives import StartupArchives
 from kvd.store.membership.members import derive_member_id
 from tests.simulator.autopilot.bugs import BUGS
 from tests.simulator.autopilot.cluster import AutopilotCluster

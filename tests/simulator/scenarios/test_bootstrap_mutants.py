@@ -5,9 +5,9 @@ import zlib
 import attrs
 import pytest
 
+from kvd.bootstrap import start
+from kvd.bootstrap.join import ClusterJoiner
 from kvd.replica.storage.directory_identity import DirectoryIdentity
-from kvd.server.bootstrap import start
-from kvd.server.bootstrap.join import ClusterJoiner
 from kvd.store.membership.directory_ids import InitialMembers
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.invariants import Violated

@@ -14,6 +14,7 @@ import pytest
 from twisted.internet.defer import succeed
 from twisted.internet.task import LoopingCall
 
+from kvd.bootstrap.agreement import BootstrapAgreement
 from kvd.errors import RequestError, Unavailable, UnavailableReason
 from kvd.raft import (
     election,
@@ -45,7 +46,6 @@ from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.node import Node
 from kvd.replica.storage import snapshots
 from kvd.replica.transport.listener import PeerListener
-from kvd.server.bootstrap.agreement import BootstrapAgreement
 from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.v2 import mutations

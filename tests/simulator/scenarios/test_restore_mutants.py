@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.server.bootstrap import force
+from kvd.bootstrap import force
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.machine import V2
 from tests.simulator.faults import FORCED

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives import serialization
 
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transport import error_text
-from kvd.frontend.checks.certificate_expiry import check_days_left
-from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
+from kvd.health.certificate_expiry import check_days_left
+from kvd.health.findings import Finding, finding_factories_for_topic
 from kvd.net.certificate_names import PARSE_ERRORS, certificate_hosts, display_name
 from kvd.net.client_core import parse_endpoint
 

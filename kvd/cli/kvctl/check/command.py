@@ -22,8 +22,8 @@ from kvd.cli.kvctl.member_survey import (
     MemberListUnavailable,
     MemberStatusCollector,
 )
-from kvd.frontend.checks import clocks, disk, health, host_names
-from kvd.frontend.checks.findings import Finding, Level, problem
+from kvd.health import clocks, disk, health, host_names
+from kvd.health.findings import Finding, Level, problem
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context

@@ -12,10 +12,10 @@ from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvd.errors import ConfigError
-from kvd.frontend.checks.findings import Finding, finding_factories_for_topic
-from kvd.frontend.checks.host_names import check_addresses, host_of, is_address_of_kind
-from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.quorum import check_voter_count
+from kvd.health.findings import Finding, finding_factories_for_topic
+from kvd.health.host_names import check_addresses, host_of, is_address_of_kind
+from kvd.health.member import Member
+from kvd.health.quorum import check_voter_count
 
 if TYPE_CHECKING:
     from kvd.config import Config

@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IDelayedCall
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.incremental_stream import IncrementalResponseStream, ResponseSteps
 from kvd.frontend.v3.long_responses import AutoReleasedMemory
-from kvd.replica.archive.spool import Spool, SpoolAborted
+from kvd.replica.spool import Spool, SpoolAborted
 from kvd.store.bbolt.bolt_file import PAGE_BYTES, BoltFile
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.protobuf.messages import SnapshotRequest, SnapshotResponse

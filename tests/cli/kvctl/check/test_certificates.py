@@ -18,8 +18,8 @@ from kvd.cli.kvctl.check.certificates import (
     check_tls_files,
 )
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.frontend.checks.certificate_expiry import check_reported_certificates
-from kvd.frontend.checks.findings import Level
+from kvd.health.certificate_expiry import check_reported_certificates
+from kvd.health.findings import Level
 from kvd.net.tls.certificates import issue, make_ca
 from tests.cli.kvctl.observations import healthy_observation
 

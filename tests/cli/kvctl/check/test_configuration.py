@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvd.cli.kvctl.check.configuration import check_configuration
-from kvd.frontend.checks.findings import Level
+from kvd.health.findings import Level
 
 PATH = "/etc/kvd.yml"
 

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvd.cli.kvctl.check.command import exit_status, format_json, format_text
-from kvd.frontend.checks.findings import ok, problem, warning
+from kvd.health.findings import ok, problem, warning
 
 GOOD = ok("quorum", "3 of 3")
 ODD = warning("clock", "2 s apart", "NTP")

@@ -1,0 +1,411 @@
+"""
+Determines a starting member's identity and Raft log.
+
+The member recovers from disk, forces a new cluster, bootstraps a cluster or joins one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred, succeed
+
+from kvd.base.class_logger import ClassLogger
+from kvd.base.reactor import Reactor
+from kvd.bootstrap.agreement import BootstrapAgreement
+from kvd.bootstrap.directories import storage_settings
+from kvd.bootstrap.discover import (
+    InitialMemberDiscovery,
+    describe_discovery_failure,
+)
+from kvd.bootstrap.discovery.failures import ClusterIsFull, DiscoveryFailed
+from kvd.bootstrap.force import (
+    describe_unrestored_backup,
+    force_new_cluster,
+    read_membership,
+)
+from kvd.bootstrap.identity import (
+    InitialLog,
+    bootstrap_log,
+    initial_member_identity,
+    initial_member_records,
+)
+from kvd.bootstrap.join import ClusterJoiner
+from kvd.bootstrap.option_checks import bootstrap_problems
+from kvd.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
+from kvd.config import Config
+from kvd.errors import ConfigError
+from kvd.net.listeners.listeners import ListenerGroup
+from kvd.replica.storage.data_dir import FORCED_MARKER, Identity
+from kvd.replica.storage.open import OpenedStorage
+from kvd.replica.storage.persistence import Storage
+from kvd.replica.transport.bootstrap_transport import BootstrapTransport
+from kvd.replica.transport.connector import Connect
+from kvd.replica.transport.settings import PeerIdentity
+from kvd.store.membership.directory_ids import UNKNOWN, InitialMembers
+from kvd.store.membership.feature_level import NEWEST
+from kvd.store.membership.members import MemberRecord, derive_member_id
+
+T = TypeVar("T")
+
+
+@attrs.define(kw_only=True, eq=False)
+class Bootstrap:
+    """
+    Determines a member's identity and Raft log once its storage is open.
+
+    The first case that matches applies::
+
+        the data directory has a Raft log or a snapshot:
+            kvd restore created it       -> become the only member
+            force-new-cluster is set     -> become the only member
+            the directory is a backup    -> refuse to start
+            otherwise                    -> recover
+        an earlier join was interrupted  -> resume it, regardless of the options
+        otherwise, after running discovery if it is configured:
+            the cluster state is existing -> join, if the cluster lists this member
+            there are other initial members -> wait for all of them, then bootstrap,
+                                             unless one reports that data was lost
+            otherwise                    -> bootstrap a single-member cluster
+
+    :param derive_member_id: computes a member ID from peer URLs and the cluster token.
+    :param feature_level_max: the highest feature level that this member supports.
+    :param on_waiting: called with a description of what the member is waiting for.
+    """
+
+    _log = ClassLogger()
+
+    _config: Config
+    _reactor: Reactor
+    _connect: Connect
+    _peer_ports: ListenerGroup
+    _wall_time_ns: Callable[[], int]
+    _member_id_of: Callable[[Iterable[str], str], int] = derive_member_id
+    _feature_level_max: int = NEWEST
+    _on_waiting: Callable[[str], None] = lambda _: None
+    # The bootstrap step in progress, kept so that it can be canceled.
+    _pending_step: Deferred[Any] | None = attrs.field(default=None, init=False)
+    _is_canceled: bool = attrs.field(default=False, init=False)
+    _bootstrap_transport: BootstrapTransport | None = attrs.field(
+        default=None, init=False
+    )
+
+    async def run(
+        self, opened: OpenedStorage, *, read_seconds: float
+    ) -> tuple[Identity, InitialLog]:
+        """
+        Recover an existing member, or initialize the storage of a new one.
+
+        :param read_seconds: how long opening the storage took, for the server log.
+        :raises ConfigError: a new member's options are invalid for bootstrapping, or do
+            not match the cluster that it should join.
+        :raises ClusterIsFull: discovery found that the cluster was bootstrapped without
+            this member, which may become a proxy.
+        :raises DataLost: this member has run before and lost its data.
+        """
+        recovered = opened.recovered
+        for note in recovered.notes:
+            self._log.warn("{note}", note=note)
+        if recovered.identity is not None and (recovered.snapshot or recovered.entries):
+            if self._config.discovery_service:
+                self._log.warn(
+                    "discovery: ignoring {url} because this member already belongs to "
+                    "a cluster",
+                    url=self._config.discovery_service,
+                )
+            return await self._recover(opened, recovered.identity, read_seconds)
+        if self._config.force_new_cluster:
+            raise ConfigError([*bootstrap_problems(self._config, {})])
+        if recovered.identity is not None:
+            directory = await opened.persistence.directory_identity()
+            if (
+                not directory.initial_members.directory_ids
+            ):  # This member joined earlier, but has received no entries yet.
+                return await self._join(opened)
+        if not self._config.initial_cluster:
+            self._config = await self._discover(opened)
+        if self._config.initial_cluster_state == "existing":
+            return await self._join(opened)
+        return await self._bootstrap_new_cluster(opened)
+
+    def cancel(self) -> None:
+        """Stop waiting for other members. :meth:`run` then raises CancelledError."""
+        self._is_canceled = True
+        if self._pending_step is not None:
+            self._pending_step.cancel()
+
+    def finish(self) -> Deferred[None]:
+        """
+        Stop responding to the other initial members' bootstrap queries.
+
+        The Deferred fires when their connections have closed.
+        """
+        return (
+            succeed(None)
+            if self._bootstrap_transport is None
+            else self._bootstrap_transport.stop()
+        )
+
+    async def _recover(
+        self, opened: OpenedStorage, identity: Identity, seconds: float
+    ) -> tuple[Identity, InitialLog]:
+        recovered = opened.recovered
+        at = (
+            f"snapshot at index {recovered.snapshot.index}, "
+            if recovered.snapshot
+            else ""
+        )
+        self._log.info(
+            "recovered from disk in {seconds:.1f} s: {snapshot}{entries} log entries, "
+            "term {term}",
+            seconds=seconds,
+            snapshot=at,
+            entries=len(recovered.entries),
+            term=recovered.hard_state.term,
+        )
+        if await self._should_force_new_cluster(opened):
+            return identity, await force_new_cluster(
+                opened,
+                identity,
+                self._config,
+                time_ns=self._wall_time_ns(),
+                feature_level_max=self._feature_level_max,
+            )
+        if recovered.backup_of is not None:
+            raise ConfigError(
+                [describe_unrestored_backup(self._config, recovered.backup_of)]
+            )
+        if not self._config.listen_peer_urls:
+            members = (await read_membership(opened, self._feature_level_max)).members()
+            if len(members) > 1:
+                raise ConfigError(
+                    "listen-peer-urls: must be set, because this member's cluster has "
+                    f"{len(members)} members"
+                )
+        return identity, InitialLog(
+            hard_state=recovered.hard_state,
+            snapshot=recovered.snapshot,
+            entries=recovered.entries,
+        )
+
+    async def _should_force_new_cluster(self, opened: OpenedStorage) -> bool:
+        """
+        Return True if this start should apply ``force-new-cluster``.
+
+        If the option was left set after a forced start, it is ignored. Applying it
+        again would remove the members that have been added since, and make all watchers
+        relist.
+        """
+        has_option = self._config.force_new_cluster
+        if opened.recovered.backup_of is not None:
+            return has_option or opened.recovered.is_restored
+        was_forced = await opened.persistence.has_discovery_registration(FORCED_MARKER)
+        if was_forced and has_option:
+            cluster = await read_membership(opened, self._feature_level_max)
+            if (
+                len(cluster.members()) == 1
+                and await opened.persistence.is_forced_copy()
+            ):
+                # A copy may be outdated, so its revisions need a bump. Repeating
+                # force-new-cluster removes nobody here.
+                return True
+            self._log.warn(
+                "force-new-cluster is ignored because it was already applied at the "
+                "last start, and repeating it would remove any members added since. "
+                "Remove it from the environment or the configuration file. To force a "
+                "new cluster again, delete {data_dir}/member/discovery and restart "
+                "this member",
+                data_dir=storage_settings(self._config).data_dir,
+            )
+        elif was_forced:
+            await opened.persistence.record_discovery_registration("")
+        return has_option and not was_forced
+
+    async def _join(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:
+        """Join a running cluster, whose leader will send the Raft log."""
+        existing = opened.recovered.identity
+        self._log.info("fetching the member list from the existing cluster")
+        self._peer_ports.reject()
+        request = ClusterJoiner(
+            config=self._config,
+            connect=self._connect,
+            lookup=partial(resolve_host, self._reactor),
+            clock=self._reactor,
+            stored_identity=existing,
+            feature_level_max=self._feature_level_max,
+        )
+        joined = await self._run_cancellable(request.run())
+        if existing is None:
+            # Generate a new random ID for the data directory, because it may be a copy
+            # of another member's directory.
+            await opened.persistence.reset_directory_identity()
+            await opened.persistence.initialize(joined.identity)
+        self._log.info(
+            "joining cluster {cluster_id:x}, which has {count} members",
+            cluster_id=joined.identity.cluster_id,
+            count=len(joined.members),
+        )
+        return joined.identity, InitialLog(
+            hard_state=opened.recovered.hard_state,
+            snapshot=None,
+            entries=(),
+            remotes=joined.members,
+        )
+
+    async def _discover(self, opened: OpenedStorage) -> Config:
+        self._check_options()
+        self._peer_ports.reject()
+        self._on_waiting("the other members to be discovered")
+        discovery = InitialMemberDiscovery(config=self._config, reactor=self._reactor)
+        existing = opened.recovered.identity is not None
+        try:
+            config = await self._run_cancellable(
+                discovery.find(registrations=opened.persistence, is_retry=existing)
+            )
+        except DiscoveryFailed as failed:
+            # Fall back to proxy mode only if the cluster is full and its peer URLs are
+            # known. As in etcd, v3 discovery has no fallback.
+            is_full = isinstance(failed, ClusterIsFull) and failed.initial_members
+            if (
+                is_full
+                and self._config.discovery
+                and self._config.discovery_fallback == "proxy"
+            ):
+                raise
+            raise ConfigError(
+                describe_discovery_failure(failed, self._config)
+            ) from None
+        self._log.info(
+            "discovered the initial members: {cluster}",
+            cluster=",".join(
+                f"{name}={url}" for name, urls in config.initial_cluster for url in urls
+            ),
+        )
+        return config
+
+    async def _bootstrap_new_cluster(
+        self, opened: OpenedStorage
+    ) -> tuple[Identity, InitialLog]:
+        self._check_options()
+        self._peer_ports.reject()
+        own = PeerUrlCheck(
+            config=self._config,
+            lookup=partial(resolve_host, self._reactor),
+            clock=self._reactor,
+        )
+        await self._run_cancellable(own.check())
+        members = initial_member_records(self._config, self._member_id_of)
+        identity = initial_member_identity(self._config, members)
+        existing = opened.recovered.identity
+        if existing is not None and existing != identity:
+            raise ConfigError(
+                "initial-cluster: the value has changed since this member's first "
+                "start; restore the previous value, or delete the data directory to "
+                "start over"
+            )
+        agreed = await self._agree_with_initial_members(
+            identity, members, opened.persistence
+        )
+        if existing is None:
+            await opened.persistence.initialize(identity)
+        hard_state, entries = bootstrap_log(
+            [
+                attrs.evolve(record, feature_level=agreed.feature_level)
+                for record in members
+            ]
+        )
+        await opened.persistence.save(hard_state, entries, None)
+        self._log.info(
+            "bootstrapping a new cluster; initial members: {names}",
+            names=", ".join(name for name, _ in self._config.initial_cluster),
+        )
+        return identity, InitialLog(
+            hard_state=hard_state, snapshot=None, entries=entries
+        )
+
+    def _check_options(self) -> None:
+        """Raise :class:`ConfigError` if the bootstrap options are invalid."""
+        problems = [*bootstrap_problems(self._config, {})]
+        if problems:
+            raise ConfigError(problems)
+
+    async def _run_cancellable(self, step: Coroutine[Any, Any, T]) -> T:
+        """Run a bootstrap step that :meth:`cancel` can interrupt."""
+        if self._is_canceled:
+            step.close()
+            raise CancelledError
+        self._pending_step = waiting = Deferred.fromCoroutine(step)
+        return await waiting
+
+    async def _agree_with_initial_members(
+        self,
+        identity: Identity,
+        members: Sequence[MemberRecord],
+        persistence: Storage,
+    ) -> InitialMembers:
+        """
+        Agree with all initial members on their data directories' IDs and a feature
+        level.
+
+        This prevents a member that has lost its data from bootstrapping again.
+        """
+        own = identity.member_id
+        directory = await persistence.directory_identity()
+        # Keep the data directory's stored random ID only if peers may already rely on
+        # it. Otherwise replace it, because it may have been cloned with a machine
+        # image.
+        is_known = (
+            directory.initial_members.directory_ids.get(own) == directory.directory_id
+        )
+        if not is_known:
+            directory = await persistence.reset_directory_identity()
+        if len(members) == 1:
+            # If the member list is already on disk, an earlier start stored it but
+            # stopped before writing the first Raft entries.
+            if is_known:
+                return directory.initial_members
+            own_list = InitialMembers(
+                {own: directory.directory_id}, self._feature_level_max
+            )
+            await persistence.save_initial_members(own_list)
+            return own_list
+        self._log.info(
+            "checking with the other initial members that this member has not been "
+            "bootstrapped before"
+        )
+        advertised_id = directory.directory_id if is_known else UNKNOWN
+        own_list = InitialMembers({own: advertised_id}, self._feature_level_max)
+        transport = self._bootstrap_transport = BootstrapTransport(
+            connect=self._connect,
+            clock=self._reactor,
+            identity=PeerIdentity(own, identity.cluster_id, advertised_id),
+            urls={record.member_id: record.peer_urls for record in members},
+            initial_members=own_list,
+            persistence=persistence,
+        )
+        transport.start()
+        self._peer_ports.accept(transport.factory)
+
+        async def save_and_announce(bootstrap_list: InitialMembers) -> None:
+            await persistence.save_initial_members(bootstrap_list)
+            transport.announce_initial_members(bootstrap_list)
+
+        agreement = BootstrapAgreement(
+            bootstrap_list=own_list,
+            directory_id=directory.directory_id,
+            others={
+                record.member_id: f"{name} at {','.join(record.peer_urls)}"
+                for (name, _), record in zip(
+                    self._config.initial_cluster, members, strict=True
+                )
+                if record.member_id != own
+            },
+            query=transport.query_state,
+            persist=save_and_announce,
+            on_waiting=self._on_waiting,
+            clock=self._reactor,
+        )
+        return await self._run_cancellable(agreement.agree())

@@ -1,0 +1,268 @@
+"""
+The web UI's ``cluster`` endpoint: health, member state history, metrics and events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from kvd.base.class_logger import ClassLogger
+from kvd.base.completion import completion_of
+from kvd.base.process.logs import version_string
+from kvd.features.ui.cluster_events import explain_lost_leadership
+from kvd.features.ui.cluster_survey import ClusterSurvey, MemberStatusResponse
+from kvd.features.ui.endpoints import EndpointResult, Query
+from kvd.features.ui.key_count import KeyCounter
+from kvd.features.ui.local_report import LocalReportBuilder
+from kvd.features.ui.metric_rings import SampleWindow
+from kvd.features.ui.overview import ClusterOverview
+from kvd.features.ui.series import build_chart_series, choose_sample_window
+from kvd.features.ui.timelines import clip_timeline
+from kvd.frontend.admin.member_context import MemberContext
+from kvd.health.findings import Finding, Level, problem, warning
+from kvd.health.formatting import capitalize_sentence
+from kvd.health.health import HealthSummary, check_cluster
+from kvd.health.quorum import NOT_REACHED
+
+# Positions in the result of an earlier poll.
+_TIME: Final = 0
+_RESPONSES: Final = 1
+
+HOUR_MS: Final = 3_600_000
+SURVEY_SECONDS: Final = 5.0
+"""Maximum interval between polls of the members while the web UI is open."""
+BASELINE_AGE_SECONDS: Final = 60.0
+"""Maximum period over which the round-trip times between members are averaged."""
+CLUSTER_EVENTS_MAX: Final = 50
+_STATES: Final = {Level.OK: "well", Level.WARNING: "watch", Level.PROBLEM: "broken"}
+_QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
+"""Health check topics whose failures merely follow from a loss of quorum."""
+
+
+@attrs.define(eq=False)
+class ClusterPage:
+    """Provides the data for the web UI's Cluster screen, as seen from this member."""
+
+    _log = ClassLogger()
+
+    _member: MemberContext
+    _keys: KeyCounter
+    _own: LocalReportBuilder
+    _survey: ClusterSurvey
+    _before: tuple[float, Mapping[int, MemberStatusResponse]] = attrs.field(
+        init=False, default=(float("-inf"), {})
+    )
+
+    # -- The cluster endpoint ----------------------------------------------------------
+
+    async def describe_cluster(self, query: Query) -> EndpointResult:
+        """
+        Describe the cluster between ``from`` and ``to``, by default the last hour.
+        """
+        now = self._member.now_ms
+        end = min(query.int_param("to", now), now)
+        begin = min(query.int_param("from", end - HOUR_MS), end)
+        window = choose_sample_window(begin, end, now=now)
+        responses = await self._survey.poll_members(window)
+        overview = self._build_overview(responses)
+        if self._member.clock.seconds() - self._before[_TIME] >= BASELINE_AGE_SECONDS:
+            self._before = self._member.clock.seconds(), responses
+        verdict = overview.health_summary()
+        own = overview.reports[self._member.node.member_id]
+        samples = {id_: item.samples for id_, item in responses.items() if item.samples}
+        events = [
+            *overview.cluster_events(),
+            *explain_lost_leadership(overview.names, overview.leaderships, samples),
+        ]
+        events = [item for item in events if begin <= item.time <= end]
+        events.sort(key=lambda item: item.time, reverse=True)
+        return {
+            "now": overview.now,
+            "from": begin,
+            "to": end,
+            "verdict": {
+                "state": _STATES[verdict.level],
+                "title": verdict.title,
+                "advice": verdict.advice,
+                "spare": verdict.spare,
+                "since": overview.leaderless_since,
+            },
+            "leader": overview.leader_json(),
+            "members": overview.member_table_rows(),
+            "lanes": _member_timelines_json(overview, begin, end),
+            "series": build_chart_series(window, samples, overview.names),
+            "findings": [
+                {
+                    "level": item.level.value,
+                    "title": capitalize_sentence(
+                        item.message, list(overview.names.values())
+                    ),
+                    "text": capitalize_sentence(item.advice),
+                }
+                for item in _findings_to_show(overview, verdict)
+            ],
+            "happened": [attrs.asdict(item) for item in events[:CLUSTER_EVENTS_MAX]],
+            "cluster": {
+                "id": f"{self._member.node.cluster_id:x}",
+                "keys": self._keys.count(),
+                "index": self._member.v2.index
+                if self._member.config.enable_v2
+                else None,
+                "revision": self._member.v3.revision,
+                "size": self._member.v3.size,
+                "quota": own.int_metric("etcd_server_quota_backend_bytes"),
+                "version": version_string(),
+                "backup": _backup_status_json(overview),
+                "etcd_version": self._member.config.reported_etcd_version,
+            },
+        }
+
+    # -- Live updates ------------------------------------------------------------------
+
+    def status_summary(self) -> dict[str, object]:
+        """
+        Return the short cluster status that open browser tabs request once a second.
+
+        The status is based on local state and the last poll of the members. A new poll
+        starts when the last one is too old.
+        """
+        overview = self._cached_overview()
+        verdict = overview.health_summary()
+        leader = overview.leader_json()
+        return {
+            "time": overview.now,
+            "index": self._member.v2.index,
+            "revision": self._member.v3.revision,
+            "members": len(overview.records),
+            "well": sum(
+                seen.is_reachable and not seen.disk_problem
+                for seen in overview.observations
+            ),
+            "leader": leader and leader["name"],
+            "verdict": {
+                "state": _STATES[verdict.level],
+                "title": verdict.title,
+                "since": overview.leaderless_since,
+            },
+        }
+
+    async def refresh_outdated_reports(self) -> None:
+        """Wait for a poll of the members, unless an open tab keeps causing them."""
+        if self._member.clock.seconds() - self._survey.polled_at >= 2 * SURVEY_SECONDS:
+            await completion_of(self._poll_members())
+
+    def _poll_members(self) -> Deferred[Mapping[int, MemberStatusResponse] | None]:
+        polled = Deferred.fromCoroutine(self._survey.poll_members(SampleWindow()))
+        message = "error while polling the members' status for the web UI"
+        return polled.addErrback(partial(self._log.failure, message))
+
+    def _cached_overview(self) -> ClusterOverview:
+        """
+        Build the cluster overview from the members' cached status reports.
+
+        If the reports are stale, this also starts a new poll in the background.
+        """
+        age = self._member.clock.seconds() - self._survey.polled_at
+        if age >= SURVEY_SECONDS and not self._survey.lock.locked:
+            self._poll_members()
+        last = self._survey.known.get(self._member.node.member_id)
+        own = MemberStatusResponse(self._own.build_brief_report(last))
+        return self._build_overview(
+            {**self._survey.latest, self._member.node.member_id: own}
+        )
+
+    # -- Helpers -----------------------------------------------------------------------
+
+    def _build_overview(
+        self, responses: Mapping[int, MemberStatusResponse]
+    ) -> ClusterOverview:
+        return ClusterOverview(
+            status=self._member.node.status(),
+            records=self._member.cluster.members(),
+            responses=responses,
+            before=self._before[_RESPONSES],
+            known=self._survey.known,
+            now=self._member.now_ms,
+            former=self._member.cluster.former,
+        )
+
+
+def _findings_to_show(
+    cluster: ClusterOverview, summary: HealthSummary
+) -> list[Finding]:
+    """Return the problems and then the warnings that add to the health summary."""
+    findings = [
+        found
+        for found in check_cluster(cluster.observations)
+        # The advice for an unreachable member is about its client URLs, but the web UI
+        # reaches members through their peer URLs.
+        if found.level is not Level.OK and found.advice != NOT_REACHED
+    ]
+    if summary.spare < 0:
+        findings = [
+            *_quorum_loss_advice(cluster),
+            *(found for found in findings if found.about not in _QUORUM_LOSS_SYMPTOMS),
+        ]
+    return sorted(findings, key=lambda found: found.level is not Level.PROBLEM)
+
+
+def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
+    """Yield recovery advice for a lost quorum, naming the last leader if it is down."""
+    leader = cluster.last_leader_if_unreachable()
+    if leader is not None:
+        yield problem(
+            "quorum",
+            f"check {leader} first",
+            "it was the last leader, so it has every acknowledged write. Check that "
+            "its machine is running, and look for an error at the end of its log",
+        )
+    yield warning(
+        "quorum",
+        "if the missing members' data is permanently lost",
+        "do not start them with empty data directories. Follow the "
+        "--force-new-cluster procedure "
+        "(docs/operations/disaster-recovery.rst, Majority failure)",
+    )
+
+
+def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:
+    """
+    Return the continuous backup's lag and the time of its last upload, both in ms.
+
+    Return None if continuous backup is disabled.
+    """
+    lags, times = (
+        [
+            value * 1000
+            for report in overview.reports.values()
+            if (value := report.metric(f"kvd_backup_{name}_seconds")) is not None
+        ]
+        for name in ("lag", "last_success_timestamp")
+    )
+    return {"lag": min(lags), "last": max(times, default=0)} if lags else None
+
+
+def _member_timelines_json(
+    overview: ClusterOverview, begin: int, end: int
+) -> list[dict[str, object]]:
+    return [
+        {
+            "id": f"{member_id:x}",
+            "name": overview.names[member_id],
+            "spans": [
+                {
+                    "from": span.begin,
+                    "to": span.end,
+                    "what": span.state.value,
+                    "term": span.term,
+                }
+                for span in clip_timeline(timeline, begin, end)
+            ],
+        }
+        for member_id, timeline in overview.timelines.items()
+    ]

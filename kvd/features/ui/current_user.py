@@ -1,0 +1,191 @@
+"""
+The web UI's ``me`` endpoint, which describes the signed-in user and this member.
+
+The permissions in it only tell the browser which requests are worth sending. The v2 and
+v3 APIs enforce them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from kvd.features.ui.endpoints import QueryError
+from kvd.frontend.admin.member_context import MemberContext
+from kvd.frontend.client_port import ClientPort
+from kvd.net.http.exchange import Request
+from kvd.store.mvcc.intervals import EVERYTHING, Interval
+from kvd.store.mvcc.permissions import UserPermissions
+from kvd.store.v2.accounts import GUEST
+from kvd.store.v2.commands import V2Identity
+from kvd.store.v2.tree import Directory
+
+_ALL_PATHS: Final = "/*"
+
+
+@attrs.frozen
+class Viewer:
+    """
+    The user who made a web UI request.
+
+    :ivar v2: the v2 user, which is the guest if the credentials name none.
+    :ivar v3: the v3 user's permissions, or None if the credentials name no such user.
+    """
+
+    _member: MemberContext
+    v2: V2Identity
+    v3: UserPermissions | None
+
+    @property
+    def user(self) -> str:
+        """The v2 or v3 user name, or an empty string for a guest."""
+        return self.v2.user or (self.v3.user if self.v3 else "")
+
+    @property
+    def is_root(self) -> bool:
+        """Whether the user is root. If both APIs have authentication, v2 decides."""
+        member = self._member
+        if member.auth.enabled or not member.v3.accounts.enabled:
+            return member.auth.is_root(self.v2)
+        return self.v3 is not None and self.v3.is_root
+
+    @property
+    def may_write(self) -> bool:
+        """Whether the user may write at least one key in either API."""
+        if self.is_root or (self.v3 and (self.v3.is_root or self.v3.write.size)):
+            return True
+        return self._member.auth.enabled and bool(self.v2_patterns(write=True))
+
+    def v2_patterns(self, *, write: bool = False) -> list[str]:
+        """Return the v2 key patterns that the user's roles may read, or write."""
+        auth = self._member.auth
+        if auth.is_root(self.v2):
+            return [_ALL_PATHS]
+        if write and not self.v2.user and self._member.config.root_password_file:
+            return []
+        user = auth.user(self.v2.user)
+        names = (user.roles if user else ()) if self.v2.user else (GUEST,)
+        granted = [role.permissions for role in map(auth.role, names or ()) if role]
+        lists = (found.write if write else found.read for found in granted)
+        return sorted({text for texts in lists for text in texts or () if text})
+
+    def v3_ranges(self) -> list[Interval]:
+        """Return the disjoint v3 key ranges that the user may read, in order."""
+        if not self._member.v3.accounts.enabled or (self.v3 and self.v3.is_root):
+            return [EVERYTHING]
+        return list(self.v3.read.intersect_range(EVERYTHING)) if self.v3 else []
+
+
+async def authenticate_viewer(port: ClientPort, request: Request) -> Viewer:
+    """
+    Authenticate a request against both the v2 and the v3 users.
+
+    One password may be valid for both APIs. If authentication is disabled, the password
+    is ignored, because it may be meant for a reverse proxy.
+
+    :raises QueryError: the password is wrong.
+    """
+    member, value = port.member, request.headers.authorization
+    v2_user, v3_name = V2Identity(), ""
+    if member.auth.enabled:
+        v2_pending = port.authorization.authenticate(request)
+        found = await v2_pending if isinstance(v2_pending, Deferred) else v2_pending
+        v2_user = found or v2_user
+    if member.v3.accounts.enabled and not value:
+        names = request.client.names
+        v3_name = next((name for name in names if name in member.v3.accounts.users), "")
+    elif member.v3.accounts.enabled:
+        v3_pending = port.v3_authentication.authenticate(
+            value, request.client.address, lambda _: None
+        )
+        principal = await v3_pending if isinstance(v3_pending, Deferred) else v3_pending
+        v3_name = "" if principal is None else principal.user
+    accounts = member.v3.accounts
+    v3_user = accounts.users.get(v3_name)
+    permissions = None if v3_user is None else accounts.effective_permissions(v3_user)
+    viewer = Viewer(member, v2_user, permissions)
+    if value and not viewer.user and port.is_auth_enabled:
+        raise QueryError(401, "sign-in", "Incorrect user name or password.")
+    return viewer
+
+
+def access_version(port: ClientPort) -> str:
+    """Return a string that changes whenever any user's access to keys may have."""
+    auth, accounts = port.member.auth, port.member.v3.accounts
+    return f"{port.is_open} {auth.index} {accounts.enabled} {accounts.revision}"
+
+
+def describe_current_user(
+    port: ClientPort, request: Request, viewer: Viewer
+) -> dict[str, object]:
+    """Return the web UI user's identity and permissions, and details of this member."""
+    member, headers = port.member, request.headers
+    config, has_v3_auth = member.config, member.v3.accounts.enabled
+    patterns = viewer.v2_patterns() if config.enable_v2 else []
+    ranges = viewer.v3_ranges() if config.enable_grpc_gateway else []
+    roots = ["v2"] * config.enable_v2 + ["v3"] * (bool(ranges) or not config.enable_v2)
+    by = "password" if headers.authorization else request.client.login or "certificate"
+    return {
+        "member": config.name,
+        "member_id": f"{member.node.member_id:x}",
+        "title": config.ui_title,
+        "ui": config.ui,
+        "user": viewer.user,
+        "by": by if viewer.user else "nobody",
+        # The address of the reverse proxy, if there is one.
+        "through": request.client.address if headers.get(b"x-forwarded-for") else None,
+        "authentication": port.is_auth_enabled,
+        # Which APIs accept the password. Each accepts the other's root for writes
+        # while it has no authentication of its own.
+        "v2_login": bool(viewer.v2.user) if member.auth.enabled else viewer.is_root,
+        "v3_login": bool(viewer.v3) if has_v3_auth else viewer.is_root,
+        "v3_needs_token": has_v3_auth and by == "password",
+        "read": {
+            "v2": patterns,
+            "v3": [
+                [
+                    start.decode("latin-1"),
+                    None if end is None else end.decode("latin-1"),
+                ]
+                for start, end in ranges
+            ],
+        },
+        "writes": viewer.may_write,
+        "serving": port.is_open,
+        "access": access_version(port),
+        "index": member.v2.index,
+        "revision": member.v3.revision,
+        "roots": roots,
+        "home": _default_api(member, viewer, has_patterns=bool(patterns), roots=roots),
+        "hidden": "" if ranges else _hidden_v3_keys_notice(member, viewer),
+        # The browser compares this with its own time, to correct for clock skew.
+        "time": member.now_ms,
+    }
+
+
+def _default_api(
+    member: MemberContext, viewer: Viewer, *, has_patterns: bool, roots: list[str]
+) -> str:
+    """Return the API in which the user has readable keys, or v3 if both have some."""
+    top = member.v2.find("/")
+    has_v2 = has_patterns and isinstance(top, Directory) and len(top)
+    if "v3" not in roots:
+        # The v3 view prompts a guest to sign in.
+        must_sign_in = not viewer.user and member.v3.accounts.enabled
+        return "v3" if must_sign_in and not has_v2 else "v2"
+    has_v3 = viewer.v3 or (not viewer.user and member.v3.count(EVERYTHING))
+    return "v2" if has_v2 and not has_v3 else "v3"
+
+
+def _hidden_v3_keys_notice(member: MemberContext, viewer: Viewer) -> str:
+    if not member.v3.count(EVERYTHING):
+        return ""
+    if not member.config.enable_grpc_gateway:
+        why = "the web UI needs enable-grpc-gateway to show them"
+    elif viewer.v3:
+        why = f"{viewer.v3.user} does not have permission to read them"
+    else:
+        why = "sign in as a v3 user to see them"
+    return f"There are also v3 keys: {why}."

@@ -1,0 +1,190 @@
+"""The status report that a member sends to its peers for display in their web UI."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from math import isfinite
+from typing import Any, Final
+
+import attrs
+
+from kvd.errors import PeerError
+from kvd.features.ui.member_history import (
+    Incident,
+    IncidentRecord,
+    PeerState,
+    PeerStateInterval,
+)
+from kvd.health.member import Member
+from kvd.health.observations import Observation
+
+BAD_JSON: Final = (KeyError, TypeError, ValueError, OverflowError, RecursionError)
+"""The exceptions that parsing a malformed JSON document from a peer can raise."""
+
+METRICS: Final = frozenset(
+    {
+        "etcd_debugging_mvcc_watcher_total",
+        "etcd_debugging_store_watchers",
+        "etcd_disk_wal_fsync_duration_seconds_bucket",
+        "etcd_network_active_peers",
+        "etcd_network_peer_round_trip_time_seconds_count",
+        "etcd_network_peer_round_trip_time_seconds_sum",
+        "etcd_server_is_learner",
+        "etcd_server_quota_backend_bytes",
+        "kvd_authentication",
+        "kvd_backup_failing",
+        "kvd_backup_lag_seconds",
+        "kvd_backup_last_success_timestamp_seconds",
+        "kvd_certificate_days_left",
+        "kvd_disk_reserve_bytes",
+        "kvd_disk_free_bytes",
+        "kvd_follower_lag_entries",
+        "kvd_leases",
+        "kvd_leases_max",
+        "kvd_out_of_space",
+        "kvd_save_seconds",
+        "kvd_snapshot_out_of_space",
+        "kvd_state_differs",
+        "kvd_watches",
+    }
+)
+"""
+The Prometheus metrics that a member includes in its status report. The web UI's health
+checks and member table need them.
+"""
+
+_UNIDENTIFIED: Final = Member("", "", (), ())
+
+
+@attrs.frozen(kw_only=True)
+class MemberReport(Observation):
+    """
+    A member's own status document, with the history that only the web UI shows.
+
+    :ivar member: not sent, because the receiver takes it from its member list.
+    :ivar now: the member's clock, in milliseconds since the epoch.
+    :ivar began: the member's start time, on the same clock.
+    :ivar memory: resident memory in bytes.
+    :ivar sync_ms: the median WAL fsync latency of the last minute, or None if idle.
+    """
+
+    member: Member = _UNIDENTIFIED
+    now: int
+    began: int
+    restoring: bool
+    memory: int
+    sync_ms: float | None = None
+    spans: Sequence[PeerStateInterval] = attrs.field(default=(), repr=False)
+    notes: Sequence[IncidentRecord] = attrs.field(default=(), repr=False)
+
+    def adjust_for_clock_offset(self, ahead: int) -> MemberReport:
+        """
+        Convert the times in a peer's status report to the local clock.
+
+        :param ahead: how many ms the peer's clock is ahead of the local one.
+        """
+        if not ahead:
+            return self
+        return attrs.evolve(
+            self,
+            now=self.now - ahead,
+            began=self.began - ahead,
+            spans=[
+                attrs.evolve(
+                    item,
+                    begin=item.begin - ahead,
+                    end=None if item.end is None else item.end - ahead,
+                )
+                for item in self.spans
+            ],
+            notes=[attrs.evolve(item, time=item.time - ahead) for item in self.notes],
+        )
+
+
+def _parse_int(value: Any) -> int:  # noqa: ANN401 -- from JSON
+    """Convert a JSON value to an integer, raising ValueError above 64 bits."""
+    number = int(value)
+    if number.bit_length() > _BITS_MAX:
+        raise ValueError(value)
+    return number
+
+
+def _parse_finite_float(value: Any) -> float | None:  # noqa: ANN401 -- from JSON
+    """
+    Convert a JSON value to a float. NaN and infinity, which JSON lacks, become None.
+    """
+    return float(value) if value is not None and isfinite(value) else None
+
+
+_BITS_MAX: Final = 64
+# The parser of each scalar field that is sent as it is.
+_PLAIN: Final[Mapping[str, Callable[[Any], object]]] = {
+    **dict.fromkeys(("now", "began", "term", "commit", "applied"), _parse_int),
+    **dict.fromkeys(("restoring", "healthy", "store_is_full"), bool),
+    "version": str,
+    "memory": _parse_int,
+    "sync_ms": _parse_finite_float,
+}
+
+
+def encode_report(report: MemberReport) -> bytes:
+    """Encode a report for a peer, as JSON so that later releases can add fields."""
+    document: dict[str, object] = {name: getattr(report, name) for name in _PLAIN}
+    document["role"], document["release"] = report.state, report.own_version
+    document["leader"] = int(report.leader or "0", 16)
+    document["metrics"] = [[*key, value] for key, value in report.metrics.items()]
+    document["spans"] = list(map(attrs.astuple, report.spans))
+    document["notes"] = list(map(attrs.astuple, report.notes))
+    text = json.dumps(document, separators=(",", ":"), default=lambda enum: enum.value)
+    return text.encode()
+
+
+def decode_report(data: bytes) -> MemberReport:
+    """
+    Decode a peer's status report, ignoring any fields, states and events that newer
+    releases have added.
+
+    :raises PeerError: the report is malformed.
+    """
+    try:
+        document = json.loads(data)
+        plain: dict[str, Any] = {  # the parse functions check the types of the values
+            name: parse(document[name]) for name, parse in _PLAIN.items()
+        }
+        leader = _parse_int(document["leader"])
+        return MemberReport(
+            **plain,
+            state=str(document["role"]),
+            own_version=str(document["release"]),
+            leader=f"{leader:x}" if leader else "",
+            metrics={
+                (str(name), tuple((str(a), str(b)) for a, b in labels)): float(value)
+                for name, labels, value in document["metrics"]
+                if isfinite(value)
+            },
+            spans=[
+                PeerStateInterval(
+                    PeerState(view),
+                    _parse_int(member_id),
+                    _parse_int(term),
+                    _parse_int(begin),
+                    None if end is None else _parse_int(end),
+                )
+                for view, member_id, term, begin, end in document["spans"]
+                if view in _VIEWS
+            ],
+            notes=[
+                IncidentRecord(
+                    _parse_int(time), Incident(incident), *map(_parse_int, numbers)
+                )
+                for time, incident, *numbers in document["notes"]
+                if incident in _INCIDENTS
+            ],
+        )
+    except BAD_JSON as error:
+        raise PeerError(f"a peer sent a malformed status report: {error!r}") from None
+
+
+_VIEWS: Final = frozenset(item.value for item in PeerState)
+_INCIDENTS: Final = frozenset(item.value for item in Incident)

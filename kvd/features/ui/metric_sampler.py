@@ -1,0 +1,242 @@
+"""
+Samples this member's metrics once a second for the web UI, and records events such as
+snapshots and failed elections.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from math import nan
+from typing import Final
+
+import attrs
+
+from kvd.base.class_logger import ClassLogger
+from kvd.base.histogram import Histogram, Peak
+from kvd.base.timers import Timers
+from kvd.features.ui.member_history import Incident, IncidentRecord, MemberHistory
+from kvd.features.ui.metric_rings import (
+    MetricRingBuffers,
+    SampledMetric,
+    truncate_member_id,
+)
+from kvd.frontend.admin.member_context import MemberContext
+from kvd.raft.messages import RaftRole
+from kvd.replica.node.interfaces import MemberStatus
+
+NO_VOTES_SECONDS: Final = 3
+"""A member records a failed election after campaigning this long without a leader."""
+CAUGHT_UP_LAG_MAX: Final = 10
+"""
+A follower counts as caught up if it lags by at most this many Raft entries. Under load,
+it is always a few entries behind.
+"""
+
+
+@attrs.define(eq=False, slots=False)
+class MetricSampler:
+    """
+    Samples this member's metrics once a second, and records cluster events for the web
+    UI.
+
+    :param sync: returns the peak WAL fsync duration in seconds, or None without a WAL.
+    :param loop_lag: the peak event-loop lag in seconds.
+    :param latencies: returns the latency histograms of all kinds of client requests.
+    """
+
+    _log = ClassLogger()
+
+    _member: MemberContext
+    _sync: Callable[[], Peak | None]
+    _loop_lag: Peak
+    _latencies: Callable[[], Iterable[Histogram]]
+
+    def __attrs_post_init__(self) -> None:
+        self._node = self._member.node
+        self.rings = MetricRingBuffers()
+        self.history = MemberHistory(self._member.now_ms)
+        failed = partial(
+            self._log.failure,
+            "error while sampling this member's metrics for the web UI",
+        )
+        self._timers = Timers(self._member.clock, failed)
+        self._second = 0
+        self._written: int | None = None
+        self._request_totals = 0, 0.0
+        self._snapshot_index: int | None = None
+        self._out_of_space = False
+        self._connected: frozenset[int] | None = None
+        self._returning: set[int] = set()
+        self._leaderless_seconds = 0
+        self._members: frozenset[int] = frozenset()
+        self._voters: frozenset[int] = frozenset()
+
+    def start(self) -> None:
+        """Start sampling once a second, and subscribe to leader changes."""
+        self._node.on_leader_changed(
+            lambda _: self._update_member_history(self._node.status())
+        )
+        self._timers.every(1.0, self._take_sample)
+
+    def stop(self) -> None:
+        """Stop sampling."""
+        self._timers.stop()
+
+    def _take_sample(self) -> None:
+        status = self._node.status()
+        self._update_member_history(status)
+        self._record_new_snapshot()
+        self._record_disk_space_change(out_of_space=status.out_of_space)
+        self._record_failed_election(status)
+        self._record_reconnections(status)
+        written = self._member.v2.index + self._member.v3.revision
+        before, self._written = self._written, written
+        sample = [nan] * len(SampledMetric)
+        # Restoring a snapshot can lower the store's index. The write rate is then left
+        # unknown.
+        if before is not None and written >= before:
+            sample[SampledMetric.WRITES] = written - before
+        sync = self._sync()
+        sample[SampledMetric.SYNC_MS] = _to_milliseconds(sync.take() if sync else None)
+        sample[SampledMetric.LOOP_MS] = _to_milliseconds(self._loop_lag.take())
+        sample[SampledMetric.BEHIND], sample[SampledMetric.BEHIND_MEMBER] = (
+            _slowest_follower(status)
+        )
+        sample[SampledMetric.LEADS] = status.is_leader
+        sample[SampledMetric.REQUESTS], sample[SampledMetric.REQUEST_MS] = (
+            self._request_stats_delta()
+        )
+        self.rings.add(self._next_sample_second(), sample)
+
+    def _request_stats_delta(self) -> tuple[int, float]:
+        """Return the number of requests since the last call, and their mean latency."""
+        count, seconds = 0, 0.0
+        for histogram in self._latencies():
+            count += sum(histogram.counts)
+            seconds += histogram.total
+        count_before, seconds_before = self._request_totals
+        self._request_totals = count, seconds
+        count, seconds = count - count_before, max(0.0, seconds - seconds_before)
+        return count, _to_milliseconds(seconds / count if count else None)
+
+    def _next_sample_second(self) -> int:
+        """
+        Return the timestamp of the next metric sample, in whole seconds.
+
+        Timer jitter of up to a second is ignored, so that no second is skipped or
+        repeated.
+        """
+        now = self._member.now_ms // 1000
+        following = self._second + 1
+        self._second = following if abs(now - following) <= 1 else now
+        return self._second
+
+    # -- Incident history --------------------------------------------------------------
+
+    def _update_member_history(self, status: MemberStatus) -> None:
+        configuration = status.raft.configuration
+        others = configuration.voters | configuration.learners
+        # Record member removals only while there is a leader. Without one, the removal
+        # may be an old log entry that is being replayed.
+        if status.leader:
+            for gone in self._members - others:
+                self.record_incident(Incident.REMOVED, about=gone)
+        if status.is_leader and self._members and self._member.config.autopilot:
+            for incident, member_ids in (
+                (Incident.ADDED, others - self._members),
+                (Incident.PROMOTED, configuration.voters - self._voters),
+                (Incident.DEMOTED, configuration.learners & self._voters),
+            ):
+                for member_id in member_ids:
+                    self.record_incident(incident, about=member_id)
+        self._members, self._voters = others, configuration.voters
+        self.history.record_peer_states(
+            self._member.now_ms,
+            leader=status.leader,
+            term=status.raft.term,
+            others=frozenset(others - {self._node.member_id}),
+            connected=status.connected,
+        )
+
+    def record_incident(
+        self, incident: Incident, number: int = 0, *, about: int = 0
+    ) -> None:
+        """Add an event to the timeline, about this member unless ``about`` is an ID."""
+        member_id = about or self._node.member_id
+        self.history.record_incident(
+            IncidentRecord(self._member.now_ms, incident, member_id, number)
+        )
+
+    def _record_new_snapshot(self) -> None:
+        newest = self._node.snapshots.newest
+        index = newest.index if newest is not None else 0
+        if newest is not None and self._snapshot_index not in {None, index}:
+            self.record_incident(Incident.SNAPSHOT, self._node.snapshots.newest_bytes)
+        self._snapshot_index = index
+
+    def _record_disk_space_change(self, *, out_of_space: bool) -> None:
+        if out_of_space != self._out_of_space:
+            self._out_of_space = out_of_space
+            incident = Incident.LOW_SPACE if out_of_space else Incident.SPACE_RECOVERED
+            self.record_incident(incident, self._node.disk_space.free_bytes or 0)
+
+    def _record_failed_election(self, status: MemberStatus) -> None:
+        is_campaigning = status.raft.role in {
+            RaftRole.PRE_CANDIDATE,
+            RaftRole.CANDIDATE,
+        }
+        if status.leader:
+            self._leaderless_seconds = 0
+        elif is_campaigning or self._leaderless_seconds:
+            self._leaderless_seconds += 1
+            if self._leaderless_seconds == NO_VOTES_SECONDS:
+                self.record_incident(Incident.NO_VOTES, status.raft.term)
+
+    def _record_reconnections(self, status: MemberStatus) -> None:
+        """
+        On the leader, record an event when a lagging follower reconnects, and another
+        when it has caught up.
+        """
+        before, self._connected = self._connected, status.connected
+        if not status.is_leader:
+            self._returning.clear()
+            return
+        lags = _follower_lags(status)
+        for member_id in status.connected - (before or status.connected):
+            if lags.get(member_id, 0) > CAUGHT_UP_LAG_MAX:
+                self.record_incident(
+                    Incident.RECONNECTED, lags[member_id], about=member_id
+                )
+                self._returning.add(member_id)
+        for member_id in self._returning & status.connected:
+            if lags.get(member_id, 0) <= CAUGHT_UP_LAG_MAX:
+                self.record_incident(Incident.CAUGHT_UP, about=member_id)
+                self._returning.remove(member_id)
+
+
+def _follower_lags(status: MemberStatus) -> dict[int, int]:
+    """
+    Return the lag in entries of each connected follower, as known to the leader.
+
+    Followers that have not responded to a new leader yet (``match`` is 0) are omitted.
+    """
+    return {
+        progress.member_id: status.raft.last_index - progress.match
+        for progress in status.raft.progress
+        if progress.member_id in status.connected
+        and (progress.match or progress.state == "snapshot")
+    }
+
+
+def _slowest_follower(status: MemberStatus) -> tuple[float, float]:
+    """Return the slowest connected follower's lag and its truncated member ID."""
+    lags = _follower_lags(status) if status.is_leader else {}
+    if not lags:
+        return nan, nan
+    last = max(lags, key=lags.__getitem__)
+    return lags[last], truncate_member_id(last)
+
+
+def _to_milliseconds(seconds: float | None) -> float:
+    return nan if seconds is None else seconds * 1000

@@ -1,0 +1,266 @@
+"""Combines the members' status reports into a point-in-time cluster overview."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+from urllib.parse import urlsplit
+
+import attrs
+
+from kvd.features.ui.cluster_events import ClusterEvent, build_cluster_events
+from kvd.features.ui.cluster_survey import MemberStatusResponse
+from kvd.features.ui.member_history import IncidentRecord
+from kvd.features.ui.member_report import MemberReport
+from kvd.features.ui.timelines import TimelineState, build_timelines, merge_leaderships
+from kvd.health.health import HealthSummary, summarize_health
+from kvd.health.member import Member
+from kvd.health.observations import (
+    Observation,
+    catch_up_progress,
+    replication_lag,
+    unreachable_observation,
+)
+from kvd.replica.node.interfaces import MemberStatus
+from kvd.store.membership.members import MemberRecord
+
+_TRIPS: Final = "etcd_network_peer_round_trip_time_seconds"
+
+
+def member_address(record: MemberRecord) -> str:
+    """
+    Return the host from a member's client URL, or its peer URL if it never started.
+    """
+    for url in (*record.client_urls, *record.peer_urls):
+        if host := urlsplit(url).hostname:
+            return host
+    return ""
+
+
+def member_display_name(record: MemberRecord) -> str:
+    """Return a member's name, or its peer address if it has not started yet."""
+    return _member_from_record(record).name_or_address
+
+
+def _member_from_record(record: MemberRecord) -> Member:
+    return Member(
+        f"{record.member_id:x}",
+        record.name,
+        record.peer_urls,
+        record.client_urls,
+        record.learner,
+    )
+
+
+@attrs.define(eq=False, kw_only=True, slots=False)
+class ClusterOverview:
+    """
+    The state of all members at one moment, as seen from this member.
+
+    :param status: this member's current status.
+    :param responses: the latest poll response of each member that has been polled.
+    :param before: an earlier poll, used as the baseline for average round-trip times.
+    :param known: the last report of each member, however old.
+    :param former: the records of recently removed members.
+    :ivar reports: the reports of the reachable members.
+    :ivar declined: reachable members that did not send a valid report.
+    :ivar observations: the input of the health model, in the order of ``records``.
+    :ivar leaderless_since: when the leader was lost, in milliseconds since the epoch,
+        or None if there is a leader.
+    """
+
+    _status: MemberStatus
+    _records: Sequence[MemberRecord]
+    _responses: Mapping[int, MemberStatusResponse]
+    _before: Mapping[int, MemberStatusResponse]
+    _known: Mapping[int, MemberReport]
+    now: int
+    _former: Mapping[int, MemberRecord] = attrs.field(factory=dict)
+
+    def __attrs_post_init__(self) -> None:
+        self.records = sorted(self._records, key=member_display_name)
+        self._own_id = self._status.raft.member_id
+        self.names = {
+            item.member_id: member_display_name(item) for item in self.records
+        }
+        responses = {
+            id_: item
+            for id_, item in self._responses.items()
+            if self._is_connected(id_)
+        }
+        self.reports = {
+            id_: item.report for id_, item in responses.items() if item.report
+        }
+        self.declined = frozenset(
+            id_ for id_, item in responses.items() if item.declined
+        )
+        self.leaderships = merge_leaderships(self.reports.values())
+        self.timelines = build_timelines(
+            {member_id: member_id in self.declined for member_id in self.names},
+            self.reports,
+            self.leaderships,
+        )
+        self.leaderless_since = (
+            None if self._status.leader else self._time_leader_was_lost()
+        )
+        self._leader = self.reports.get(self._status.leader)
+        self.observations = [self._observe(record) for record in self.records]
+
+    def is_reachable(self, member_id: int) -> bool:
+        """
+        Return whether a member responded to the last status request. A member that has
+        not been queried yet counts as reachable if it is connected.
+        """
+        if member_id in self._responses:
+            return member_id in self.reports or member_id in self.declined
+        return self._is_connected(member_id)
+
+    def _is_connected(self, member_id: int) -> bool:
+        return member_id == self._own_id or member_id in self._status.connected
+
+    # -- Health summary ----------------------------------------------------------------
+
+    def health_summary(self) -> HealthSummary:
+        """Summarize the cluster's health, as seen from this member."""
+        since = self.leaderless_since
+        return summarize_health(
+            self.observations,
+            up_seconds=(self.now - self.reports[self._own_id].began) / 1000,
+            leaderless_seconds=max(0.001, (self.now - since) / 1000) if since else 0.0,
+        )
+
+    def _observe(self, record: MemberRecord) -> Observation:
+        """Return a member's status document, or one that says why it is missing."""
+        member = _member_from_record(record)
+        if not self.is_reachable(record.member_id):
+            return unreachable_observation(member, (), at_seconds=0.0)
+        report = self.reports.get(record.member_id)
+        if report is None:
+            why = "it sent no status report"
+            return Observation(member=member, endpoint=member.display_name, problem=why)
+        return attrs.evolve(report, member=member, endpoint=member.display_name)
+
+    def _time_leader_was_lost(self) -> int:
+        return (
+            self.leaderships[-1].end
+            if self.leaderships
+            else self.reports[self._own_id].began
+        )
+
+    # -- Data for the Cluster screen ---------------------------------------------------
+
+    def cluster_events(self) -> list[ClusterEvent]:
+        """Return the cluster events from all members' histories, oldest first."""
+        notes: list[IncidentRecord] = []
+        for report in self.reports.values():
+            notes += report.notes
+        return build_cluster_events(
+            names=self.names,
+            former={
+                item: member_display_name(record)
+                for item, record in self._former.items()
+            },
+            leaderships=self.leaderships,
+            timelines=self.timelines,
+            notes=notes,
+        )
+
+    def last_leader_if_unreachable(self) -> str | None:
+        """
+        Return the name of the last leader if it is now unreachable, otherwise None.
+        """
+        last = self.leaderships[-1].member_id if self.leaderships else 0
+        return None if self.is_reachable(last) else self.names.get(last)
+
+    def leader_json(self) -> dict[str, object] | None:
+        """
+        Describe the leader, its term and when it was elected; None if there is none.
+        """
+        leader = self._status.leader
+        if not leader:
+            return None
+        since = [item.begin for item in self.leaderships if item.member_id == leader]
+        return {
+            "id": f"{leader:x}",
+            "name": self.names.get(leader, f"{leader:x}"),
+            "term": self._status.raft.term,
+            "since": since[-1] if since else None,
+        }
+
+    def member_table_rows(self) -> list[dict[str, object]]:
+        """Return one JSON row per member for the web UI's table of members."""
+        return list(map(self._member_table_row, self.records, self.observations))
+
+    def _member_table_row(
+        self, record: MemberRecord, seen: Observation
+    ) -> dict[str, object]:
+        member_id = record.member_id
+        timeline = self.timelines[member_id]
+        row: dict[str, object] = {
+            "id": f"{member_id:x}",
+            "name": self.names[member_id],
+            "address": member_address(record),
+            "client_urls": list(record.client_urls),
+            "state": self._display_state(record),
+            "since": timeline[-1].begin if timeline else None,
+        }
+        report = self.reports.get(member_id)
+        if report is None:
+            last = self._known.get(member_id)
+            return {**row, "applied": last.applied if last else None}
+        if progress := catch_up_progress(seen, self.observations):
+            row["catching_up"] = progress._asdict()
+        return {
+            **row,
+            "applied": report.applied,
+            "behind": replication_lag(seen, self.observations),
+            "sync_ms": report.sync_ms,
+            "round_trip_ms": self._round_trip_ms(member_id),
+            "watches": report.watch_count,
+            "memory": report.memory,
+            "disk_free": report.int_metric("kvd_disk_free_bytes"),
+            "up": (self.now - report.began) / 1000,
+            "version": report.own_version,
+        }
+
+    def _display_state(self, record: MemberRecord) -> str:
+        member_id = record.member_id
+        if not self.is_reachable(member_id):
+            return TimelineState.SILENT.value
+        if member_id == self._status.leader:
+            return TimelineState.LEADS.value
+        report = self.reports.get(member_id)
+        if report is not None and report.restoring:
+            return "starts"
+        if record.learner:
+            return "learns"
+        if report is not None and not report.leader:
+            return "waits"
+        return TimelineState.FOLLOWS.value
+
+    def _round_trip_ms(self, member_id: int) -> float | None:
+        """
+        Return the mean round-trip time from the leader to a follower in ms, measured
+        since an earlier poll of the members.
+        """
+        total, count = _round_trip_totals(self._leader, member_id)
+        known = self._before.get(self._status.leader)
+        total_before, before = _round_trip_totals(
+            known.report if known else None, member_id
+        )
+        if before < count:
+            total, count = total - total_before, count - before
+        return round(total / count * 1000, 2) if count else None
+
+
+def _round_trip_totals(
+    report: MemberReport | None, member_id: int
+) -> tuple[float, float]:
+    """Return the total seconds and the count of the leader's pings to a member."""
+    if report is None:
+        return 0.0, 0.0
+    to = f"{member_id:x}"
+    return (
+        report.metric(f"{_TRIPS}_sum", To=to) or 0.0,
+        report.metric(f"{_TRIPS}_count", To=to) or 0.0,
+    )

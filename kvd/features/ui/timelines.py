@@ -1,0 +1,185 @@
+"""
+Merges the members' observations into one timeline per member, which shows when it was
+the leader, a follower or unreachable.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from enum import Enum
+from itertools import pairwise
+from typing import Final, TypeAlias
+
+import attrs
+
+from kvd.features.ui.member_history import PeerState
+from kvd.features.ui.member_report import MemberReport
+
+START_MS: Final = 5_000
+"""
+For this long after a member starts, the peers that it has not connected to yet are not
+shown as unreachable.
+"""
+
+
+class TimelineState(Enum):
+    """
+    A member's state in the web UI's chart of member states over time.
+
+    If members observed conflicting states, the one that is listed first here wins.
+    """
+
+    LEADS = "leads"
+    FOLLOWS = "follows"
+    UNKNOWN = "unknown"
+    SILENT = "silent"
+
+
+_STATES: Final = tuple(TimelineState)
+
+
+@attrs.frozen
+class TimelineSpan:
+    """
+    A period in which a member had one state, in milliseconds since the epoch.
+
+    :ivar term: the Raft term if the member was the leader, otherwise 0.
+    """
+
+    begin: int
+    end: int
+    state: TimelineState
+    term: int = 0
+
+
+@attrs.frozen
+class LeadershipPeriod:
+    """The period in which a member was the leader of one Raft term."""
+
+    member_id: int
+    term: int
+    begin: int
+    end: int
+
+
+def merge_leaderships(reports: Iterable[MemberReport]) -> list[LeadershipPeriod]:
+    """
+    Merge the leadership periods that the members recorded, ordered by term.
+
+    A period lasts from when the first member learned of the leader until the last
+    member lost it.
+    """
+    found: dict[int, LeadershipPeriod] = {}
+    for report in reports:
+        for span in report.spans:
+            if span.view is not PeerState.LEADS:
+                continue
+            end = report.now if span.end is None else span.end
+            other = found.get(span.term)
+            found[span.term] = LeadershipPeriod(
+                span.member_id,
+                span.term,
+                min(span.begin, other.begin) if other else span.begin,
+                max(end, other.end) if other else end,
+            )
+    ordered = [found[term] for term in sorted(found)]
+    return [
+        attrs.evolve(
+            leadership, end=max(leadership.begin, min(leadership.end, following.begin))
+        )
+        for leadership, following in pairwise(ordered)
+    ] + ordered[-1:]
+
+
+def build_timelines(
+    members: Mapping[int, bool],
+    reports: Mapping[int, MemberReport],
+    led: Iterable[LeadershipPeriod],
+) -> dict[int, list[TimelineSpan]]:
+    """
+    Build each member's history of states, such as leader or unreachable, from the
+    oldest record until now.
+
+    Periods without any records are left out.
+
+    :param members: maps each member ID to whether its release is too old to send
+        reports. The state of such a member is unknown unless it is the leader.
+    :param reports: the reports of the reachable members.
+    :param led: the result of :func:`merge_leaderships`.
+    """
+    views: dict[int, list[_View]] = {member_id: [] for member_id in members}
+    for leadership in led:
+        if leadership.member_id in views:
+            view = (
+                leadership.begin,
+                leadership.end,
+                TimelineState.LEADS,
+                leadership.term,
+            )
+            views[leadership.member_id].append(view)
+    for member_id, report in reports.items():
+        if member_id in views:
+            views[member_id].append(
+                (report.began, report.now, TimelineState.FOLLOWS, 0)
+            )
+        for span in report.spans:
+            if span.member_id not in views or span.view is PeerState.LEADS:
+                continue
+            end = report.now if span.end is None else span.end
+            if span.view is PeerState.CONNECTED:
+                is_older = members[span.member_id]
+                state = TimelineState.UNKNOWN if is_older else TimelineState.FOLLOWS
+            elif end < report.began + START_MS:
+                continue
+            else:
+                state = TimelineState.SILENT
+            views[span.member_id].append((span.begin, end, state, 0))
+    return {member_id: _merge_observed_spans(views[member_id]) for member_id in members}
+
+
+def clip_timeline(
+    timeline: Sequence[TimelineSpan], begin: int, end: int
+) -> list[TimelineSpan]:
+    """Return the part of a member's state history between ``begin`` and ``end``."""
+    return [
+        attrs.evolve(span, begin=max(span.begin, begin), end=min(span.end, end))
+        for span in timeline
+        if span.begin < end and span.end > begin
+    ]
+
+
+_View: TypeAlias = tuple[int, int, TimelineState, int]
+"""
+A period in one member's state history, as observed by one member.
+
+This is a tuple because hundreds of them are created.
+"""
+
+
+def _merge_observed_spans(views: Iterable[_View]) -> list[TimelineSpan]:
+    """
+    Merge overlapping observations of one member's state into a sequence of periods.
+    Adjacent periods with the same state are joined.
+    """
+    changes: dict[int, list[tuple[tuple[int, int], int]]] = {}
+    for begin, end, state, term in views:
+        if begin < end:
+            key = (_STATES.index(state), term)
+            changes.setdefault(begin, []).append((key, 1))
+            changes.setdefault(end, []).append((key, -1))
+    timeline: list[TimelineSpan] = []
+    present: Counter[tuple[int, int]] = Counter()
+    since, shown = 0, None
+    for time in sorted(changes):
+        for key, count in changes[time]:
+            present[key] += count
+        first = min((key for key, count in present.items() if count), default=None)
+        if first != shown:
+            if shown is not None:
+                shown_rank, shown_term = shown
+                timeline.append(
+                    TimelineSpan(since, time, _STATES[shown_rank], shown_term)
+                )
+            since, shown = time, first
+    return timeline

@@ -1,6 +1,0 @@
-"""
-The web UI: its static files and the private API that they call.
-
-This package may import the layers below ``frontend``, and siblings that do not import
-it.
-"""

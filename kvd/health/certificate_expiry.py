@@ -1,0 +1,39 @@
+"""Checks how long certificates remain valid."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvd.health.findings import Finding, finding_factories_for_topic
+from kvd.health.observations import Observation
+
+ok, warning, problem = finding_factories_for_topic("certificates")
+# the server log also warns this many days before a certificate expires
+WARN_DAYS: Final = 30.0
+
+
+def check_reported_certificates(
+    observations: Sequence[Observation],
+) -> Iterator[Finding]:
+    """Report the client and peer certificates of members that expire soon."""
+    for observation in observations:
+        days = observation.metric_by_label("kvd_certificate_days_left", "file")
+        for file, left in sorted(days.items()):
+            if left <= WARN_DAYS:
+                yield check_days_left(
+                    f"{observation.member.display_name}: {file}", left
+                )
+
+
+def check_days_left(what: str, days: float) -> Finding:
+    """
+    Rate a certificate as ok, a warning or a problem, by its days until expiry.
+
+    :param days: negative if the certificate has expired.
+    """
+    if days < 0:
+        return problem(f"{what} expired {-days:.0f} days ago", "renew it")
+    if days <= WARN_DAYS:
+        return warning(f"{what} expires in {days:.0f} days", "renew it before then")
+    return ok(f"{what} is valid for {days:.0f} days")

@@ -1,0 +1,224 @@
+"""
+The health model that the web UI and ``kvctl check`` share.
+
+Both collect one ``Observation`` per member. :func:`check_cluster` turns those into
+findings, and :func:`summarize_health` describes the most serious one in a sentence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import attrs
+
+from kvd.health.backup import check_backup
+from kvd.health.certificate_expiry import check_reported_certificates
+from kvd.health.disk import check_members_disks
+from kvd.health.findings import Finding, Level
+from kvd.health.formatting import (
+    capitalize_sentence,
+    format_seconds,
+    format_size,
+    join_names,
+    pluralize,
+)
+from kvd.health.links import check_links
+from kvd.health.observations import Observation, catch_up_progress, quorum_size
+from kvd.health.quorum import NAME_ENDPOINTS, REPAIR_DISKS, check_quorum
+
+ELECTION_SECONDS: Final = 5.0
+"""A cluster without a leader for longer than this is reported as broken."""
+START_SECONDS: Final = 5.0
+"""
+Grace period after startup, during which a member may still be connecting to peers.
+"""
+
+
+@attrs.frozen
+class HealthSummary:
+    """
+    The cluster's health in one sentence.
+
+    :ivar level: a warning if the cluster is degraded, and a problem if writes fail.
+    :ivar advice: what the operator should do or expect. May be empty.
+    :ivar spare: the number of further failures that the cluster tolerates. If negative,
+        the number of members missing from a quorum.
+    """
+
+    level: Level
+    title: str
+    advice: str = ""
+    spare: int = 0
+
+
+def check_cluster(observations: Sequence[Observation]) -> list[Finding]:
+    """
+    Run every check that needs only what the members report about themselves.
+
+    :param observations: one per member, including unreachable members.
+    """
+    return [
+        *check_quorum(observations),
+        *check_members_disks(observations),
+        *check_backup(observations),
+        *check_reported_certificates(observations),
+    ]
+
+
+def summarize_health(
+    observations: Sequence[Observation],
+    *,
+    up_seconds: float = START_SECONDS,
+    leaderless_seconds: float = 0.0,
+) -> HealthSummary:
+    """
+    Summarize the cluster's health by describing its most serious problem.
+
+    An observer that is itself a member passes the two durations, which distinguish a
+    startup or an election from an outage.
+
+    :param up_seconds: the observer's uptime.
+    :param leaderless_seconds: the time since it lost the leader, or 0 if it has one.
+    """
+    voters = [seen for seen in observations if not seen.is_learner]
+    missing = sum(not seen.is_reachable for seen in voters)
+    spare = len(voters) - missing - quorum_size(voters)
+    if skipped := [seen.member.name for seen in observations if seen.is_skipped]:
+        checked = [seen for seen in observations if not seen.is_skipped]
+        if all(seen.is_healthy for seen in checked):
+            title = f"Could not check {join_names(skipped)}."
+            advice = f"{capitalize_sentence(NAME_ENDPOINTS)}."
+            return HealthSummary(Level.WARNING, title, advice)
+    if spare < 0 and up_seconds < START_SECONDS:
+        title = "This member has just started and is connecting to its peers."
+        return HealthSummary(Level.WARNING, title, "", spare)
+    if spare < 0:
+        return _quorum_lost_summary(len(voters), missing, -spare)
+    stuck = [seen.member.name_or_address for seen in voters if seen.disk_problem]
+    spare -= len(stuck)
+    if spare < 0:
+        title = f"Writes are failing: {join_names(stuck)} cannot save to disk."
+        advice = f"{capitalize_sentence(REPAIR_DISKS)}."
+        return HealthSummary(Level.PROBLEM, title, advice)  # No member is missing.
+    if any(found.level is Level.PROBLEM for found in check_links(observations)):
+        spare = 0
+    if leaderless_seconds:
+        return _no_leader_summary(leaderless_seconds)
+    if full := [seen for seen in observations if seen.is_disk_full]:
+        return _disk_full_summary(full, len(observations), spare)
+    if summary := _failed_check_summary(observations, spare):
+        return summary
+    if unreachable := [seen for seen in observations if not seen.is_reachable]:
+        return _unreachable_members_summary(unreachable, spare)
+    for seen in sorted(observations, key=lambda seen: seen.applied or 0):
+        if progress := catch_up_progress(seen, observations):
+            done = f"{progress.done:,} of {progress.of:,} entries"
+            title = f"{seen.member.name_or_address} is catching up: {done}."
+            return HealthSummary(Level.WARNING, title, "No action is needed.", spare)
+    return _healthy_summary(len(voters), spare)
+
+
+def _failed_check_summary(
+    observations: Sequence[Observation], spare: int
+) -> HealthSummary | None:
+    """
+    Describe the first problem or cut link that the checks find, if there is one.
+
+    A slow disk is left out, because that check covers all fsyncs since the member
+    started and the cluster still works. So is the count of healthy voters, because
+    another finding names the cause.
+    """
+    problems = [
+        found
+        for found in check_cluster(observations)
+        if (found.level is Level.PROBLEM and found.about not in {"disk", "quorum"})
+        or found.about == "links"
+    ]
+    if not problems:
+        return None
+    # A missing leader explains why the members are unhealthy, so it comes first.
+    first = min(
+        problems, key=lambda found: (found.about != "leader", found.about == "links")
+    )
+    is_outage = not any(seen.is_healthy for seen in observations)
+    names = [seen.member.display_name for seen in observations]
+    return HealthSummary(
+        Level.PROBLEM if is_outage else Level.WARNING,
+        f"{capitalize_sentence(first.message, names)}.",
+        f"{capitalize_sentence(first.advice)}.",
+        spare,
+    )
+
+
+def _quorum_lost_summary(voters: int, missing: int, needed: int) -> HealthSummary:
+    verb = "is" if missing == 1 else "are"
+    title = f"Quorum lost: {missing} of {voters} members {verb} unreachable."
+    which = "it" if missing == 1 else f"{needed} of them"
+    advice = f"Writes fail until you start {which}, then resume automatically."
+    return HealthSummary(Level.PROBLEM, title, advice, -needed)
+
+
+def _no_leader_summary(for_seconds: float) -> HealthSummary:
+    if for_seconds <= ELECTION_SECONDS:
+        title = "A leader election is in progress."
+        return HealthSummary(
+            Level.WARNING,
+            title,
+            "Writes are delayed until it completes, usually within two seconds.",
+        )
+    return HealthSummary(
+        Level.PROBLEM,
+        f"Writes are failing: no leader for {format_seconds(for_seconds)}.",
+        "A quorum is reachable but cannot elect a leader. Check the network between "
+        "the members.",
+    )
+
+
+def _disk_full_summary(
+    full: Sequence[Observation], members: int, spare: int
+) -> HealthSummary:
+    left = (
+        f"{format_size(full[0].metric('kvd_disk_free_bytes') or 0)} free, "
+        f"{format_size(full[0].metric('kvd_disk_reserve_bytes') or 0)} needed"
+    )
+    advice = "Free up disk space. Writes resume automatically."
+    if len(full) == members:
+        return HealthSummary(
+            Level.PROBLEM,
+            f"Out of disk space, rejecting writes: {left}.",
+            advice,
+            spare,
+        )
+    names = join_names([seen.member.name_or_address for seen in full])
+    verb = "is" if len(full) == 1 else "are"
+    return HealthSummary(
+        Level.WARNING, f"{names} {verb} rejecting writes: {left}.", advice, spare
+    )
+
+
+def _unreachable_members_summary(
+    unreachable: Sequence[Observation], spare: int
+) -> HealthSummary:
+    names = join_names([seen.member.name_or_address for seen in unreachable])
+    if not any(seen.member.has_started for seen in unreachable):
+        verb = "has" if len(unreachable) == 1 else "have"
+        title = f"{names} {verb} never been started."
+    else:
+        title = f"{names} {'is' if len(unreachable) == 1 else 'are'} unreachable."
+    if spare:
+        advice = f"The cluster can tolerate {pluralize(spare, 'more failure')}."
+    else:
+        advice = "Another failure would lose the quorum."
+    return HealthSummary(Level.WARNING, title, f"Writes still succeed. {advice}", spare)
+
+
+def _healthy_summary(voters: int, spare: int) -> HealthSummary:
+    title = {1: "The only member is healthy.", 2: "Both members are healthy."}.get(
+        voters, f"All {voters} members are healthy."
+    )
+    if spare:
+        advice = f"The cluster can tolerate {pluralize(spare, 'failure')}."
+    else:
+        advice = "The cluster cannot tolerate a failure."
+    return HealthSummary(Level.OK, title, advice, spare)

@@ -1,0 +1,224 @@
+"""The observed state and metrics of members, from which their health is assessed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import attrs
+
+from kvd.health.member import Member
+
+Labels = tuple[tuple[str, str], ...]
+Metrics = Mapping[tuple[str, Labels], float]
+_NONE: Final[Metrics] = {}
+NOTHING: Final = "-"
+"""The placeholder that is displayed for a value that a member did not report."""
+
+# The number of Raft entries that a leader retains after a snapshot. A follower that
+# lags by more may need a snapshot to catch up.
+LAG_ENTRIES_MAX: Final = 5_000
+
+SAVE_SECONDS_MAX: Final = 5.0
+"""A member whose WAL write takes longer no longer counts toward a quorum."""
+
+_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
+# Members that still run kvd 1.0 during a rolling upgrade report these names.
+_NAMES_IN_1_0: Final = {
+    "kvd_disk_reserve_bytes": "kvd_disk_floor_bytes",
+    "kvd_snapshot_out_of_space": "kvd_snapshot_lacks_room",
+}
+
+
+def describe_stuck_save(save_seconds: float) -> str:
+    """Describe a WAL write that exceeds ``SAVE_SECONDS_MAX``, or return ""."""
+    if save_seconds <= SAVE_SECONDS_MAX:
+        return ""
+    return f"its disk has not responded for {save_seconds:.0f} s"
+
+
+@attrs.frozen(kw_only=True)
+class Observation:
+    """
+    A member's status document: its state and metrics at one time.
+
+    The web UI and ``kvctl top``, ``status`` and ``check`` all read this. Unreported
+    fields are None.
+
+    :ivar endpoint: the URL that was queried, or an empty string if none was reachable.
+    :ivar problem: why the member was unreachable or its status incomplete.
+    :ivar is_skipped: true if no URL of the member is known, so it may well be healthy.
+    :ivar at_seconds: the local time of the observation.
+    :ivar healthy: the member's health, ignoring NOSPACE, which does not affect quorum.
+    :ivar store_is_full: true while the NOSPACE alarm blocks v3 puts.
+    :ivar leader: the ID of the leader according to this member, or an empty string.
+    :ivar lags: each follower's lag in entries by member ID, as reported by a leader.
+    :ivar version: the etcd version reported to clients. ``own_version`` is kvd's.
+    """
+
+    member: Member
+    at_seconds: float = 0.0
+    endpoint: str = ""
+    problem: str = ""
+    is_skipped: bool = False
+    healthy: bool | None = None
+    store_is_full: bool = False
+    state: str | None = None
+    leader: str | None = None
+    term: int | None = None
+    commit: int | None = None
+    applied: int | None = None
+    lags: Mapping[str, int] = attrs.field(factory=dict)
+    version: str = ""
+    own_version: str = ""
+    cluster_id: str = ""
+    metrics: Metrics = attrs.field(default=_NONE, repr=False)
+
+    @property
+    def is_reachable(self) -> bool:
+        return bool(self.endpoint)
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the member counts toward a quorum: it serves, and its disk works."""
+        return self.is_reachable and self.healthy is not False and not self.disk_problem
+
+    @property
+    def disk_problem(self) -> str:
+        """Why the member cannot save entries or votes, or "" if it can."""
+        return describe_stuck_save(self.metric("kvd_save_seconds") or 0.0)
+
+    @property
+    def is_learner(self) -> bool | None:
+        """Whether the member is a learner, or None if that is unknown."""
+        own = self.metric("etcd_server_is_learner")
+        return self.member.learner if own is None else bool(own)
+
+    @property
+    def is_disk_full(self) -> bool:
+        """Whether the member rejects writes for lack of disk space."""
+        return bool(self.metric("kvd_out_of_space"))
+
+    @property
+    def watch_count(self) -> int | None:
+        """The number of open v2 and v3 watches, or None if that is unknown."""
+        v2 = self.int_metric("kvd_watches")
+        v3 = self.int_metric("etcd_debugging_mvcc_watcher_total")
+        if v2 is None:
+            v2 = self.int_metric("etcd_debugging_store_watchers")
+        return v3 if v2 is None else v2 + (v3 or 0)
+
+    def metric(self, name: str, **labels: str) -> float | None:
+        """
+        Return the value of a Prometheus metric, or None if the member did not report
+        it.
+        """
+        pairs = tuple(sorted(labels.items()))
+        if (name, pairs) not in self.metrics:
+            name = _NAMES_IN_1_0.get(name, name)
+        return self.metrics.get((name, pairs))
+
+    def int_metric(self, name: str) -> int | None:
+        """Return the value of an unlabeled metric as an integer, or None."""
+        found = self.metric(name)
+        return None if found is None else int(found)
+
+    def sum_metric(self, name: str, **labels: Sequence[str]) -> float | None:
+        """Sum the samples of a metric whose labels have one of the given values."""
+        found = [
+            value
+            for (other, given), value in self.metrics.items()
+            if other == name
+            and all(
+                dict(given).get(label) in allowed for label, allowed in labels.items()
+            )
+        ]
+        return sum(found) if found or self.metrics else None
+
+    def metric_by_label(self, name: str, label: str) -> dict[str, float]:
+        """Return a metric's values, keyed by the value of one label."""
+        return {
+            dict(given)[label]: value
+            for (other, given), value in self.metrics.items()
+            if other == name and label in dict(given)
+        }
+
+
+def quorum_size(voters: Sequence[Observation]) -> int:
+    """Return how many of these voting members a write needs."""
+    return len(voters) // 2 + 1
+
+
+def unreachable_observation(
+    member: Member, problems: Iterable[str], *, at_seconds: float
+) -> Observation:
+    """Return the status record for a member that cannot be reached, with the reason."""
+    if not member.has_started:
+        problem = "the member has not been started yet"
+    else:
+        problem = "; ".join(problems) or "no response"
+    return Observation(member=member, at_seconds=at_seconds, problem=problem)
+
+
+def replication_lag(
+    observed: Observation, observations: Sequence[Observation]
+) -> int | None:
+    """
+    Return how many log entries a member is behind the leader.
+
+    The leader's metrics are used if available. Otherwise, the lag is the highest known
+    commit index minus the member's applied index.
+    """
+    member_id = observed.member.member_id
+    if observed.state == "leader":
+        return 0
+    if observed.commit is not None and observed.applied is not None:
+        # The leader knows only what a member has stored, not what it has applied.
+        unapplied = observed.commit - observed.applied
+        if unapplied > LAG_ENTRIES_MAX:
+            return _highest_commit(observations) - observed.applied
+    for other in observations:
+        if other.state != "leader":
+            continue
+        own = other.metric_by_label("kvd_follower_lag_entries", "To").get(member_id)
+        if own is not None:
+            return int(own)
+        if member_id in other.lags:
+            return other.lags[member_id]
+    commit = _highest_commit(observations)
+    if observed.applied is None or not commit:
+        return None
+    return max(0, commit - observed.applied)
+
+
+class CatchUp(NamedTuple):
+    """The progress of a member that lags far behind, in Raft entries."""
+
+    done: int
+    of: int
+
+
+def catch_up_progress(
+    observed: Observation, observations: Sequence[Observation]
+) -> CatchUp | None:
+    """Return a member's progress if it lags by more than ``LAG_ENTRIES_MAX``."""
+    lag = replication_lag(observed, observations)
+    if lag is None or lag <= LAG_ENTRIES_MAX:
+        return None
+    total = max(lag, _highest_commit(observations))
+    return CatchUp(total - lag, total)
+
+
+def _highest_commit(observations: Sequence[Observation]) -> int:
+    return max((seen.commit or 0 for seen in observations), default=0)
+
+
+def format_bytes(value: float | None) -> str:
+    """Format a byte count in binary units, such as ``1.5 GiB``."""
+    if value is None:
+        return NOTHING
+    for unit in _UNITS:
+        if value < 1024 or unit == _UNITS[-1]:
+            return f"{value:.0f} {unit}" if unit == "B" else f"{value:.1f} {unit}"
+        value /= 1024
+    return NOTHING

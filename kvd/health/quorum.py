@@ -1,0 +1,321 @@
+"""Checks quorum, leader, replication lag, disk space, versions and data consistency."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvd.health.findings import Finding, ok, problem, warning
+from kvd.health.links import check_links
+from kvd.health.observations import (
+    Observation,
+    catch_up_progress,
+    format_bytes,
+    quorum_size,
+)
+
+NOT_REACHED: Final = (
+    "check that the member is running and that its client URLs are reachable from here"
+)
+"""The advice that is shown to the operator when a member is unreachable."""
+REPAIR_DISKS: Final = (
+    "repair the storage or free up space on it, and stop no healthy member until then; "
+    "members resume automatically"
+)
+NAME_ENDPOINTS: Final = "list the mount point of every embedded member in --endpoints"
+_LEASES_WARNING_RATIO: Final = 0.8
+
+
+def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
+    """
+    Run all quorum and member checks for one cluster.
+
+    :param observations: one per member, including unreachable members.
+    """
+    voters = [seen for seen in observations if not seen.is_learner]
+    # A reachable member that does not report whether it is a learner runs an etcd
+    # release without learners, so it must be a voter.
+    roles_known = all(seen.is_reachable or seen.is_learner is False for seen in voters)
+    yield from _check_majority(voters, roles_known=roles_known)
+    yield from _check_members(observations)
+    yield from check_links(observations)
+    yield from _check_quota_alarm(observations)
+    yield from _check_lease_count(observations)
+    yield from _check_leader([seen for seen in observations if seen.is_reachable])
+    if roles_known:
+        yield from check_voter_count(len(voters))
+    yield from _check_cluster_id_and_versions(observations)
+    yield from _check_data_consistency(observations, len(voters))
+    yield from _check_authentication(observations)
+
+
+def _check_authentication(observations: Sequence[Observation]) -> Iterator[Finding]:
+    """Warn if authentication is enabled for only one of the v2 and v3 APIs."""
+    for seen in observations:
+        on = seen.metric_by_label("kvd_authentication", "api")
+        if set(on.values()) == {0, 1}:
+            alone, other = sorted(on, key=lambda api: -on[api])
+            yield warning(
+                "users",
+                f"only the {alone} API has authentication enabled, so only its root "
+                f"user can write through the {other} API",
+                _ADVICE[other],
+            )
+            return
+
+
+_ADVICE: Final = {
+    "v2": "create v2 users too (kvctl --api 2 --user root user add root), or disable "
+    "the v2 API (enable-v2: false)",
+    "v3": "create v3 users too (ETCDCTL_API=3 etcdctl --user root user add root)",
+}
+
+
+def _check_majority(
+    voters: Sequence[Observation], *, roles_known: bool
+) -> Iterator[Finding]:
+    """
+    Check that a quorum of voters is healthy.
+
+    :param roles_known: false if some unreachable members might be learners.
+    """
+    quorum = quorum_size(voters)
+    healthy = [seen for seen in voters if seen.is_healthy]
+    members = "voting members" if roles_known else "members"
+    if_all = "" if roles_known else ", assuming none is a learner"
+    message = f"{len(healthy)} of {len(voters)} {members} are healthy"
+    skipped = sum(seen.is_skipped for seen in voters)
+    stuck_advice = REPAIR_DISKS if any(seen.disk_problem for seen in voters) else ""
+    if skipped and len(healthy) + skipped >= quorum:
+        yield warning("quorum", f"{message}; {skipped} not checked", NAME_ENDPOINTS)
+    elif len(healthy) < quorum:
+        yield problem(
+            "quorum",
+            f"{message}; a quorum needs {quorum}{if_all}",
+            stuck_advice
+            or "start the missing members; writes fail until a quorum is back. Only if "
+            "their data is permanently lost, restart the most up-to-date member on "
+            "its own data directory with --force-new-cluster, which keeps newer "
+            "writes than a backup would "
+            "(docs/operations/disaster-recovery.rst, Majority failure)",
+        )
+    elif len(healthy) < len(voters):
+        left = len(healthy) - quorum
+        more = (
+            f"{left} more can fail" if left else "another failure would lose the quorum"
+        )
+        yield warning(
+            "quorum",
+            f"{message}; {more}{if_all}",
+            stuck_advice
+            or "restart the missing members; replace one only if its data is lost "
+            "(docs/operations/cluster-setup.rst, Replacing a dead member)",
+        )
+    else:
+        yield ok("quorum", message)
+
+
+def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
+    for seen in observations:
+        name = seen.member.display_name
+        if not seen.member.has_started:
+            votes = seen.is_learner is False
+            counts = ", but it already counts toward the quorum" if votes else ""
+            yield warning(
+                "members",
+                f"{name} was added and has never been started{counts} "
+                f"({', '.join(seen.member.peer_urls)})",
+                "start it with --initial-cluster-state existing, or remove it",
+            )
+        elif seen.is_skipped:
+            yield warning(
+                "members", f"{name} was not checked: {seen.problem}", NAME_ENDPOINTS
+            )
+        elif not seen.is_reachable:
+            yield warning(
+                "members", f"{name} is unreachable: {seen.problem}", NOT_REACHED
+            )
+        elif seen.disk_problem:
+            yield problem(
+                "members", f"{name} cannot save: {seen.disk_problem}", REPAIR_DISKS
+            )
+        elif seen.healthy is False:
+            yield problem(
+                "members",
+                f"{name} reports that it is unhealthy"
+                + ("" if seen.leader else " and has no leader"),
+                "check its server log, and that it can reach its peers",
+            )
+        elif seen.problem:
+            yield warning(
+                "members",
+                f"{name} returned an incomplete status: {seen.problem}",
+                _NO_DETAIL,
+            )
+        if seen.is_reachable:
+            yield from _check_lag_and_disk_space(seen, observations)
+
+
+def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]:
+    """Report a NOSPACE alarm that is caused by the quota rather than by a full disk."""
+    full = [seen for seen in observations if seen.store_is_full]
+    if any(not seen.is_disk_full for seen in full):
+        yield problem(
+            "space",
+            "the v3 API rejects puts: the store has reached quota-backend-bytes",
+            "delete keys or raise the quota; with compact-near-quota off, also run "
+            "kvctl compaction",
+        )
+
+
+def _check_lease_count(observations: Sequence[Observation]) -> Iterator[Finding]:
+    """Report leases that are near or at their share of the quota."""
+    count = max(
+        (seen.int_metric("kvd_leases") or 0 for seen in observations), default=0
+    )
+    limits = [seen.int_metric("kvd_leases_max") or 0 for seen in observations]
+    limit = min((limit for limit in limits if limit > 0), default=0)
+    if limit and count >= limit * _LEASES_WARNING_RATIO:
+        report = problem if count >= limit else warning
+        yield report(
+            "space",
+            f"{count} of at most {limit} leases exist; at the limit, new locks and "
+            "keys with a TTL fail",
+            "revoke unused leases (see kvctl lease list), or raise quota-backend-bytes",
+        )
+
+
+_NO_DETAIL: Final = "some checks were skipped for this member"
+
+
+def _check_lag_and_disk_space(
+    seen: Observation, observations: Sequence[Observation]
+) -> Iterator[Finding]:
+    name = seen.member.display_name
+    if progress := catch_up_progress(seen, observations):
+        yield warning(
+            "members",
+            f"{name} is {progress.of - progress.done} log entries behind",
+            "it needs a snapshot to catch up; check its disk and network",
+        )
+    if seen.is_disk_full:
+        yield problem(
+            "space",
+            f"{name} rejects writes because its disk is full",
+            "free up disk space; the member resumes automatically",
+        )
+        return
+    if seen.metric("kvd_snapshot_out_of_space"):
+        yield problem(
+            "space",
+            f"{name} lacks the disk space for a snapshot, which it may need to catch "
+            "up with the leader",
+            "free up disk space; the member retries within minutes",
+        )
+    free = seen.metric("kvd_disk_free_bytes")
+    floor = seen.metric("kvd_disk_reserve_bytes")
+    if free is not None and floor is not None and free < 4 * floor:
+        yield warning(
+            "space",
+            f"{name} has {format_bytes(free)} of free disk space and will reject "
+            f"writes below {format_bytes(floor)}",
+            "free up disk space",
+        )
+
+
+def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
+    leaders = {seen.leader for seen in reachable if seen.leader is not None}
+    names = {seen.member.member_id: seen.member.display_name for seen in reachable}
+    if not leaders:
+        return
+    if leaders == {""}:
+        yield problem(
+            "leader",
+            "the cluster has no leader",
+            "wait for an election; if no leader is elected, check the network "
+            "between the members",
+        )
+    elif len(leaders) > 1:
+        views = ", ".join(
+            f"{seen.member.display_name}: "
+            f"{names.get(seen.leader, seen.leader) or 'none'}"
+            for seen in reachable
+            if seen.leader is not None
+        )
+        yield warning(
+            "leader",
+            f"members disagree about the leader ({views})",
+            "this is normal during an election, so check again; if it persists, "
+            "check for a network partition",
+        )
+    else:
+        (leader,) = leaders
+        terms = sorted(seen.term for seen in reachable if seen.term is not None)
+        of_term = f" in term {terms[-1]}" if terms else ""
+        yield ok("leader", f"{names.get(leader, leader)} is the leader{of_term}")
+
+
+def check_voter_count(voters: int) -> Iterator[Finding]:
+    """Warn if the cluster has only one voting member, or an even number of them."""
+    if voters == 1:
+        yield warning(
+            "size",
+            "the cluster has 1 voting member and cannot tolerate a failure",
+            "run 3 members to tolerate 1 failure",
+        )
+    elif voters and voters % 2 == 0:
+        yield warning(
+            "size",
+            f"{voters} voting members tolerate no more failures than {voters - 1}",
+            "add or remove a member to get an odd number",
+        )
+
+
+def _check_cluster_id_and_versions(
+    observations: Sequence[Observation],
+) -> Iterator[Finding]:
+    clusters = sorted({seen.cluster_id for seen in observations} - {""})
+    if len(clusters) > 1:
+        yield problem(
+            "cluster",
+            f"the endpoints belong to different clusters: {', '.join(clusters)}",
+            "pass the endpoints of a single cluster",
+        )
+    versions = sorted({seen.version for seen in observations} - {""})
+    own = sorted({seen.own_version for seen in observations} - {""})
+    if len(versions) == 1:
+        of_kvd = f" (kvd {', '.join(own)})" if own else ""
+        yield ok("version", f"members report etcd version {versions[0]}{of_kvd}")
+    for what, different in (("", versions), ("kvd ", own)):
+        if len(different) > 1:
+            message = f"members run different versions: {what}{' and '.join(different)}"
+            yield warning("version", message, "upgrade all members to the same version")
+
+
+def _check_data_consistency(
+    observations: Sequence[Observation], voters: int
+) -> Iterator[Finding]:
+    """Report data divergence that the members' corruption checks have detected."""
+    names = {seen.member.member_id: seen.member.display_name for seen in observations}
+    reports = (seen.metric_by_label("kvd_state_differs", "To") for seen in observations)
+    odd = Counter(id_ for report in reports for id_ in report if report[id_])
+    wrong = [names.get(id_, id_) for id_ in odd if odd[id_] > voters // 2]
+    if wrong:
+        yield problem(
+            "state",
+            f"the data of {' and '.join(sorted(wrong))} has diverged from the majority",
+            "the other members have all the data: move the diverged member's data "
+            "directory aside and replace the member "
+            "(docs/operations/disaster-recovery.rst, Inconsistent data)",
+        )
+    elif odd:
+        both = sorted(names.get(id_, id_) for id_ in odd)
+        yield problem(
+            "state",
+            f"the members' data has diverged ({', '.join(both)}), and no majority "
+            "agrees on which copy is correct",
+            "export the keys from each member, compare them, and replace the "
+            "incorrect member "
+            "(docs/operations/disaster-recovery.rst, Inconsistent data)",
+        )

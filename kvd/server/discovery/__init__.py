@@ -1,5 +1,0 @@
-"""
-Finds the initial members through a discovery service or DNS SRV records.
-
-This package may import the layers below ``server``, and siblings that do not import it.
-"""

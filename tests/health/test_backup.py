@@ -1,0 +1,56 @@
+"""The finding about continuous backup in ``kvctl check`` and the web UI."""
+
+import pytest
+
+from kvd.health.backup import check_backup
+from kvd.health.findings import Level
+from kvd.health.member import Member
+from kvd.health.observations import Observation
+
+
+def observed(state, lag, *, restorable=60, failing=0):
+    metrics = {("etcd_server_is_learner", ()): state == "learner"}
+    if lag is not None:
+        metrics["kvd_backup_lag_seconds", ()] = lag
+        metrics["kvd_backup_last_success_timestamp_seconds", ()] = restorable
+        metrics["kvd_backup_failing", ()] = failing
+    return Observation(member=Member("1"), at_seconds=0, state=state, metrics=metrics)
+
+
+@pytest.mark.parametrize(
+    ("leader", "follower", "levels"),
+    [
+        (None, None, []),
+        (1, 0, [Level.OK]),
+        (11, 0, [Level.WARNING]),
+        (61, 0, [Level.PROBLEM]),
+        (1, None, [Level.OK, Level.WARNING]),
+        (None, 0, [Level.WARNING]),
+    ],
+)
+def test_backup_check_reports_a_lagging_backup_or_missing_backup_configuration(
+    leader, follower, levels
+):
+    members = [observed("leader", leader), observed("follower", follower)]
+    assert [finding.level for finding in check_backup(members)] == levels
+
+
+def test_learner_needs_no_backup_url():
+    members = [observed("leader", 1), observed("learner", None)]
+    assert [finding.level for finding in check_backup(members)] == [Level.OK]
+
+
+@pytest.mark.parametrize(
+    ("state", "restorable", "failing", "level"),
+    [
+        ("leader", 0, 0, Level.WARNING),
+        ("leader", 0, 1, Level.PROBLEM),
+        ("leader", 60, 1, Level.WARNING),
+        ("follower", 60, 1, Level.WARNING),
+    ],
+)
+def test_backup_without_lag_is_not_ok_if_it_is_unverified_or_failing(
+    state, restorable, failing, level
+):
+    member = observed(state, 0, restorable=restorable, failing=failing)
+    assert [finding.level for finding in check_backup([member])] == [level]

@@ -1,7 +1,0 @@
-"""Helpers that ``test_replay.py`` shares with other tests."""
-
-from kvd.replica.archive.claims import NO_CLAIM, ArchiveClaim
-
-SECOND = 10**9
-
-CLAIM = ArchiveClaim("0001.00000001.a", NO_CLAIM, 1, 0)
