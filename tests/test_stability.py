@@ -8,8 +8,9 @@ import re
 from importlib import import_module
 from pathlib import Path
 
-from kvd.cli.kvctl import table, v2_table
-from kvd.cli.kvctl.v3 import table as v3_table
+from kvd.cli.kvctl.commands import table
+from kvd.cli.kvctl.commands.v2 import table as v2_table
+from kvd.cli.kvctl.commands.v3 import table as v3_table
 from kvd.config.options import BY_NAME, OLD_NAMES
 from kvd.frontend.metrics.table import ETCD, OWN, PROCESS
 from kvd.server.options.unsupported_options import UNSUPPORTED

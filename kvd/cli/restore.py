@@ -13,13 +13,13 @@ from typing import Final
 import attrs
 import click
 
-from kvd.cli.kvctl.backup import load, source_from_flags
 from kvd.cli.kvctl.command import CliCommand, Context
+from kvd.cli.kvctl.commands.backup import load, source_from_flags
+from kvd.cli.kvctl.commands.table import SOURCE_OPTIONS
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.flags import PATH, argument, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.table import SOURCE_OPTIONS
 from kvd.config import BUMP_REVISION_MAX
 from kvd.config.values import AutoOrInteger
 from kvd.errors import ArchiveError, StorageError, UpgradeRequired

@@ -25,8 +25,8 @@ from twisted.internet.task import Clock
 
 from kvd.base.process.key_files import read_key_file
 from kvd.cli.kvctl import program
+from kvd.cli.kvctl.connection.tls import TlsFiles
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.tls import TlsFiles
 from kvd.client import TLS, ClientError
 from kvd.client.sync import Client
 from kvd.net.tls.port import TlsPort

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from kvd.cli.kvctl.apis.survey import DiscoveredCluster, parse_metrics
 from kvd.cli.kvctl.errors import InvalidResponse
-from kvd.cli.kvctl.member_survey import DiscoveredCluster, parse_metrics
 from kvd.health.observations import unreachable_observation
 from tests.cli.kvctl.observations import json_response, make_member, make_survey
 

@@ -9,8 +9,12 @@ from http.client import HTTPConnection
 
 import pytest
 
+from kvd.cli.kvctl.connection.transport import (
+    BlockingTransport,
+    ClientRequest,
+    TransportSettings,
+)
 from kvd.cli.kvctl.errors import ErrorResponse
-from kvd.cli.kvctl.transport import BlockingTransport, ClientRequest, TransportSettings
 from kvd.client import aio, sync
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.net.client_core import credential_headers, parse_endpoint

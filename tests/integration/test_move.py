@@ -12,7 +12,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvd.cli.kvctl.move.migrator import SMALL_STORE_KEYS
+from kvd.cli.kvctl.commands.move.migrator import SMALL_STORE_KEYS
 from tests.integration.conftest import run
 from tests.integration.secure import CertificateDirectory
 from tests.integration.writers import Writer, fill, revisions, stored_keys
@@ -108,9 +108,9 @@ def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
     """
     The switchover must recheck only recently written keys, not all keys.
 
-    ``pytest -s`` prints its duration, and ``tests/cli/kvctl/move`` asserts a bound in
-    simulated time. Before a release, run this with ``KVD_MOVE_KEYS=100000``, which
-    takes a few minutes.
+    ``pytest -s`` prints its duration, and ``tests/cli/kvctl/commands/move`` asserts a
+    bound in simulated time. Before a release, run this with ``KVD_MOVE_KEYS=100000``,
+    which takes a few minutes.
     """
     programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
     count = int(os.environ.get("KVD_MOVE_KEYS", KEYS[release]))

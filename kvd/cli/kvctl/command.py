@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeVar
 import click
 from click.core import ParameterSource
 
+from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
 from kvd.cli.kvctl.flags import GLOBAL_OPTIONS, translate_go_flags
 from kvd.cli.kvctl.streams import Streams, read_credentials
 
 if TYPE_CHECKING:
-    from kvd.cli.kvctl.cluster import Cluster
+    from kvd.cli.kvctl.connection.failover import Cluster
 
 
 CommandHandler = Callable[["Context"], int | None]
@@ -318,3 +319,22 @@ class Context:
     def warn(self, line: str) -> None:
         """Print a line to standard error."""
         self.streams.warn(line)
+
+
+def value_argument(context: Context, status: int = BAD_ARGUMENTS) -> str:
+    """
+    Return the second argument, or else all of standard input unmodified.
+
+    :param status: the exit status if both are absent.
+    :raises CommandError: if there is no value.
+    """
+    if len(context.args) > 1:
+        return context.args[1]
+    try:
+        value = context.data_input().read()
+    except OSError:
+        value = b""  # Treat unreadable input, such as a directory, as empty.
+    if not value:
+        problem = "give the value as an argument, or on standard input"
+        raise CommandError(problem, status)
+    return value.decode("utf-8", "surrogateescape")

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import click
 
 from kvd import __version__
-from kvd.cli.kvctl import table, v2_table
 from kvd.cli.kvctl.command import (
     CliCommand,
     Context,
@@ -20,6 +19,9 @@ from kvd.cli.kvctl.command import (
     HelpRequested,
     ParsedCommand,
 )
+from kvd.cli.kvctl.commands import table
+from kvd.cli.kvctl.commands.v2 import table as v2_table
+from kvd.cli.kvctl.commands.v3 import table as v3_table
 from kvd.cli.kvctl.environment import apply_environment, find_differences
 from kvd.cli.kvctl.errors import (
     BAD_ARGUMENTS,
@@ -30,10 +32,9 @@ from kvd.cli.kvctl.errors import (
 )
 from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
 from kvd.cli.kvctl.streams import Streams, process_streams
-from kvd.cli.kvctl.v3 import table as v3_table
 
 if TYPE_CHECKING:
-    from kvd.cli.kvctl.cluster import Cluster
+    from kvd.cli.kvctl.connection.failover import Cluster
 
 NO_SUCH_COMMAND = 3
 INTERRUPTED = 128 + signal.SIGINT
@@ -128,7 +129,7 @@ def run_kvd_subcommand(
 
 
 def _connect(context: Context, sync: bool) -> Cluster:
-    from kvd.cli.kvctl.cluster_access import connect  # noqa: PLC0415 -- lazy import
+    from kvd.cli.kvctl.apis.endpoints import connect  # noqa: PLC0415 -- lazy import
 
     return connect(context, sync=sync)
 

@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from kvd.base.gocompat.strings import printable
-from kvd.cli.kvctl.node import V2Node
+from kvd.cli.kvctl.command import Context
 
 _VALUE_CHARACTERS_MAX: Final = 60
+
+
+class TreeNode(Protocol):
+    """A key or a directory of either API. Only a directory has ``nodes``."""
+
+    @property
+    def key(self) -> str: ...
+    @property
+    def is_dir(self) -> bool: ...
+    @property
+    def value(self) -> str: ...
+    @property
+    def nodes(self) -> Sequence[TreeNode] | None: ...
 
 
 class TreeStyle(NamedTuple):
@@ -39,7 +52,16 @@ def style_for_locale(environ: Mapping[str, str]) -> TreeStyle:
     return ASCII
 
 
-def draw_tree(node: V2Node, style: TreeStyle, *, values: bool = False) -> Iterator[str]:
+def print_tree(context: Context, node: TreeNode) -> None:
+    """Print a node's descendants as a tree, with values if ``--values`` is given."""
+    style = style_for_locale(context.environ)
+    for line in draw_tree(node, style, values=context.is_set("values")):
+        context.print_lines(line)
+
+
+def draw_tree(
+    node: TreeNode, style: TreeStyle, *, values: bool = False
+) -> Iterator[str]:
     """
     Yield the lines of a tree diagram of a node and its descendants.
 
@@ -58,7 +80,7 @@ def draw_tree(node: V2Node, style: TreeStyle, *, values: bool = False) -> Iterat
         )
 
 
-def _children_reversed(node: V2Node) -> list[tuple[V2Node, bool]]:
+def _children_reversed(node: TreeNode) -> list[tuple[TreeNode, bool]]:
     """
     Return (child, is the last child) pairs for a node, in reverse order for a stack.
     """
@@ -66,7 +88,7 @@ def _children_reversed(node: V2Node) -> list[tuple[V2Node, bool]]:
     return [(child, position == 0) for position, child in enumerate(reversed(nodes))]
 
 
-def _node_label(name: str, node: V2Node, style: TreeStyle, *, values: bool) -> str:
+def _node_label(name: str, node: TreeNode, style: TreeStyle, *, values: bool) -> str:
     shown = printable(name)
     if node.is_dir and not shown.endswith("/"):
         shown += "/"

@@ -7,12 +7,12 @@ import json
 import shlex
 from typing import NamedTuple
 
-from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import ClusterError, CommandError, command_error
 from kvd.cli.kvctl.program import parse
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.net.client_core import parse_endpoint
 
 URL = "http://m1:2379"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.cli.kvctl.node import V2Node
+from kvd.cli.kvctl.apis.v2_keys import V2Node
 
 TIME = "2030-01-01T00:00:00Z"
 

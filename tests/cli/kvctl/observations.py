@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from functools import partial
 
-from kvd.cli.kvctl.cluster import Cluster
+from kvd.cli.kvctl.apis.survey import MemberStatusCollector
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import EndpointFailed
-from kvd.cli.kvctl.member_survey import MemberStatusCollector
-from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.health.member import Member
 from kvd.health.observations import Observation
 from kvd.net.client_core import parse_endpoint

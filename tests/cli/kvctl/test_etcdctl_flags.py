@@ -14,8 +14,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvd.cli.kvctl import srv
-from kvd.cli.kvctl.transport import BlockingTransport, EndpointResponse
+from kvd.cli.kvctl.connection import srv
+from kvd.cli.kvctl.connection.transport import BlockingTransport, EndpointResponse
 from tests.cli.kvctl.conftest import run_kvctl
 
 REJECTED = None

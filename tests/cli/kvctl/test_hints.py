@@ -8,6 +8,8 @@ import pytest
 from twisted.internet.error import ConnectionRefusedError as Refused
 
 from kvd.cli.kvctl import program
+from kvd.cli.kvctl.connection.library import library_error
+from kvd.cli.kvctl.connection.transport import BlockingTransport, EndpointResponse
 from kvd.cli.kvctl.errors import (
     DEFAULT_ENDPOINTS,
     AllEndpointsFailed,
@@ -17,9 +19,7 @@ from kvd.cli.kvctl.errors import (
     KeysApiError,
     command_error,
 )
-from kvd.cli.kvctl.library import library_error
 from kvd.cli.kvctl.streams import Streams
-from kvd.cli.kvctl.transport import BlockingTransport, EndpointResponse
 from kvd.client import Attempt, NoResponse
 from tests.cli.kvctl.fake_transport import Terminal
 

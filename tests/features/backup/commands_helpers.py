@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvd.cli.kvctl import backup, program
+from kvd.cli.kvctl import program
 from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.commands import backup
 from kvd.cli.kvctl.streams import Streams
 from kvd.features.backup import retries
 

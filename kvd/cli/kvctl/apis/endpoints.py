@@ -1,0 +1,167 @@
+"""Connects to the cluster given by flags, environment or DNS, as etcdctl does."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.connection.probes import find_member
+from kvd.cli.kvctl.connection.tls import TlsFiles
+from kvd.cli.kvctl.connection.transport import BlockingTransport, TransportSettings
+from kvd.cli.kvctl.errors import (
+    BAD_CONNECTION,
+    DEFAULT_ENDPOINTS,
+    ClusterError,
+    CommandError,
+    command_error,
+)
+from kvd.net.client_core import Endpoint, parse_endpoint
+
+if TYPE_CHECKING:
+    from kvd.cli.kvctl.command import Context
+
+DIAL_SECONDS: Final = 30.0
+
+
+def connect(
+    context: Context, *, sync: bool, request_settings: TransportSettings | None = None
+) -> Cluster:
+    """
+    Connect to the cluster specified by the command's flags.
+
+    :param sync: True to replace the endpoints with the members' advertised client URLs,
+        unless ``--no-sync`` is given.
+    :param request_settings: the settings to use instead of :func:`build_settings`.
+    :raises CommandError: if the flags are invalid or the cluster is unreachable.
+    """
+    debug_log = context.warn if context.is_set("debug") else None
+    endpoints = configured_endpoints(context)
+    transport = BlockingTransport(
+        request_settings or build_settings(context),
+        configured=endpoints,
+        debug_log=debug_log,
+    )
+    context.closing.callback(transport.close)
+    cluster = Cluster(
+        endpoints,
+        transport,
+        total_seconds=context.duration_flag("total-timeout"),
+        shuffle=lambda given: random.sample(given, len(given)),
+        find_member=partial(find_member, transport),
+    )
+    if sync and not context.is_set("no-sync"):
+        _sync_endpoints(cluster, debug_log)
+    if debug_log is not None:
+        debug_log(f"Cluster-Endpoints: {', '.join(cluster.endpoints)}")
+    return cluster
+
+
+def _sync_endpoints(
+    cluster: Cluster, debug_log: Callable[[str], object] | None
+) -> None:
+    """
+    Discover the members' client URLs. Most errors leave the endpoints unchanged.
+
+    :raises CommandError: if no endpoint is reachable, or no member has a client URL.
+    """
+    given = ",".join(cluster.endpoints)
+    if debug_log is not None:
+        debug_log(f"start to sync cluster using endpoints({given})")
+    try:
+        cluster.sync()
+    except ClusterError as error:
+        if error.connection:
+            raise command_error(error, BAD_CONNECTION) from None
+    if debug_log is not None:
+        debug_log(f"got endpoints({','.join(cluster.endpoints)}) after sync")
+
+
+def build_settings(context: Context) -> TransportSettings:
+    """
+    Build the timeout, TLS and credential settings from the flags.
+
+    :raises CommandError: if a TLS file is unusable.
+    """
+    total = context.duration_flag("total-timeout")
+    files = tls_files(context)
+    files.check()
+    return TransportSettings(
+        request_seconds=max(0.0, context.duration_flag("timeout")),
+        dial_seconds=min(DIAL_SECONDS, total) if total else DIAL_SECONDS,
+        body_bytes_max=context.int_flag("response-bytes-max"),
+        files=files,
+        auth=context.credentials,
+    )
+
+
+def configured_endpoints(context: Context) -> list[Endpoint]:
+    """
+    Return the endpoints from DNS SRV records, or else from flags and the environment.
+
+    :raises CommandError: if an endpoint is malformed or the DNS lookup fails.
+    """
+    texts = _discover_endpoints(context)
+    if not texts:
+        given = _endpoints_setting(context)
+        texts = given.strip(",").split(",") if given else [*DEFAULT_ENDPOINTS]
+    files = tls_files(context)
+    has_tls = bool(files.ca or files.certificate)
+    try:
+        return [parse_endpoint(text, has_tls=has_tls) for text in texts]
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
+def are_endpoints_given(context: Context) -> bool:
+    """Return whether endpoints or an SRV domain were specified explicitly."""
+    domain, _ = _srv_domain(context)
+    return bool(domain or _endpoints_setting(context))
+
+
+def _endpoints_setting(context: Context) -> str:
+    names = ("endpoints", "endpoint", "peers")
+    return next(filter(None, map(context.string_flag, names)), "")
+
+
+def _srv_domain(context: Context) -> tuple[str, bool]:
+    """
+    Return the SRV discovery domain, and whether endpoints without TLS are allowed.
+    """
+    return context.string_flag("discovery-srv"), context.is_set("insecure-discovery")
+
+
+def _discover_endpoints(context: Context) -> list[str]:
+    domain, insecure = _srv_domain(context)
+    if not domain:
+        return []
+    from kvd.cli.kvctl.connection.srv import client_urls  # noqa: PLC0415 -- slow import
+
+    service = context.string_flag("discovery-srv-name")
+    urls = []
+    for url in client_urls(domain, service):
+        if url.startswith("http://") and not insecure:
+            context.warn(f'ignoring discovered insecure endpoint "{url}"')
+        else:
+            urls.append(url)
+    if not urls and not _endpoints_setting(context):
+        raise CommandError(
+            f"the SRV records of {domain} name no endpoint with TLS",
+            hint="pass --insecure-discovery to use the others",
+        )
+    return urls
+
+
+def tls_files(context: Context) -> TlsFiles:
+    """
+    Return the TLS file paths from the flags and environment, without reading them.
+    """
+    domain, insecure = _srv_domain(context)
+    return TlsFiles(
+        ca=context.string_flag("ca-file"),
+        certificate=context.string_flag("cert-file"),
+        key=context.string_flag("key-file"),
+        server_name="" if insecure else domain.rstrip("."),
+    )

@@ -1,0 +1,278 @@
+"""Calls v3 API methods through the members' JSON gateway, with token authentication."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator, Iterable, Mapping
+from functools import partial
+from math import inf
+from typing import Any, Final, TypeAlias
+
+from kvd.cli.kvctl.apis.endpoints import build_settings, connect
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.connection.documents import (
+    is_unknown_path,
+    parse_object,
+    text_field,
+)
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.connection.transport import JSON, ClientRequest
+from kvd.cli.kvctl.errors import (
+    BAD_CONNECTION,
+    ClusterError,
+    CommandError,
+    ErrorResponse,
+    InvalidResponse,
+    command_error,
+)
+from kvd.net.client_core import ErrorKind, encode_message, parse_error
+
+BAD_FEATURE: Final = 4
+"""The exit status of etcdctl 3 for an unsupported output format."""
+
+Message: TypeAlias = dict[str, Any]
+"""A v3 message as JSON, with the field names from etcd's ``rpc.proto``."""
+
+_STRING_FIELDS: Final = frozenset({"key", "name", "range_end", "token", "value"})
+"""
+JSON fields that stay strings even if their value consists of digits.
+
+In all other fields, such a string is the gateway's encoding of a 64-bit integer.
+"""
+_INTEGER_PATTERN: Final = re.compile("-?[0-9]{1,20}")
+_CERTIFICATE_REJECTED: Final = b"CommonName of client sending a request against gateway"
+_AUTH_ERRORS: Final = (
+    "authentication is enabled",
+    "authentication is required",
+    "authentication failed",
+    "user name not found",
+    "permission denied",
+)
+
+
+class LoginFailed(ErrorResponse):
+    """The cluster rejected the user name or password."""
+
+
+class BlockingGatewayClient:
+    """
+    A client for a cluster's v3 JSON gateway.
+
+    :ivar auth: the user name and password, or None.
+    :ivar token: the current auth token, or an empty string.
+    :param deadline: a result of :meth:`Cluster.deadline` that all requests share. By
+        default, each request gets the whole command timeout.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        auth: tuple[str, str] | None,
+        deadline: float | None = None,
+    ) -> None:
+        self.cluster = cluster
+        self.auth = auth
+        self.token = ""
+        self._deadline = deadline
+
+    def call(
+        self,
+        method: str,
+        message: Mapping[str, object],
+        *,
+        reads: bool = False,
+        streamed: bool = False,
+    ) -> Message:
+        """
+        Call a v3 method and return its response.
+
+        :param method: the method's path after ``/v3/``.
+        :param message: the request fields. Keys and values are bytes.
+        :param reads: True if the call is idempotent, so it may be retried on another
+            endpoint after a lost response.
+        :param streamed: True for a streaming method. The result's ``responses`` field
+            is then an iterator, which raises the same errors as ``Cluster.send``.
+        :raises CommandError: if the cluster rejects the call, or if no member responds.
+            In the latter case, ``__cause__`` is set.
+        """
+        try:
+            return self.request(method, message, reads=reads, streamed=streamed)
+        except LoginFailed as rejection:
+            raise command_error(rejection, BAD_CONNECTION) from None
+        except InvalidResponse as rejection:
+            raise command_error(rejection) from None
+        except ClusterError as problem:
+            raise command_error(problem) from problem
+
+    def request(
+        self,
+        method: str,
+        message: Mapping[str, object],
+        *,
+        reads: bool = False,
+        streamed: bool = False,
+        log_in_first: bool = True,
+    ) -> Message:
+        """
+        Like :meth:`call`, but raise :class:`ClusterError` on failure.
+
+        :param log_in_first: False to log in only if the cluster requires it.
+        """
+        # A write cannot fail over to another endpoint, so send it as a long poll. That
+        # lets it wait for the whole command timeout rather than the shorter per-request
+        # timeout.
+        send = partial(
+            self._post, method, message, long_poll=not reads, streamed=streamed
+        )
+        if log_in_first and (streamed or not self.token):
+            self.authenticate()
+        try:
+            return send()
+        except ErrorResponse as rejection:
+            # If the auth token was rejected, log in again and retry. Members forget
+            # their tokens on restart, and a rejected call was not executed.
+            if not self.auth or rejection.kind is not ErrorKind.INVALID_TOKEN:
+                raise
+        self.authenticate()
+        return send()
+
+    def exchange(
+        self, method: str, messages: Iterable[Mapping[str, object]]
+    ) -> Generator[Message, None, None]:
+        """
+        Send several messages to a streaming method, and yield its responses.
+
+        :raises ClusterError: on failure, or if the member stays silent for the
+            command timeout.
+        """
+        body = b"".join(map(encode_message, messages))
+        request = ClientRequest(
+            "POST", f"/v3/{method}", body, JSON, streamed=True, token=self.token
+        )
+        response = self.cluster.send(request._replace(may_idle=False))
+        for line in response.lines if response.status == 200 else [response.body]:
+            yield _parse_response(line, response.status)
+
+    def _post(
+        self, method: str, message: Mapping[str, object], **options: bool
+    ) -> Message:
+        """
+        POST one message to the gateway and parse the response.
+
+        :raises ClusterError: on failure, or its subclass :class:`ErrorResponse` if the
+            cluster rejected the call.
+        """
+        target, body = f"/v3/{method}", encode_message(message)
+        request = ClientRequest("POST", target, body, JSON, token=self.token, **options)
+        # Writes are sent with ``long_poll`` set. They must not be retried on another
+        # endpoint.
+        once, deadline = request.long_poll, self._deadline or self.cluster.deadline()
+        response = self.cluster.send(request, once=once, deadline=deadline)
+        if request.streamed and response.status == 200:
+            return {
+                "responses": (_parse_response(line, 200) for line in response.lines)
+            }
+        return _parse_response(response.body, response.status)
+
+    def authenticate(self) -> None:
+        """
+        Fetch a new auth token for later requests, if a user was specified.
+
+        :raises ClusterError: on failure, or its subclass :class:`LoginFailed` if the
+            user name or password is wrong.
+        """
+        if self.auth is None:
+            return
+        message = dict(zip(("name", "password"), self.auth, strict=True))
+        try:
+            found = self._post("auth/authenticate", message, anonymous=True)
+            self.token = text_field(found, "token")
+        except ErrorResponse as rejection:
+            if rejection.kind is not ErrorKind.AUTH_DISABLED:
+                raise LoginFailed(str(rejection), rejection.status) from None
+            self.auth = None
+
+
+def is_auth_error(error: ClusterError) -> bool:
+    """Return whether a v2 or v3 error is an authentication or permission failure."""
+    return isinstance(error, ErrorResponse) and (
+        error.status in {401, 403} or any(text in str(error) for text in _AUTH_ERRORS)
+    )
+
+
+def _parse_response(body: bytes, status: int) -> Message:
+    """
+    Parse a gateway response, unwrapping the ``result`` of a streamed message.
+
+    :raises ErrorResponse: if the response is an error.
+    :raises InvalidResponse: if the response is malformed.
+    """
+    if body.startswith(_CERTIFICATE_REJECTED):
+        raise InvalidResponse(
+            "with authentication enabled, etcd's JSON gateway rejects any client "
+            "certificate that has a common name; pass --user and a certificate without "
+            "one, or use etcdctl"
+        )
+    if is_unknown_path(status, body):
+        raise InvalidResponse("the endpoint does not serve the v3 API over HTTP")
+    document = parse_object(body, _convert_int64_strings)
+    error = document.get("error")
+    if status != 200 or error is not None:
+        reason = text_field(error if isinstance(error, dict) else document, "message")
+        _, code = parse_error(body)
+        raise ErrorResponse(reason or f"HTTP status {status}", status, code)
+    response: Message = document.get("result", document)
+    return response
+
+
+def connect_gateway(context: Context, *formats: str) -> BlockingGatewayClient:
+    """
+    Connect to the v3 gateway of the given endpoints.
+
+    Like etcdctl 3, this does not discover other members' endpoints.
+
+    :param formats: the output formats that the command supports. The default is
+        ``simple`` and ``json``.
+    :raises CommandError: if the settings are invalid or the output format is
+        unsupported.
+    """
+    if context.output == "extended":
+        problem = "extended output needs the v2 API; add --api 2 before the command"
+        raise CommandError(problem, BAD_FEATURE)
+    if context.output not in (formats or ("simple", "json")):
+        choices = " or ".join(formats or ("simple", "json"))
+        # A variable is set for all commands, so it must not disable some of them.
+        if not (variable := context.variables.get("output")):
+            raise CommandError(f"--output must be {choices}", BAD_FEATURE)
+        context.warn(f"Warning: ignoring {variable}, because it is not {choices}")
+    settings = build_settings(context)
+    # Apply the per-request timeout to connecting, so that a write fails over from an
+    # unreachable endpoint. Only waiting for its response may take the whole command
+    # timeout.
+    dial_seconds = min(settings.dial_seconds, settings.request_seconds or inf)
+    settings = settings._replace(dial_seconds=dial_seconds)
+    cluster = connect(context, sync=False, request_settings=settings)
+    return BlockingGatewayClient(cluster, settings.auth)
+
+
+def _convert_int64_strings(pairs: list[tuple[str, Any]]) -> Message:
+    """Build a JSON object, converting 64-bit integers from strings to ints."""
+    return {
+        name: int(value)
+        if isinstance(value, str)
+        and name not in _STRING_FIELDS
+        and _INTEGER_PATTERN.fullmatch(value)
+        else value
+        for name, value in pairs
+    }
+
+
+def prefix_range_end(prefix: bytes) -> bytes:
+    """Return the ``range_end`` that selects all keys with the given prefix."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
+
+
+def as_bytes(text: str) -> bytes:
+    """Encode a command-line argument to its original bytes, even if it is not UTF-8."""
+    return text.encode("utf-8", "surrogateescape")

@@ -1,0 +1,73 @@
+"""
+Hints for a user who looks for a v3 key through the v2 API, or the reverse.
+
+The two APIs have separate keyspaces.
+"""
+
+from __future__ import annotations
+
+import shlex
+
+from kvd.cli.kvctl.apis.gateway import BlockingGatewayClient, as_bytes, prefix_range_end
+from kvd.cli.kvctl.apis.v2_keys import key_request_path, parse_response, walk
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.connection.transport import ClientRequest
+from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError
+
+
+def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
+    """
+    Say how to read a missing key or directory if the other API has it, or return "".
+
+    This costs a request. Scripts therefore get the hint only if they rely on the
+    default API version, which was v2 in kvctl 1.0, and send no password.
+    """
+    may_be_outdated = context.uses_default_api and not cluster.transport.auth
+    is_wanted = may_be_outdated or context.streams.err.isatty()
+    if not is_wanted or not _count_keys(context, cluster, key):
+        return ""
+    api = _other_api_version(context)
+    command = shlex.join([context.path[-1] if api == "2" else "get", key])
+    return f"this key exists in the v{api} API: kvctl --api {api} {command}"
+
+
+def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) -> None:
+    """Warn that an export of v2 keys omits existing v3 keys, or the reverse."""
+    if count := _count_keys(context, cluster, prefix.rstrip("/"), below=True):
+        api = _other_api_version(context)
+        context.warn(
+            f"kvctl: {count} keys of the v{api} API were not exported; use kvctl "
+            f"--api {api} export for those"
+        )
+
+
+def _other_api_version(context: Context) -> str:
+    return "2" if context.string_flag("api") == "3" else "3"
+
+
+def _count_keys(
+    context: Context, cluster: Cluster, key: str, *, below: bool = False
+) -> int:
+    """
+    Count matching keys in the API (v2 or v3) that is not selected. Return 0 on error.
+
+    :param below: True to also count the keys under ``key``.
+    """
+    try:
+        if _other_api_version(context) == "2":
+            query = {"recursive": "true"} if below else None
+            request = ClientRequest("GET", key_request_path(key, query))
+            node = parse_response(cluster.send(request)).node
+            if not below:
+                return int(bool(node.key or node.nodes))
+            return sum(not item.is_dir for item in (node, *walk(node)))
+        name = as_bytes(key)
+        end = prefix_range_end(name) if below else b""
+        message = {"key": name or b"\0", "range_end": end, "count_only": True}
+        found = BlockingGatewayClient(cluster, None).call(
+            "kv/range", message, reads=True
+        )
+        return int(found.get("count", 0))
+    except (ClusterError, CommandError, KeysApiError):
+        return 0

@@ -1,0 +1,240 @@
+"""``kvctl check``: runs the diagnostic checks for the local host and the cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final
+
+from kvd.base.gocompat.strings import printable
+from kvd.cli.kvctl.apis.endpoints import are_endpoints_given, tls_files
+from kvd.cli.kvctl.apis.survey import (
+    DiscoveredCluster,
+    MemberListUnavailable,
+    MemberStatusCollector,
+)
+from kvd.cli.kvctl.commands.check import certificates, configuration
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.errors import ClusterError, CommandError
+from kvd.cli.kvctl.jobs import JobPool
+from kvd.health import clocks, disk, health, host_names
+from kvd.health.findings import Finding, Level, problem
+
+if TYPE_CHECKING:
+    from kvd.cli.kvctl.command import Context
+    from kvd.cli.kvctl.connection.tls import TlsFiles
+
+CLOCK_SAMPLES: Final = 5
+# The pause between the requests that sample a member's clock. The Date header has a
+# resolution of one second, so the samples are spread evenly over a second.
+CLOCK_SAMPLE_INTERVAL_SECONDS: Final = 0.21
+MOUNTS: Final = "/proc/self/mounts"
+
+
+def run(context: Context) -> int:
+    """
+    Run the checks, and return exit status 1 if a problem was found, or else 0.
+
+    With ``--config``, the cluster is checked only if endpoints are also given. A
+    configuration file can therefore be validated before any member is running.
+    """
+    findings = list(_check_local_host(context))
+    if are_endpoints_given(context) or not context.string_flag("config"):
+        findings += _check_cluster(context, JobPool())
+    if context.output == "json":
+        context.print_lines(format_json(findings))
+    else:
+        context.print_lines(*format_text(findings))
+    return exit_status(findings)
+
+
+def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
+    files = tls_files(context)
+    yield from certificates.check_tls_files(files, now=datetime.now(UTC))
+    try:
+        cluster = context.connect(sync=False)
+    except CommandError as failure:
+        yield problem("flags", failure.text, failure.hint or "correct the flags first")
+        return
+    collector = MemberStatusCollector(cluster, jobs)
+    try:
+        found = collector.discover_members()
+    except MemberListUnavailable as error:
+        for url, text in error.errors.items():
+            # If access was denied, the error's second line says which credentials are
+            # needed.
+            reason, _, credentials = text.partition("\n")
+            silent = "no response within" in reason or "no leader" in reason
+            hint = _NO_QUORUM_HINT if silent else _UNREACHABLE_HINT
+            state = "denied access" if credentials else "is not responding"
+            yield problem("quorum", f"{url} {state}: {reason}", credentials or hint)
+        yield from _check_server_certificates(cluster.endpoints, files, jobs)
+        return
+    seen = collector.fetch_statuses(found)
+    summary = health.summarize_health(seen)
+    yield Finding(summary.level, "health", summary.title)
+    yield from health.check_cluster(seen)
+    yield from clocks.check_clocks(_sample_member_clocks(found, cluster, jobs))
+    hosts = host_names.advertised_hosts(found.members)
+    resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
+    yield from host_names.check_host_names(found.members, lambda host: resolved[host]())
+    advertised = [url for member in found.members for url in member.client_urls]
+    yield from _check_server_certificates(
+        [*cluster.endpoints, *advertised], files, jobs
+    )
+
+
+_UNREACHABLE_HINT: Final = (
+    "check that a member is running there, and that --endpoints and the TLS flags "
+    "are correct"
+)
+
+_NO_QUORUM_HINT: Final = (
+    "the endpoint accepted the connection but did not respond. A member that starts "
+    "without a quorum does not serve clients, so start the other members. Only if "
+    "their data is permanently lost, restart the most up-to-date member on its own "
+    "data directory with --force-new-cluster "
+    "(docs/operations/disaster-recovery.rst, Majority failure)"
+)
+
+
+def _check_local_host(context: Context) -> Iterator[Finding]:
+    data_dir, config = context.string_flag("data-dir"), None
+    if path := context.string_flag("config"):
+        config = yield from configuration.check_configuration(
+            path, read_file=_read_file, exists=os.path.exists
+        )
+    if data_dir:
+        try:
+            yield disk.check_fsync_latency(
+                data_dir, disk.measure_fsync_latency(data_dir, time.perf_counter)
+            )
+        except OSError as error:
+            yield disk.problem(
+                f"cannot write to {data_dir}: {error.strerror or error}",
+                "pass a member's data directory, and run kvctl as the user that owns "
+                "it",
+            )
+    elif config is not None:
+        data_dir = config.data_dir
+    if data_dir:
+        yield from _check_data_dir(data_dir)
+
+
+def _check_data_dir(data_dir: str) -> Iterator[Finding]:
+    """
+    Check the file system of a data directory, or of its nearest existing ancestor.
+    """
+    real = os.path.realpath(data_dir)
+    while not os.path.isdir(real) and real != os.path.dirname(real):
+        real = os.path.dirname(real)
+    try:
+        with open(MOUNTS, encoding="utf-8", errors="surrogateescape") as file:
+            mounts = file.read()
+    except OSError:
+        mounts = ""
+    space = os.statvfs(real)
+    yield from disk.check_data_dir(real, mounts, space.f_bavail * space.f_frsize)
+
+
+def _read_file(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read(configuration.FILE_BYTES_MAX + 1)
+
+
+def _sample_member_clocks(
+    found: DiscoveredCluster, cluster: Cluster, jobs: JobPool
+) -> dict[str, list[clocks.DateHeaderSample]]:
+    """
+    Read each reachable member's clock several times within one second.
+
+    The time comes from the ``Date`` header of its responses.
+    """
+
+    def sample_clock(endpoint: str) -> list[clocks.DateHeaderSample]:
+        taken = []
+        for attempt in range(CLOCK_SAMPLES):
+            time.sleep(CLOCK_SAMPLE_INTERVAL_SECONDS if attempt else 0)
+            sent_at = time.time()
+            with suppress(ClusterError):
+                response = cluster.query_endpoint(endpoint, "/version")
+                if date := clocks.parse_date_header(response.headers):
+                    taken.append(clocks.DateHeaderSample(sent_at, time.time(), date))
+        return taken
+
+    names = {member.member_id: member.display_name for member in found.members}
+    seen = jobs.map(sample_clock, found.endpoints.values())
+    members = (names.get(member_id, member_id) for member_id in found.endpoints)
+    return dict(zip(members, seen, strict=True))
+
+
+def _check_server_certificates(
+    given: Iterable[str], files: TlsFiles, jobs: JobPool
+) -> Iterator[Finding]:
+    urls = certificates.https_urls(given)
+    shown = jobs.map(lambda url: certificates.handshake(url, files), urls)
+    now = datetime.now(UTC)
+    return certificates.check_member_certificates(
+        dict(zip(urls, shown, strict=True)), now=now
+    )
+
+
+def _resolve_host(host: str) -> list[str]:
+    """
+    Return the sorted IP addresses of a host.
+
+    :raises OSError: if the name does not resolve.
+    """
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except UnicodeError:
+        raise OSError(0, "not a valid host name") from None
+    return sorted({str(host) for *_, (host, *_) in found})
+
+
+def exit_status(findings: Iterable[Finding]) -> int:
+    """Return exit status 1 if any check found a problem, or 0 for at most warnings."""
+    return int(any(finding.level is Level.PROBLEM for finding in findings))
+
+
+def format_text(findings: Sequence[Finding]) -> list[str]:
+    """
+    Format findings as lines of text, with the advice below each finding.
+
+    Control characters are escaped, so the lines are safe to print on a terminal.
+    """
+    width = max((len(finding.about) for finding in findings), default=0)
+    lines: list[str] = []
+    for finding in findings:
+        lines.append(
+            f"{finding.level.value:<8} {finding.about:<{width}}  "
+            f"{printable(finding.message)}"
+        )
+        if finding.advice:
+            lines.append(f"{'':<8} {'':<{width}}  -> {printable(finding.advice)}")
+    levels = [finding.level for finding in findings]
+    counts = []
+    for level in Level:
+        count = levels.count(level)
+        suffix = "" if count == 1 or level is Level.OK else "s"
+        counts.append(f"{count} {level.value}{suffix}")
+    return [*lines, ", ".join(counts)]
+
+
+def format_json(findings: Sequence[Finding]) -> str:
+    """Format the results of the checks as one line of JSON."""
+    documents = [
+        {
+            "level": finding.level.value,
+            "check": finding.about,
+            "message": finding.message,
+            "advice": finding.advice,
+        }
+        for finding in findings
+    ]
+    return json.dumps(documents, separators=(",", ":"))

@@ -1,0 +1,156 @@
+"""``kvctl cluster-health``: checks the health of each member."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from kvd.base.gocompat import strings
+from kvd.cli.kvctl.apis.members import MembershipClient
+from kvd.cli.kvctl.apis.survey import MemberStatusCollector, parse_metrics
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.connection import documents
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.errors import (
+    NOT_HEALTHY,
+    SERVER_ERROR,
+    ClusterError,
+    InvalidResponse,
+    command_error,
+)
+from kvd.cli.kvctl.jobs import JobPool
+from kvd.health.findings import Level
+from kvd.health.links import check_links
+from kvd.health.member import Member
+from kvd.health.observations import Metrics, Observation
+
+INTERVAL_SECONDS: Final = 10
+_HEALTH: Final = "/health"
+
+
+def check_health(
+    context: Context, pause: Callable[[float], object] = time.sleep
+) -> int:
+    """
+    Check the members' health once, or repeatedly with ``--forever``.
+
+    :param pause: sleeps for the given number of seconds.
+    """
+    forever = context.is_set("forever")
+    try:
+        cluster, listed = _connect_and_list_members(context)
+        while True:
+            is_healthy = _report_health(context, cluster, listed)
+            if not forever:
+                return 0 if is_healthy else NOT_HEALTHY
+            context.print_lines(f"\nnext check after {INTERVAL_SECONDS} second...\n")
+            context.streams.out.flush()
+            pause(INTERVAL_SECONDS)
+    except KeyboardInterrupt:
+        if forever:  # Ctrl-C is the normal way to stop --forever
+            return 0
+        raise
+
+
+def _report_health(
+    context: Context, cluster: Cluster, members: Sequence[Member]
+) -> bool:
+    """Print the health of the members and their links; return True if healthy."""
+    observations = [_observe_health(context, cluster, member) for member in members]
+    links = list(check_links(observations))
+    for found in links:
+        context.print_lines(f"{found.level.value}: {strings.printable(found.message)}")
+    is_cut = any(found.level is Level.PROBLEM for found in links)
+    healthy = sum(seen.is_healthy for seen in observations)
+    context.print_lines(health_summary(healthy, total=len(members), is_cut=is_cut))
+    return healthy == len(members) and not is_cut
+
+
+def health_summary(healthy: int, *, total: int, is_cut: bool = False) -> str:
+    """
+    Describe the cluster as healthy, degraded or unavailable.
+
+    :param is_cut: whether cut links make the quorum depend on one member.
+    """
+    if healthy == total and not is_cut:
+        return "cluster is healthy"
+    return "cluster is degraded" if healthy else "cluster is unavailable"
+
+
+def parse_health(body: bytes) -> bool:
+    """
+    Return whether the body of a ``/health`` response reports a healthy member.
+
+    :raises InvalidResponse: if the ``health`` field is neither a string nor a boolean.
+    """
+    health = documents.parse_object(body).get("health")
+    if health is not None and not isinstance(health, str | bool):
+        raise InvalidResponse(
+            f"response field health is neither true nor false: {health!r:.100}"
+        )
+    return health in {"true", True}
+
+
+def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Member]]:
+    """
+    Connect to the cluster and list its members.
+
+    :raises CommandError: if the member list is unavailable.
+    """
+    cluster = context.connect(sync=False)
+    try:
+        members = MembershipClient(cluster).members()
+        if any(member.has_started and not member.client_urls for member in members):
+            members = _with_given_endpoints(cluster, members)
+        return cluster, members
+    except ClusterError as error:
+        context.print_lines("cluster may be unhealthy: failed to list members")
+        raise command_error(error, SERVER_ERROR) from None
+
+
+def _with_given_endpoints(cluster: Cluster, members: Sequence[Member]) -> list[Member]:
+    """Give each member that advertises no client URL the endpoint that it serves."""
+    given = MemberStatusCollector(cluster, JobPool()).discover_members().given_endpoints
+    return [
+        member._replace(client_urls=member.client_urls or (given[member.member_id],))
+        if member.member_id in given
+        else member
+        for member in members
+    ]
+
+
+def _observe_health(context: Context, cluster: Cluster, member: Member) -> Observation:
+    """Try a member's client URLs in order, and report the first health response."""
+    who = f"member {member.member_id}"
+    if not member.client_urls:
+        context.print_lines(f"{who} is unreachable: no available published client urls")
+        return Observation(member=member)
+    for url in member.client_urls:
+        try:
+            healthy = parse_health(cluster.query_endpoint(url, _HEALTH).body)
+        except ClusterError as error:
+            context.print_lines(
+                f"failed to check the health of {who} on {url}: {error}"
+            )
+            continue
+        metrics = _fetch_metrics(cluster, url) if healthy else {}
+        seen = Observation(
+            member=member, endpoint=url, healthy=healthy, metrics=metrics
+        )
+        word = "healthy" if seen.is_healthy else "unhealthy"
+        reason = seen.disk_problem or f"got {word} result from {url}"
+        context.print_lines(f"{who} is {word}: {reason}")
+        return seen
+    tried = " ".join(member.client_urls)
+    context.print_lines(f"{who} is unreachable: [{tried}] are all unreachable")
+    return Observation(member=member)
+
+
+def _fetch_metrics(cluster: Cluster, url: str) -> Metrics:
+    """Return a member's metrics, or none if it does not expose them at this URL."""
+    try:
+        body = cluster.query_endpoint(url, "/metrics").body
+    except ClusterError:
+        return {}
+    return parse_metrics(body.decode("utf-8", "replace"))

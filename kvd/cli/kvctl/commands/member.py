@@ -1,0 +1,161 @@
+"""``kvctl member``: lists and changes the members."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from kvd.base.gocompat import strings
+from kvd.cli.kvctl.apis.members import MembershipClient
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.errors import (
+    AllEndpointsFailed,
+    CommandError,
+    InvalidResponse,
+)
+from kvd.health.member import Member
+
+_REJECTED_CHANGE_HINT: Final = (
+    "a membership change is also rejected if too few members would be running for a "
+    "quorum (strict-reconfig-check); run kvctl check for details"
+)
+
+
+def new_member_environment(
+    name: str, added: Member, listed: Sequence[Member]
+) -> list[str]:
+    """
+    Return the environment variables needed to start a newly added member.
+
+    Other members that have not started yet have no name, so their IDs stand in for it.
+    A joining member identifies the others by their peer URLs alone.
+
+    :param name: the new member's name, which the cluster does not know yet.
+    """
+    initial_cluster = ",".join(
+        f"{name if member.member_id == added.member_id else member.display_name}={url}"
+        for member in listed
+        for url in member.peer_urls
+    )
+    return [
+        f"ETCD_NAME={_quote(name)}",
+        f"ETCD_INITIAL_CLUSTER={_quote(initial_cluster)}",
+        'ETCD_INITIAL_CLUSTER_STATE="existing"',
+    ]
+
+
+def _format_member(member: Member, *, is_leader: bool) -> str:
+    """Format one member's line in the output of ``kvctl member list``."""
+    peer_urls = ",".join(member.peer_urls)
+    if not member.has_started:
+        return f"{member.member_id}[unstarted]: peerURLs={peer_urls}"
+    return (
+        f"{member.member_id}: name={member.name} peerURLs={peer_urls} "
+        f"clientURLs={','.join(member.client_urls)} isLeader={str(is_leader).lower()}"
+    )
+
+
+def _connect(context: Context) -> MembershipClient:
+    return MembershipClient(context.cluster, context.cluster.deadline())
+
+
+def list_members(context: Context) -> None:
+    membership = _connect(context)
+    listed = membership.members()
+    leader_id = ""
+    try:
+        leader_id = membership.leader_id()
+        if not leader_id:
+            raise InvalidResponse("the member has no leader")
+    # Print the members even if finding the leader failed, because the list is needed
+    # most when the cluster is in trouble.
+    finally:
+        for member in listed:
+            is_leader = member.member_id == leader_id
+            context.print_lines(_format_member(member, is_leader=is_leader))
+
+
+def add_member(context: Context) -> None:
+    name, url = context.args
+    membership = _connect(context)
+    peer_urls = _parse_peer_urls(url)
+    is_replica = context.is_set("read-replica")
+    with _explain_rejected_change():
+        added = (membership.add_learner if is_replica else membership.add)(peer_urls)
+        context.print_lines(
+            f"Added member named {name} with ID {added.member_id} to cluster"
+        )
+        listed = membership.members()
+    context.print_lines("", *new_member_environment(name, added, listed))
+    if is_replica:
+        context.print_lines('KVD_READ_REPLICA="true"')
+
+
+def remove_member(context: Context) -> None:
+    (given,) = context.args
+    membership = _connect(context)
+    member = _find_member(membership, given)
+    with _explain_rejected_change():
+        membership.remove(member)
+    context.print_lines(f"Removed member {member.member_id} from cluster")
+
+
+def update_member(context: Context) -> None:
+    given, urls = context.args
+    membership = _connect(context)
+    peer_urls = _parse_peer_urls(*urls.split(","))
+    member = _find_member(membership, given)
+    with _explain_rejected_change():
+        membership.update(member, peer_urls)
+    context.print_lines(f"Updated member with ID {member.member_id} in cluster")
+
+
+def _find_member(membership: MembershipClient, given: str) -> Member:
+    """
+    Return the member with this ID, or else the only member with this name.
+
+    :raises CommandError: if there is no such member, or the name is ambiguous.
+    """
+    listed = membership.members()
+    found = [
+        member for member in listed if member.member_id == given.lower().lstrip("0")
+    ]
+    found = found or [member for member in listed if member.display_name == given]
+    if not found:
+        raise CommandError(
+            f"no member has the ID or name {given}", hint="see kvctl member list"
+        )
+    if len(found) > 1:
+        ids = ", ".join(member.member_id for member in found)
+        raise CommandError(f"several members are named {given}; use an ID: {ids}")
+    return found[0]
+
+
+def _parse_peer_urls(*given: str) -> Sequence[str]:
+    """
+    Validate and sort peer URLs.
+
+    :raises CommandError: if a URL is invalid. The server would not give the reason.
+    """
+    from kvd.base.gocompat.urls import BadUrlError, normalize_peer_urls  # noqa: PLC0415 -- slow import
+
+    try:
+        return normalize_peer_urls(given)
+    except BadUrlError as error:
+        raise CommandError(str(error)) from None
+
+
+@contextmanager
+def _explain_rejected_change() -> Iterator[None]:
+    """Add a hint to the server's error for a rejected change, which is not specific."""
+    try:
+        yield
+    except AllEndpointsFailed as error:
+        if not any(failure.responded for failure in error.failures):
+            raise
+        raise CommandError(str(error), hint=_REJECTED_CHANGE_HINT) from None
+
+
+def _quote(text: str) -> str:
+    return strings.quote(text.encode("utf-8", "surrogateescape"))

@@ -1,0 +1,277 @@
+"""``kvctl move``: parses the flags, runs the migration in a reactor, and reports."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from http import HTTPStatus
+from threading import Thread
+from typing import TYPE_CHECKING, Final
+
+from kvd.base.reactor import Reactor
+from kvd.cli.kvctl.apis.endpoints import (
+    build_settings,
+    configured_endpoints,
+)
+from kvd.cli.kvctl.commands.move.accounts import copy_v2_accounts, copy_v3_accounts
+from kvd.cli.kvctl.commands.move.backlog import Store
+from kvd.cli.kvctl.commands.move.clients import ClusterClients, make_clients
+from kvd.cli.kvctl.commands.move.migration import Migration
+from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
+from kvd.cli.kvctl.commands.move.records import MARKER
+from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store, V2Store, normalize_prefix
+from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
+from kvd.cli.kvctl.connection.library import (
+    background_reactor,
+    library_error,
+    run_coroutine,
+)
+from kvd.cli.kvctl.connection.tls import TlsFiles
+from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
+from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
+from kvd.cli.kvctl.streams import read_credentials
+from kvd.client import (
+    ClientError,
+    NoResponse,
+    OutcomeUnknown,
+    RequestRejected,
+)
+
+if TYPE_CHECKING:
+    from kvd.cli.kvctl.command import Context
+
+EXIT_DIFFERENT: Final = 1
+_REACH_TIMEOUT_SECONDS: Final = 5.0
+"""
+How long to wait for a cluster's first response before reporting it as unreachable.
+"""
+
+
+def run(context: Context) -> int:
+    """
+    Run the migration, and return exit status 0, or 1 if the clusters still differ.
+
+    :raises CommandError: if the flags are invalid or a cluster rejects a request.
+    :raises KeyboardInterrupt: if interrupted. Running the command again resumes the
+        migration.
+    """
+    reactor = background_reactor()
+    source, target = _connect_clusters(context, reactor)
+    try:
+        with progress_bar(context, "move", None) as advance:
+            shown = advance if context.streams.err.isatty() else None
+            migration = run_coroutine(
+                _run_migration(context, reactor, source, target, shown)
+            )
+    except ClientError as problem:
+        raise library_error(problem, SERVER_ERROR) from None
+    except KeyboardInterrupt:
+        context.warn("kvctl: interrupted; run the same command again to resume")
+        raise
+    return _print_report(context, migration, target)
+
+
+def _connect_clusters(
+    context: Context, reactor: Reactor
+) -> tuple[ClusterClients, ClusterClients]:
+    """
+    Create the clients for the source and target clusters.
+
+    With ``--v2-to-v3``, both are the cluster given by ``--endpoints``.
+
+    :raises CommandError: if the flags are invalid.
+    """
+    connect = partial(
+        make_clients, reactor, lambda line: context.warn(f"kvctl: {line}")
+    )
+
+    if context.string_flag("v2-to-v3"):
+        if context.string_flag("from") or context.string_flag("to"):
+            problem = "move: --v2-to-v3 works within the cluster given by --endpoints"
+            raise CommandError(f"{problem}; remove --from and --to")
+        settings = build_settings(context)
+        urls = [item.url for item in configured_endpoints(context)]
+        clients = connect("cluster", urls, settings.files, settings.auth)
+        return clients, clients
+    all_clients = []
+    for flag, name in (("from", "source"), ("to", "target")):
+        if not context.string_flag(flag):
+            raise CommandError(
+                f"move: --{flag} is required: give the {name}'s client URLs"
+            )
+        files = TlsFiles(
+            *(
+                context.string_flag(f"{flag}-{item}")
+                for item in ("cacert", "cert", "key")
+            )
+        )
+        user, prompt = context.string_flag(f"{flag}-user"), f"Password for the {name}: "
+        auth = read_credentials(context.streams, user, prompt)
+        urls = context.string_flag(flag).split(",")
+        all_clients.append(connect(name, urls, files, auth))
+    return all_clients[0], all_clients[1]
+
+
+async def _run_migration(
+    context: Context,
+    reactor: Reactor,
+    source: ClusterClients,
+    target: ClusterClients,
+    advance: ProgressCallback | None,
+) -> Migration:
+    flags = ("endpoints",) if source is target else ("from", "to")
+    for flag, clients in zip(flags, (source, target), strict=False):
+        await check_reachable(flag, clients)
+    leases = LeaseMirror(source, target)
+    stores = await select_stores(context, source, target, leases)
+    move = Migration(
+        [StoreMigrator(*pair, reactor) for pairs in stores.values() for pair in pairs],
+        leases,
+        reactor,
+        source.report,
+        context.is_set("when-equal"),
+        advance,
+        context.duration_flag("quiet"),
+    )
+    await move.prepare_target(delete_others=context.is_set("delete-others"))
+    for api, copy in (("2", copy_v2_accounts), ("3", copy_v3_accounts)):
+        if source is not target and api in stores:
+            await copy(source, target)
+    if not context.is_set("when-equal"):
+        context.warn("kvctl: press Enter to start the switchover")
+        _call_on_enter_key(context, reactor, move.request_switchover)
+    await move.run()
+    return move
+
+
+async def check_reachable(flag: str, clients: ClusterClients) -> None:
+    """
+    Wait a few seconds for a cluster's first response, to detect wrong URLs early.
+
+    :param flag: name of the flag that supplied the URLs.
+    :raises CommandError: if no valid etcd response arrives in time.
+    """
+    retries = clients.v3.retries
+    until = retries.clock.seconds() + _REACH_TIMEOUT_SECONDS
+    # A serializable read gets a response even if the cluster has no leader.
+    request = partial(clients.v3.range, MARKER, serializable=True)
+    try:
+        await retries.until_response(request, deadline_seconds=until)
+    except (NoResponse, OutcomeUnknown) as problem:
+        # Show only the first line: a wrong URL may return a whole HTML page.
+        line, _, _ = str(problem).partition("\n")
+        raise CommandError(f"move: --{flag}: {line}", SERVER_ERROR) from None
+    except ClientError:  # Any error response shows that the cluster is reachable.
+        return
+
+
+async def select_stores(
+    context: Context,
+    source: ClusterClients,
+    target: ClusterClients,
+    leases: LeaseMirror,
+) -> dict[str, list[tuple[Store, Store]]]:
+    """
+    Return the (source, target) pairs of stores to migrate, by API version.
+
+    :raises CommandError: if a cluster does not serve a selected API, or the
+        ``--v2-to-v3`` key is not a directory.
+    """
+    if top := context.string_flag("v2-to-v3"):
+        top = normalize_prefix(top)
+        if not (await source.send(source.v2.get, top)).node.dir:
+            raise CommandError(f"move: --v2-to-v3: {top} is not a directory")
+        keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
+        return {"2": [(V2AsV3Store(source, top), keys)]}
+    tops = ("/", *map(normalize_prefix, context.repeated_flag("hidden")))
+    wanted: dict[str, list[tuple[Store, Store]]] = {
+        "3": [(V3Store(source, leases), V3Store(target, leases))],
+        "2": [(V2Store(source, top), V2Store(target, top)) for top in tops],
+    }
+    if only := context.string_flag("only"):
+        wanted = {only: wanted[only]}
+    elif not context.repeated_flag("hidden") and (
+        why := await _reason_to_skip_v2(source, target)
+    ):
+        source.report(f"migrating only the v3 API, because {why}")
+        del wanted["2"]
+    for api, pairs in wanted.items():
+        for clients, store in zip((source, target), pairs[0], strict=True):
+            if not await _is_api_served(store):
+                problem = f"move: the {clients.name} does not serve the v{api} API"
+                other = "2" if api == "3" else "3"
+                raise CommandError(f"{problem}; use --only {other} to skip it")
+    return wanted
+
+
+async def _reason_to_skip_v2(source: ClusterClients, target: ClusterClients) -> str:
+    """Return why the v2 keys need no migration, or "" if they must be migrated."""
+    if not await _is_api_served(V2Store(source)):
+        return "the source does not serve the v2 API"
+    if await _is_api_served(V2Store(target)):
+        return ""
+    if (await source.send(source.v2.get, "/", quorum=True)).node.nodes:
+        return ""
+    return "the target does not serve the v2 API and the source has no v2 keys"
+
+
+async def _is_api_served(store: Store) -> bool:
+    try:
+        await store.read_migration_marker()
+    except RequestRejected as rejection:
+        if rejection.status != HTTPStatus.NOT_FOUND:
+            raise
+        return False
+    return True
+
+
+def _call_on_enter_key(
+    context: Context, reactor: Reactor, callback: Callable[[], None]
+) -> None:
+    """
+    Call ``callback`` in the reactor when a line is read from standard input (not on
+    EOF).
+    """
+
+    def wait_for_line() -> None:
+        if context.streams.stdin.readline():
+            reactor.callFromThread(callback)
+
+    Thread(target=wait_for_line, daemon=True).start()
+
+
+def _print_report(context: Context, move: Migration, target: ClusterClients) -> int:
+    """
+    Print whether the source and target match after the migration; return the exit
+    status.
+    """
+    for mover in move.migrators:
+        found, complete = mover.comparison, mover.full_comparison
+        title = mover.source.display_name
+        for name, digest in sorted(complete.subtrees.items()):
+            context.print_lines(f"{title} {name}  {digest} on both sides")
+        if found is not complete:
+            context.print_lines(
+                f"{title}: {found.count} keys changed after that and were checked again"
+            )
+        for names in mover.problem_keys:
+            for line in names.lines:
+                context.warn(f"kvctl: {line}")
+            if names.count > len(names.lines):
+                context.warn(f"kvctl: ... and {names.count - len(names.lines)} more")
+    if not move.is_equal:
+        context.warn(
+            "kvctl: the source and the target differ; keep the clients on the source"
+        )
+        return EXIT_DIFFERENT
+    for line in move.warnings:
+        context.warn(f"kvctl: warning: {line}")
+    if any(mover.source.display_name == "v2" for mover in move.migrators):
+        context.warn("kvctl: hidden v2 keys are included only if named with --hidden")
+    context.print_lines(
+        f"{move.summary}; the switchover took {move.read_only_seconds:.1f} s"
+    )
+    context.print_lines(
+        f"point the clients to: {','.join(sorted(target.v3.endpoints))}"
+    )
+    return 0

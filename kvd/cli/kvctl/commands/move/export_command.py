@@ -1,0 +1,175 @@
+"""``kvctl export``: copies the keys under a prefix to a file, atomically."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import BinaryIO, Final
+
+import attrs
+
+from kvd.base.fsync import fsync
+from kvd.cli.kvctl.apis.gateway import as_bytes
+from kvd.cli.kvctl.apis.other_api import warn_about_unexported_keys
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.commands.move.clients import ClusterClients
+from kvd.cli.kvctl.commands.move.file_transfer import connect_end
+from kvd.cli.kvctl.commands.move.records import EndMarker, Header, Record, encode
+from kvd.cli.kvctl.commands.move.v2_store import V2Store, normalize_prefix
+from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
+from kvd.cli.kvctl.connection.transport import error_text
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
+from kvd.client import BadResponse
+
+LEASES_MAX: Final = 100_000
+"""Maximum number of lease TTLs that an export caches to avoid repeated queries."""
+_PROGRESS_EVERY_RECORDS: Final = 1000
+
+Write = Callable[[bytes], object]
+
+
+def run(context: Context) -> None:
+    """Export the keys, and warn about values that could not be read exactly."""
+    prefix, is_v2 = context.string_flag("prefix"), context.string_flag("api") == "2"
+    if is_v2:
+        # Keep a trailing slash, because "/a/*" grants access to "/a/" but not to "/a".
+        slash = "/" if prefix.endswith("/") else ""
+        prefix = normalize_prefix(prefix).rstrip("/") + slash or "/"
+    end = connect_end(context, context.duration_flag("wait") if is_v2 else 0)
+    try:
+        header, records = end.run(
+            read_v2(end.clients, prefix, piecewise=context.is_set("piecewise"))
+            if is_v2
+            else read_v3(end.clients, prefix)
+        )
+    except CommandError as failure:
+        if is_v2 and isinstance(failure.__cause__, BadResponse):
+            failure.hint = "try --piecewise, which reads one directory per request"
+        raise
+    warn_about_unexported_keys(context, end.cluster, prefix)
+    with (
+        _open_output(context, context.args[0]) as write,
+        progress_bar(context, "export", None) as advance,
+    ):
+        count, lossy = end.run(_write_records(write, header, records, advance))
+    context.warn(
+        f"kvctl: exported {count} records under {header.prefix or 'the root'} at "
+        f"index {header.index}"
+    )
+    if lossy:
+        context.warn(
+            f"kvctl: {lossy} records are marked as lossy: they contain U+FFFD, which "
+            "the v2 API substitutes for bytes that are not valid UTF-8; use a backup "
+            "to preserve those bytes"
+        )
+
+
+async def read_v2(
+    clients: ClusterClients, prefix: str, *, piecewise: bool = False
+) -> tuple[Header, AsyncIterator[Record]]:
+    """Start to read a v2 tree, without the directories that their contents imply."""
+    index, records = await V2Store(clients, prefix).snapshot(piecewise=piecewise)
+
+    async def without_implied_directories() -> AsyncIterator[Record]:
+        directory = None
+        async for record in records:
+            if directory is not None and not record.key.startswith(directory.key):
+                yield directory
+            is_implied = record.key.endswith(b"/") and record.ttl is None
+            directory = record if is_implied else None
+            if not is_implied:
+                yield record
+        if directory is not None:
+            yield directory
+
+    header = Header(prefix=normalize_prefix(prefix), index=index, piecewise=piecewise)
+    return header, without_implied_directories()
+
+
+async def read_v3(
+    clients: ClusterClients, prefix: str
+) -> tuple[Header, AsyncIterator[Record]]:
+    """Start to read v3 keys at one revision, with the remaining TTL of each lease."""
+    store = V3Store(clients, LeaseMirror(clients, clients), as_bytes(prefix))
+    revision, records = await store.snapshot()
+
+    async def with_ttls() -> AsyncIterator[Record]:
+        ttls: dict[int, int] = {}
+        async for record in records:
+            if not record.lease:
+                yield record
+                continue
+            if record.lease not in ttls:
+                if len(ttls) == LEASES_MAX:
+                    ttls.clear()
+                found = await clients.call("lease/timetolive", ID=record.lease)
+                ttls[record.lease] = int(found.get("TTL", 0))
+            if ttls[record.lease] > 0:
+                yield attrs.evolve(record, ttl=ttls[record.lease])
+
+    return Header(prefix=prefix, index=revision, api="3"), with_ttls()
+
+
+async def _write_records(
+    write: Write,
+    header: Header,
+    records: AsyncIterator[Record],
+    advance: ProgressCallback,
+) -> tuple[int, int]:
+    """Write the export file. Return the counts of all records and of lossy ones."""
+    count = lossy = 0
+    write(encode(header))
+    async for record in records:
+        write(encode(record, header.api))
+        count += 1
+        lossy += record.lossy
+        if count % _PROGRESS_EVERY_RECORDS == 0:
+            advance(count)
+    write(encode(EndMarker(count)))
+    return count, lossy
+
+
+@contextmanager
+def _open_output(context: Context, path: str) -> Iterator[Write]:
+    """
+    Open the output. A regular file appears only once it is complete and fsynced.
+
+    :raises CommandError: if the output cannot be written.
+    """
+    if path == "-":
+        yield lambda data: context.streams.out.write(data.decode("utf-8"))
+        return
+    try:
+        if os.path.exists(path) and not os.path.isfile(path):
+            # Write directly to a pipe or device, instead of replacing it with a file.
+            with open(path, "wb") as special:
+                yield special.write
+            return
+        with _atomic_file(os.path.realpath(path)) as file:
+            yield file.write
+    except OSError as error:
+        raise CommandError(f"cannot write {path}: {error_text(error)}") from None
+
+
+@contextmanager
+def _atomic_file(path: str) -> Iterator[BinaryIO]:
+    """
+    Yield a temporary file that atomically replaces ``path`` on success.
+
+    :raises OSError: if writing fails. ``path`` is then unchanged.
+    """
+    # Values may be secret, so create a new file that only its owner can read.
+    opened, unfinished = tempfile.mkstemp(".tmp", ".export-", os.path.dirname(path))
+    try:
+        with open(opened, "wb") as file:
+            yield file
+            file.flush()
+            fsync(file.fileno())
+        os.replace(unfinished, path)
+    except BaseException:
+        with suppress(OSError):
+            os.unlink(unfinished)
+        raise

@@ -1,0 +1,131 @@
+"""``kvctl import``: writes the keys in an export file to a cluster."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import BinaryIO, Final, cast
+
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.commands.move.file_transfer import connect_end
+from kvd.cli.kvctl.commands.move.import_file import (
+    InvalidExportFile,
+    read_records,
+    records_in_creation_order,
+    validate_file,
+)
+from kvd.cli.kvctl.commands.move.importer import Importer, ImportOutcome
+from kvd.cli.kvctl.commands.move.v2_store import normalize_prefix
+from kvd.cli.kvctl.connection.transport import error_text
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.progress import progress_bar
+
+EXIT_INCOMPLETE: Final = 1
+
+
+def run(context: Context) -> int:
+    """
+    Import the file, and return exit status 0, or 1 for conflicts or omitted records.
+    """
+    on_conflict = _parse_conflict_policy(context)
+    api, prefix = context.string_flag("api"), context.string_flag("prefix")
+    if prefix and api == "2":
+        prefix = normalize_prefix(prefix)
+    ordered = not (context.is_set("unordered") or context.is_set("dry-run"))
+    with _open_input(context) as file:
+        try:
+            header, count = validate_file(file, api)
+        except InvalidExportFile as broken:
+            problem = f"nothing was imported, because {context.args[0]} is invalid"
+            raise CommandError(f"{problem}\n{broken}") from None
+        end = connect_end(context)
+        importer = Importer(
+            clients=end.clients,
+            header=header,
+            prefix=prefix or header.prefix,
+            otherwise=on_conflict,
+            lossy=context.is_set("lossy"),
+            dry=context.is_set("dry-run"),
+        )
+        records = (records_in_creation_order if ordered else read_records)(file, api)
+        jobs = context.int_flag("jobs")
+        with (
+            _report_afterward(context, importer, count),
+            progress_bar(context, "import", count) as advance,
+        ):
+            end.run(importer.run(records, jobs=jobs, ordered=ordered, advance=advance))
+    counts = importer.counts
+    is_incomplete = counts[ImportOutcome.CONFLICT] or counts[ImportOutcome.LEFT_OUT]
+    return EXIT_INCOMPLETE if is_incomplete else 0
+
+
+@contextmanager
+def _report_afterward(
+    context: Context, importer: Importer, count: int
+) -> Iterator[None]:
+    """Print how many keys were created, replaced or skipped, even after an error."""
+    try:
+        yield
+    finally:
+        would, counts = (
+            "would be " if context.is_set("dry-run") else "",
+            importer.counts,
+        )
+        summary = ", ".join(
+            f"{counts[it]} {would}{it.value}" for it in ImportOutcome if counts[it]
+        )
+        context.print_lines(f"{summary or 'nothing imported'}; {count} in the file")
+        for note in importer.notes:
+            context.warn(f"kvctl: {note}")
+        if counts.total() < count:
+            context.warn(
+                "kvctl: the import stopped; run the command again to resume (keys that "
+                "were already imported are left unchanged)"
+            )
+
+
+def _parse_conflict_policy(context: Context) -> ImportOutcome:
+    """
+    Validate the flags, and return what to do if a key exists with other content.
+
+    :raises CommandError: if the flags are invalid.
+    """
+    if context.is_set("overwrite") and context.is_set("skip"):
+        raise CommandError("--overwrite and --skip are mutually exclusive")
+    if context.is_set("overwrite"):
+        return ImportOutcome.REPLACED
+    return ImportOutcome.SKIPPED if context.is_set("skip") else ImportOutcome.CONFLICT
+
+
+@contextmanager
+def _open_input(context: Context) -> Iterator[BinaryIO]:
+    """
+    Open the input as a seekable file, because it is read twice.
+
+    A pipe is first copied to a temporary file.
+
+    :raises CommandError: if the input cannot be opened.
+    """
+    path = context.args[0]
+    try:
+        if path == "-":
+            file = _spool_to_temporary_file(context.data_input())
+        else:
+            file = open(path, "rb")  # noqa: SIM115 -- closed below
+            if not file.seekable():
+                with file as pipe:
+                    file = _spool_to_temporary_file(pipe)
+    except OSError as error:
+        raise CommandError(f"cannot read {path}: {error_text(error)}") from None
+    with file:
+        yield file
+
+
+def _spool_to_temporary_file(source: BinaryIO) -> BinaryIO:
+    """Copy an unseekable stream to an anonymous temporary file."""
+    file = cast(BinaryIO, tempfile.TemporaryFile())  # noqa: SIM115 -- closed by the caller
+    shutil.copyfileobj(source, file)
+    file.seek(0)
+    return file

@@ -1,0 +1,268 @@
+"""
+Coordinates the migration of the v2 and v3 stores: checks, switchover and progress.
+
+The *switchover* is the final phase, in which clients stop writing to the source.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from kvd.base.timers import Timers
+from kvd.cli.kvctl.commands.move.backlog import Store
+from kvd.cli.kvctl.commands.move.clients import Reporter
+from kvd.cli.kvctl.commands.move.migrator import (
+    PADDING_MAX,
+    REVISION_MARGIN,
+    StoreMigrator,
+)
+from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.progress import ProgressCallback
+
+_TICK_SECONDS: Final = 0.5
+_REPORT_INTERVAL_SECONDS: Final = 5.0
+
+
+@attrs.define(eq=False)
+class Migration:
+    """
+    A migration of several stores from one cluster to another, or within one cluster.
+
+    :param when_equal: True to start the switchover as soon as the target has caught up.
+    :param advance: updates a progress bar for the store with the most work left. If
+        None, status lines are printed instead.
+    :param quiet_seconds: time without a write after which the writers count as stopped.
+    :ivar read_only_seconds: duration of the switchover.
+    """
+
+    migrators: Sequence[StoreMigrator]
+    _leases: LeaseMirror
+    _clock: IReactorTime
+    _report: Reporter
+    _when_equal: bool = False
+    _advance: ProgressCallback | None = None
+    _quiet_seconds: float = 0.0
+    read_only_seconds: float = attrs.field(default=0.0, init=False)
+    _last_status: str = attrs.field(default="", init=False)
+    _reported_seconds: float = attrs.field(default=0.0, init=False)
+    _switched_seconds: float | None = attrs.field(default=None, init=False)
+
+    async def prepare_target(self, *, delete_others: bool) -> None:
+        """
+        Check that the target cluster may be overwritten, and mark it as being migrated
+        to.
+
+        The mark is a special key, which lets an interrupted migration resume.
+
+        :param delete_others: True if the target's existing keys may be deleted or
+            overwritten.
+        :raises CommandError: if the target has keys that this migration did not write.
+        """
+        for migrator in self.migrators:
+            _, marker = await migrator.source.read_migration_marker()
+            if marker:
+                raise CommandError(
+                    "move: the source is itself the target of an unfinished move; "
+                    "check that --from and --to are not swapped"
+                )
+            _, mark = await migrator.target.read_migration_marker()
+            is_copy = mark == await migrator.source.cluster_id()
+            # Even when resuming, do not overwrite the target if the source is empty.
+            # The source may have lost its keys, leaving the target as the only copy.
+            may_proceed = delete_others or (
+                is_copy and await _has_keys(migrator.source)
+            )
+            if not may_proceed and await _has_keys(migrator.target):
+                raise CommandError(
+                    "move: the target already has keys "
+                    f"({migrator.target.display_name}), so nothing was written; "
+                    "use --delete-others to replace them"
+                )
+        for migrator in self.migrators:
+            await migrator.target.write_migration_marker(
+                await migrator.source.cluster_id()
+            )
+            # If the marker key just written to the target appears in the source, they
+            # are the same cluster. Comparing cluster IDs would not work, because
+            # clusters with equal initial configurations have equal IDs.
+            _, marker = await migrator.source.read_migration_marker()
+            if marker:
+                await migrator.target.write_migration_marker("")
+                raise CommandError("move: --from and --to are the same cluster")
+        for migrator in self.migrators:
+            await migrator.detect_import_support()
+
+    async def run(self) -> None:
+        """
+        Migrate until the clusters are equal and writes to the source have stopped.
+
+        Also return if some keys cannot be made equal.
+
+        :raises ClientError: for an error that affects all keys.
+        """
+        self._reported_seconds = self._clock.seconds()
+        if self._when_equal:
+            self.request_switchover()
+        renew = self._leases.renew_due_leases
+        # If a periodic renewal of the target's leases fails, print the error and
+        # continue. Only the final renewal, at the end of the migration, raises errors.
+        timers = Timers(
+            self._clock,
+            lambda failure: self._report(f"failed to renew leases: {failure.value}"),
+        )
+        timers.every(_TICK_SECONDS, self._poll_progress, now=True)
+        timers.every(_TICK_SECONDS, lambda: Deferred.fromCoroutine(renew()), now=True)
+        try:
+            await self._copy_leases()
+            await self._move_keys()
+            if self.is_equal:
+                for migrator in self.migrators:
+                    await migrator.target.write_migration_marker("")
+        except FirstError as first:
+            first.subFailure.raiseException()
+        finally:
+            timers.stop()
+        self.read_only_seconds = self._clock.seconds() - (self._switched_seconds or 0)
+
+    async def _move_keys(self) -> None:
+        """
+        Migrate all stores until the source has had no writes for ``quiet_seconds``.
+        """
+        moving = self.migrators
+        hidden = [migrator for migrator in moving[1:] if migrator.source.is_subtree]
+        # Hidden v2 subtrees (names that start with "_") need no check for new writes,
+        # because any write to them also advances the index that is checked at the v2
+        # root.
+        watched = [migrator for migrator in moving if migrator not in hidden]
+        while moving:
+            # Migrate the hidden v2 keys again, because they are deleted from the target
+            # whenever the migration recreates their parent directory.
+            for migrators in (moving, hidden):
+                runs = [Deferred.fromCoroutine(it.run()) for it in migrators]
+                await gatherResults(runs, consumeErrors=True)
+            since = max(
+                self._switched_seconds or 0, *(e.compared_seconds for e in watched)
+            )
+            left = since + self._quiet_seconds - self._clock.seconds()
+            await deferLater(self._clock, max(0.0, left))
+            await self._copy_leases()
+            if self.is_equal:
+                # The target's revision must end up above the source's. Every key or
+                # lease that expires later advances the source's revision by one, so add
+                # their number to the safety margin.
+                expiring = sum(it.full_comparison.expiring for it in self.migrators)
+                for migrator in watched:
+                    margin = REVISION_MARGIN + self._leases.count + expiring
+                    await migrator.raise_revision_above_source(margin)
+            await self._leases.renew_due_leases()
+            has_lost, self._leases.has_lost = self._leases.has_lost, False
+            # Repeat the migration of any store that was written to on the source while
+            # the other stores were finishing, or of all stores if a lease expired only
+            # on the target.
+            moving = [
+                e for e in watched if has_lost or not await e.is_source_unchanged()
+            ]
+
+    async def _copy_leases(self) -> None:
+        if any(isinstance(migrator.source, V3Store) for migrator in self.migrators):
+            await self._leases.copy_all()
+
+    @property
+    def is_equal(self) -> bool:
+        """
+        True if the last comparison of source and target found every key copied exactly.
+        """
+        return not any(
+            names.count
+            for migrator in self.migrators
+            for names in migrator.problem_keys
+        )
+
+    @property
+    def summary(self) -> str:
+        """
+        One line that says whether the migration preserved revisions as well as keys.
+        """
+        if all(migrator.imports for migrator in self.migrators):
+            return "keys, values and revisions match"
+        if all(migrator.is_ahead for migrator in self.migrators):
+            return "keys and values match, but revisions are not preserved"
+        return "keys and values match, but revisions are LOWER than on the source"
+
+    @property
+    def warnings(self) -> list[str]:
+        """Warnings about revisions that the target does not preserve."""
+        lines = []
+        for migrator in self.migrators:
+            api = "v3" if isinstance(migrator.target, V3Store) else "v2"
+            noun = "revision" if api == "v3" else "index"
+            if not migrator.imports:
+                kept = "revisions and versions" if api == "v3" else "indexes"
+                lines.append(
+                    f"{api}: the target does not preserve the {kept} of keys, only "
+                    "their order; clients must read keys again before they compare or "
+                    "watch them"
+                )
+            if not migrator.is_ahead:
+                lines.append(
+                    f"{api}: the target's {noun} stays LOWER than the source's, "
+                    f"because raising it would take more than {PADDING_MAX} writes. "
+                    "Fencing tokens will decrease, and resumed watches will miss "
+                    "events. Restart all clients and reset all stored fencing tokens"
+                )
+            if not migrator.is_ahead and api == "v2":
+                lines.append(
+                    "v2: new in-order keys will sort before the migrated ones; drain "
+                    "all queues before the switchover"
+                )
+        return list(dict.fromkeys(lines))
+
+    def request_switchover(self) -> None:
+        """
+        Request the migration's final phase, in which clients stop writing to the
+        source.
+
+        The phase starts when all stores are ready for it.
+        """
+        for migrator in self.migrators:
+            migrator.is_preparing = True
+
+    def _poll_progress(self) -> None:
+        """
+        Report progress, and start the final phase (switchover) if all stores are ready.
+        """
+        is_wanted = all(
+            it.is_preparing and it.is_ready_for_switchover for it in self.migrators
+        )
+        if is_wanted and self._switched_seconds is None:
+            self._switched_seconds = self._clock.seconds()
+            for line in self.warnings:
+                self._report(f"warning: {line}")
+            self._report("stop all clients that write to the source now")
+            for migrator in self.migrators:
+                migrator.is_switching = True
+        if self._advance is not None:
+            slowest = max(self.migrators, key=lambda it: _remaining(*it.progress))
+            self._advance(*slowest.progress, str(slowest))
+            return
+        status = "; ".join(map(str, self.migrators))
+        now = self._clock.seconds()
+        is_due = now - self._reported_seconds >= _REPORT_INTERVAL_SECONDS
+        if is_due and status != self._last_status:
+            self._last_status, self._reported_seconds = status, now
+            self._report(status)
+
+
+async def _has_keys(store: Store) -> bool:
+    return bool(await store.count()) or await anext(store.records(), None) is not None
+
+
+def _remaining(done: int, total: int) -> int:
+    return total - done

@@ -1,0 +1,70 @@
+"""``kvctl status``: shows the members and the health of a cluster at a glance."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+from kvd.base.gocompat.strings import printable
+from kvd.cli.kvctl.apis.survey import (
+    MemberListUnavailable,
+    MemberStatusCollector,
+    member_state,
+)
+from kvd.cli.kvctl.command import Context, align_columns
+from kvd.cli.kvctl.errors import BAD_CONNECTION, NOT_HEALTHY, command_error
+from kvd.cli.kvctl.jobs import JobPool
+from kvd.health.findings import Level
+from kvd.health.observations import NOTHING, Observation, format_bytes
+from kvd.health.quorum import check_quorum
+
+
+def run(context: Context) -> int:
+    """Query every member once, print the status, and return the exit status."""
+    collector = MemberStatusCollector(context.connect(sync=False), JobPool())
+    try:
+        found = collector.discover_members()
+    except MemberListUnavailable as error:
+        raise command_error(error, BAD_CONNECTION) from None
+    return report(context, collector.fetch_statuses(found))
+
+
+def report(context: Context, observations: Sequence[Observation]) -> int:
+    """Print the status. Return 0 if all members are healthy and there is no problem."""
+    quorum, *others = check_quorum(observations)
+    findings = [quorum, *(found for found in others if found.level is not Level.OK)]
+    has_problem = any(found.level is Level.PROBLEM for found in findings)
+    is_healthy = not has_problem and all(seen.healthy for seen in observations)
+    ordered = sorted(observations, key=lambda seen: seen.member.display_name)
+    members = [_describe_member(seen) for seen in ordered]
+    if context.output == "json":
+        messages = [found.message for found in findings]
+        document = {"healthy": is_healthy, "members": members, "messages": messages}
+        context.print_lines(json.dumps(document, separators=(",", ":")))
+    else:
+        rows = [[_format_cell(*field) for field in row.items()] for row in members]
+        context.print_lines(*align_columns([[*map(str.upper, members[0])], *rows]))
+        for found in findings:
+            context.print_lines(f"{found.level.value}: {printable(found.message)}")
+    return 0 if is_healthy else NOT_HEALTHY
+
+
+def _describe_member(seen: Observation) -> dict[str, str | int | None]:
+    return {
+        "member": seen.member.display_name,
+        "id": seen.member.member_id,
+        "state": member_state(seen),
+        "healthy": bool(seen.healthy) and seen.is_healthy,
+        "keys": seen.int_metric("etcd_debugging_mvcc_keys_total"),
+        "size": seen.int_metric("etcd_mvcc_db_total_size_in_bytes"),
+        "version": seen.own_version or seen.version or None,
+        "endpoint": seen.endpoint or next(iter(seen.member.client_urls), None),
+    }
+
+
+def _format_cell(field: str, value: str | int | None) -> str:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if field == "size" and isinstance(value, int):
+        return format_bytes(value)
+    return NOTHING if value is None else printable(str(value))

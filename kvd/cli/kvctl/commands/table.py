@@ -1,0 +1,199 @@
+"""Declares the kvctl commands that are the same for both API versions."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from kvd.cli.kvctl.command import CliCommand, Group
+from kvd.cli.kvctl.flags import PATH, argument, duration, flag, integer, option
+
+VALUE_HELP: Final = (
+    "If VALUE is omitted, it is read from standard input, including any trailing "
+    "newline. If it starts with a dash, put -- before it."
+)
+TREE_OPTIONS: Final = (
+    flag("--tree", "Show the keys recursively as a tree."),
+    flag("--values", "Like --tree, and show the start of each value."),
+)
+_BACKUP_KEY: Final = option("--backup-key-file", "The backup's encryption key.", PATH)
+SOURCE_OPTIONS: Final = (
+    _BACKUP_KEY,
+    option("--backup-wal-dir", "The backup's WAL directory, if it is separate.", PATH),
+    flag("--skip-hash-check", "Accept a snapshot whose checksum does not match."),
+)
+
+_BACKUP: Final = Group(
+    "backup",
+    "Save, list and verify backups.",
+    CliCommand(
+        "save",
+        "commands.backup:save",
+        "Save all data over the network, to a file or an archive.",
+        argument("destination", PATH),
+        _BACKUP_KEY,
+        epilog="DESTINATION is a file name, s3://BUCKET/PREFIX or file:///PATH. The "
+        "backup has the keys of both APIs, leases, users and roles. It needs the root "
+        "role. Restore it with kvd restore.",
+    ),
+    CliCommand(
+        "list",
+        "commands.backup:list_timelines",
+        "Show the times and revisions that an archive can restore.",
+        argument("url"),
+        _BACKUP_KEY,
+    ),
+    CliCommand(
+        "verify",
+        "commands.backup:verify",
+        "Check that a backup restores. Compare an archive with the cluster.",
+        argument("source", PATH),
+        *SOURCE_OPTIONS,
+        flag("--offline", "Only replay the archive. Do not contact a cluster."),
+        epilog="SOURCE is anything that kvd restore accepts.",
+    ),
+    CliCommand(
+        "take-over",
+        "commands.backup:take_over",
+        "Make this cluster the owner of the archive at its backup-url.",
+        epilog="Run this after a restore or --force-new-cluster, but never in a drill: "
+        "the previous owner is no longer backed up. It needs the root role.",
+    ),
+)
+_MEMBER: Final = Group(
+    "member",
+    "List, add, remove and update members.",
+    CliCommand(
+        "list", "commands.member:list_members", "List all members and the leader."
+    ),
+    CliCommand(
+        "add",
+        "commands.member:add_member",
+        "Add a member, before starting it.",
+        argument("name"),
+        argument("peer_url"),
+        flag("--read-replica", "Add a member that serves clients but never votes."),
+    ),
+    CliCommand(
+        "remove",
+        "commands.member:remove_member",
+        "Remove a member, given by ID or name, which then shuts down.",
+        argument("member"),
+    ),
+    CliCommand(
+        "update",
+        "commands.member:update_member",
+        "Set the comma-separated peer URLs of a member.",
+        argument("member"),
+        argument("peer_urls"),
+    ),
+)
+_MOVE: Final = CliCommand(
+    "move",
+    "commands.move.command:run",
+    "Migrate the keys of a running cluster to another one.",
+    option("--from", "Client URLs of all source members. The source is only read."),
+    option("--to", "Client URLs of all target members."),
+    flag("--when-equal", "Switch over once the target has caught up, without Enter."),
+    option("--quiet", "Time without writes before the switchover.", duration, "2s"),
+    flag("--delete-others", "Allow the target's existing keys to be deleted."),
+    option("--only", "Migrate only the keys of this API.", click.Choice(["2", "3"])),
+    option("--hidden", "Also migrate this hidden v2 key or directory.", multiple=True),
+    option("--v2-to-v3", "Copy this v2 directory to v3 keys, within one cluster."),
+    option("--from-user", "NAME[:PASSWORD] of a user of the source."),
+    option("--from-cacert", "CA certificates that verify the source's members.", PATH),
+    option("--from-cert", "Client certificate for the source.", PATH),
+    option("--from-key", "Private key of that certificate.", PATH),
+    option("--to-user", "NAME[:PASSWORD] of a user of the target."),
+    option("--to-cacert", "CA certificates that verify the target's members.", PATH),
+    option("--to-cert", "Client certificate for the target.", PATH),
+    option("--to-key", "Private key of that certificate.", PATH),
+    epilog="kvctl copies the keys and replicates changes until the switchover, when "
+    "you stop the writers. It exits with 0 if both clusters match, or 1 if keys "
+    "differ. It is safe to rerun if interrupted.",
+)
+COMMANDS: Final = (
+    _BACKUP,
+    _MEMBER,
+    _MOVE,
+    CliCommand(
+        "status", "commands.status:run", "Show the members and the cluster's health."
+    ),
+    CliCommand(
+        "cluster-health",
+        "commands.cluster_health:check_health",
+        "Check the health of the members and of the cluster.",
+        flag("--forever -f", "Check again every 10 seconds, until interrupted."),
+    ),
+    CliCommand(
+        "top",
+        "commands.top:run",
+        "Show the load of all members, and their heaviest clients.",
+        flag("--once", "Print one table, as if the output were not a terminal."),
+        option("--interval", "Refresh interval.", duration, "2s"),
+        option("--sort", "Rank by cpu, memory, requests or watchers.", default="cpu"),
+    ),
+    CliCommand(
+        "check",
+        "commands.check.command:run",
+        "Diagnose members, disks, clocks, DNS and certificates.",
+        option("--data-dir", "Also measure fsync latency in this directory.", PATH),
+        option("--config", "Validate a member's configuration file.", PATH),
+        epilog="With --config, the cluster is checked only if --endpoints is given. "
+        "The exit status is 1 if a problem is found. Warnings do not affect it.",
+    ),
+    CliCommand(
+        "import",
+        "commands.move.import_command:run",
+        "Import keys from an export file, or - for standard input.",
+        argument("file", PATH),
+        option("--prefix", "Import under this prefix instead of the original one."),
+        flag("--overwrite", "Overwrite existing keys whose content differs."),
+        flag("--skip", "Skip existing keys whose content differs."),
+        flag("--lossy", "Also import records marked as lossy (invalid UTF-8)."),
+        flag("--dry-run", "Only print what would be done."),
+        flag("--unordered", "Write keys concurrently, not in their creation order."),
+        option("--jobs", "Concurrent requests.", click.IntRange(1, 256), "16"),
+        epilog="Without --overwrite or --skip, the import stops at the first existing "
+        "key whose content differs.",
+    ),
+    CliCommand(
+        "certificates",
+        "commands.certificates:run",
+        "Generate a CA and certificates for members and clients.",
+        argument("directory", PATH, required=False),
+        option("--host", "A member's host name or IP address.", multiple=True),
+        option("--client", "Common name of a client certificate.", multiple=True),
+        option("--browser", "Like --client, but also as a .p12 file.", multiple=True),
+        option("--revoke", "Revoke this client's certificate.", multiple=True),
+        option("--days", "Validity period of the certificates.", integer, "365"),
+        flag("--renew", "Renew the member certificates and those named by --client."),
+        epilog="The default directory is ./certificates. Member certificates always "
+        "include localhost. Running the command again keeps existing files and "
+        "generates the missing ones. Revoked certificates stay revoked.",
+    ),
+    Group(
+        "completion",
+        "Print a completion script for a shell.",
+        *(
+            CliCommand(
+                shell, "completion:print_script", f"Print the script for {shell}."
+            )
+            for shell in ("bash", "zsh", "fish")
+        ),
+        CliCommand(
+            "candidates",
+            "completion:print_candidates",
+            "Complete the last word, for the scripts.",
+            click.Argument(["words"], nargs=-1, required=True),
+            hidden=True,
+        ),
+    ),
+    CliCommand(
+        "help",
+        "program:print_help",
+        "List the commands, or show the help of one.",
+        click.Argument(["command"], nargs=-1),
+    ),
+)

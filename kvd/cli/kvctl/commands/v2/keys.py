@@ -1,0 +1,164 @@
+"""The v2 commands that read, list and modify keys and directories."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from kvd.cli.kvctl.apis.v2_keys import (
+    KeysResponse,
+    encode_form,
+    key_request_path,
+    parse_response,
+    print_response,
+    walk,
+)
+from kvd.cli.kvctl.command import Context, value_argument
+from kvd.cli.kvctl.connection.transport import FORM, ClientRequest
+from kvd.cli.kvctl.errors import (
+    SERVER_ERROR,
+    ClusterError,
+    CommandError,
+    KeysApiError,
+    command_error,
+)
+from kvd.errors import ErrorCode
+
+
+def send_key_request(
+    context: Context, method: str, key: str, query: Mapping[str, str], **fields: str
+) -> KeysResponse:
+    """
+    Send one request to the v2 keys API.
+
+    :param fields: form fields for the body of a ``PUT`` or ``POST``.
+    :raises CommandError: if no member responds, or the server rejects the request.
+    """
+    body = encode_form(fields).encode("ascii") if method in {"PUT", "POST"} else None
+    content_type = "" if method == "GET" else FORM
+    request = ClientRequest(method, key_request_path(key, query), body, content_type)
+    # Only reads, updates and plain sets are idempotent. Repeating any other write that
+    # took effect would report a false error, or create a second in-order key.
+    overwrites = method == "PUT" and (not query or query.get("prevExist") == "true")
+    once = method != "GET" and not overwrites
+    try:
+        return parse_response(context.cluster.send(request, once=once))
+    except (ClusterError, KeysApiError) as error:
+        raise command_error(error, SERVER_ERROR) from None
+
+
+def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
+    """
+    Read a key or directory, honoring ``--sort`` and ``--quorum``.
+
+    :raises CommandError: if the read fails.
+    """
+    flags = {"sorted": context.is_set("sort"), "quorum": context.is_set("quorum")}
+    flags["recursive"] = recursive
+    query = {name: str(is_set).lower() for name, is_set in flags.items()}
+    try:
+        return send_key_request(context, "GET", key, query)
+    except CommandError as failure:
+        if failure.text.endswith(f"(code {ErrorCode.KEY_NOT_FOUND:d})"):
+            from kvd.cli.kvctl.apis.other_api import missing_key_hint  # noqa: PLC0415 -- lazy import
+
+            failure.hint = missing_key_hint(context, context.cluster, key)
+        raise
+
+
+def get(context: Context) -> None:
+    response = _read_key(context, context.args[0], recursive=False)
+    if response.node.is_dir:
+        raise CommandError(f"{response.node.key or '/'} is a directory; use ls")
+    print_response(context, response)
+
+
+def ls(context: Context) -> None:
+    key = context.args[0] if context.args else "/"
+    is_tree = context.is_set("tree") or context.is_set("values")
+    response = _read_key(context, key, recursive=is_tree or context.is_set("recursive"))
+    if is_tree:
+        from kvd.cli.kvctl.tree import print_tree  # noqa: PLC0415 -- lazy import
+
+        print_tree(context, response.node)
+    elif context.output != "simple":
+        print_response(context, response)
+    else:
+        if not response.node.is_dir:
+            context.print_lines(response.node.key)
+        for node in walk(response.node):
+            context.print_lines(
+                f"{node.key}/" if node.is_dir and context.is_set("p") else node.key
+            )
+
+
+def set_key(context: Context) -> None:
+    _write_key(context, _compare_and_swap_params(context, "swap-with"))
+
+
+def mk(context: Context) -> None:
+    if context.is_set("in-order"):
+        _write_key(context, {}, "POST")
+    else:
+        _write_key(context, {"prevExist": "false"})
+
+
+def _write_key(context: Context, query: dict[str, str], method: str = "PUT") -> None:
+    _ = context.cluster  # On standard input, a password precedes the value.
+    key, value = context.args[0], value_argument(context)
+    fields = {"value": value, **_ttl_field(context)}
+    print_response(context, send_key_request(context, method, key, query, **fields))
+
+
+def setdir(context: Context, **query: str) -> None:
+    """Create a directory, or change the TTL of an existing one."""
+    query["dir"] = "true"
+    response = send_key_request(
+        context, "PUT", context.args[0], query, **_ttl_field(context)
+    )
+    if context.output != "simple":
+        print_response(context, response)
+
+
+def rm(context: Context) -> None:
+    query = {name: "true" for name in ("dir", "recursive") if context.is_set(name)}
+    _delete_key(context, query | _compare_and_swap_params(context, "with"))
+
+
+def _delete_key(context: Context, query: dict[str, str]) -> None:
+    response = send_key_request(context, "DELETE", context.args[0], query)
+    if not response.node.is_dir or context.output != "simple":
+        print_response(context, response)
+
+
+def _ttl_field(context: Context) -> dict[str, str]:
+    seconds = context.int_flag("ttl")
+    return {"ttl": str(seconds)} if seconds > 0 else {}
+
+
+def _compare_and_swap_params(context: Context, flags: str) -> dict[str, str]:
+    """
+    Build the ``prevValue`` and ``prevIndex`` parameters of a conditional write.
+
+    As in etcdctl, a negative index wraps around to an unsigned 64-bit integer.
+
+    :param flags: the common prefix of the two flags, such as ``swap-with`` for
+        ``--swap-with-value`` and ``--swap-with-index``.
+    """
+    value, index = (
+        context.string_flag(f"{flags}-value"),
+        context.int_flag(f"{flags}-index"),
+    )
+    condition = {}
+    if value:
+        condition["prevValue"] = value
+    if index:
+        condition["prevIndex"] = str(index % 2**64)
+    return condition
+
+
+mkdir: Final = partial(setdir, prevExist="false")
+updatedir: Final = partial(setdir, prevExist="true")
+rmdir: Final = partial(_delete_key, query={"dir": "true"})
+update: Final = partial(_write_key, query={"prevExist": "true"})

@@ -1,0 +1,211 @@
+"""Declares the commands that run with ``--api 2``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from kvd.cli.kvctl.command import CliCommand, Group
+from kvd.cli.kvctl.commands.table import TREE_OPTIONS, VALUE_HELP
+from kvd.cli.kvctl.flags import (
+    KEY,
+    PATH,
+    argument,
+    duration,
+    flag,
+    integer,
+    option,
+    whole_seconds,
+)
+
+_KEY: Final = argument("key", KEY)
+_TTL: Final = option(
+    "--ttl", "TTL, such as 90 or 5m. 0 means no expiration.", whole_seconds
+)
+_WRITE: Final = (_KEY, argument("value", required=False), _TTL)
+_READ: Final = (
+    flag("--sort", "Sort the listed keys by name."),
+    flag("--quorum -q", "Use a linearizable read, which is never stale."),
+)
+_WATCH: Final = (
+    _KEY,
+    option("--after-index", "Start with the first change after this index.", integer),
+    flag("--recursive -r", "Also watch all keys under KEY."),
+)
+_USER: Final = argument("user")
+_ROLE: Final = argument("role")
+_ROLES: Final = option("--roles", "Role name.", multiple=True)
+_PERMISSION: Final = (
+    _ROLE,
+    option("--path", "A key, or a key prefix followed by *."),
+    flag("--read", "Permission to read."),
+    flag("--write", "Permission to write."),
+    flag("--readwrite --rw", "Permission to read and write."),
+)
+COMMANDS: Final = (
+    CliCommand("get", "commands.v2.keys:get", "Show the value of a key.", _KEY, *_READ),
+    CliCommand(
+        "ls",
+        "commands.v2.keys:ls",
+        "List a directory.",
+        argument("key", KEY, required=False),
+        *_READ,
+        flag("--recursive -r", "List subdirectories, too."),
+        flag("-p", "Append a slash to directories."),
+        *TREE_OPTIONS,
+    ),
+    CliCommand(
+        "set",
+        "commands.v2.keys:set_key",
+        "Set the value of a key.",
+        *_WRITE,
+        option("--swap-with-value", "Only if the key has this value."),
+        option("--swap-with-index", "Only if it has this modified index.", integer),
+        epilog=VALUE_HELP,
+    ),
+    CliCommand(
+        "mk",
+        "commands.v2.keys:mk",
+        "Create a key, and fail if it exists.",
+        *_WRITE,
+        flag("--in-order", "Generate an increasing name in the directory KEY."),
+        epilog=VALUE_HELP,
+    ),
+    CliCommand(
+        "update",
+        "commands.v2.keys:update",
+        "Change an existing key.",
+        *_WRITE,
+        epilog=VALUE_HELP,
+    ),
+    CliCommand(
+        "rm",
+        "commands.v2.keys:rm",
+        "Remove a key or a directory.",
+        _KEY,
+        flag("--dir", "Also remove a directory, if it is empty."),
+        flag("--recursive -r", "Remove a directory and its contents."),
+        option("--with-value", "Only if the key has this value."),
+        option("--with-index", "Only if it has this modified index.", integer),
+    ),
+    CliCommand(
+        "mkdir", "commands.v2.keys:mkdir", "Create a new directory.", _KEY, _TTL
+    ),
+    CliCommand(
+        "setdir",
+        "commands.v2.keys:setdir",
+        "Turn a key into a directory, or create one.",
+        _KEY,
+        _TTL,
+    ),
+    CliCommand(
+        "updatedir",
+        "commands.v2.keys:updatedir",
+        "Change a directory's TTL.",
+        _KEY,
+        _TTL,
+    ),
+    CliCommand(
+        "rmdir", "commands.v2.keys:rmdir", "Remove a key or an empty directory.", _KEY
+    ),
+    CliCommand(
+        "watch",
+        "commands.v2.watch:watch",
+        "Wait for a key to change.",
+        *_WATCH,
+        flag("--forever -f", "Keep watching until interrupted."),
+    ),
+    CliCommand(
+        "exec-watch",
+        "commands.v2.watch:exec_watch",
+        "Run a command whenever a key changes.",
+        *_WATCH,
+        click.Argument(["command"], nargs=-1, required=True),
+        epilog="COMMAND receives the change in the environment variables "
+        "ETCD_WATCH_ACTION, ETCD_WATCH_KEY, ETCD_WATCH_VALUE and "
+        "ETCD_WATCH_MODIFIED_INDEX. If COMMAND has options, put -- before it.",
+    ),
+    CliCommand(
+        "export",
+        "commands.move.export_command:run",
+        "Export keys to a file, or - for standard output.",
+        argument("file", PATH),
+        option("--prefix", "Key or directory to export.", KEY, "/"),
+        flag("--piecewise", "Read one directory per request."),
+        option("--wait", "Timeout for each request.", duration, "10m"),
+        epilog="The export is a consistent snapshot unless --piecewise is given. "
+        "Hidden keys and v3 keys are not exported.",
+    ),
+    Group(
+        "user",
+        "Manage v2 users.",
+        CliCommand(
+            "add",
+            "commands.v2.accounts:add_user",
+            "Create or update USER[:PASSWORD].",
+            _USER,
+        ),
+        CliCommand(
+            "get", "commands.v2.accounts:show_user", "Show a user's roles.", _USER
+        ),
+        CliCommand("list", "commands.v2.accounts:list_accounts", "List all users."),
+        CliCommand(
+            "remove", "commands.v2.accounts:remove_account", "Remove a user.", _USER
+        ),
+        CliCommand(
+            "grant", "commands.v2.accounts:change_roles", "Grant roles.", _USER, _ROLES
+        ),
+        CliCommand(
+            "revoke",
+            "commands.v2.accounts:change_roles",
+            "Revoke roles.",
+            _USER,
+            _ROLES,
+        ),
+        CliCommand(
+            "passwd",
+            "commands.v2.accounts:change_password",
+            "Change a password.",
+            _USER,
+        ),
+    ),
+    Group(
+        "role",
+        "Manage v2 roles and their permissions.",
+        CliCommand("add", "commands.v2.accounts:add_role", "Create a role.", _ROLE),
+        CliCommand(
+            "get", "commands.v2.accounts:show_role", "Show a role's permissions.", _ROLE
+        ),
+        CliCommand("list", "commands.v2.accounts:list_accounts", "List all roles."),
+        CliCommand(
+            "remove", "commands.v2.accounts:remove_account", "Remove a role.", _ROLE
+        ),
+        CliCommand(
+            "grant",
+            "commands.v2.accounts:change_permissions",
+            "Grant access.",
+            *_PERMISSION,
+        ),
+        CliCommand(
+            "revoke",
+            "commands.v2.accounts:change_permissions",
+            "Revoke access.",
+            *_PERMISSION,
+        ),
+    ),
+    Group(
+        "auth",
+        "Enable or disable v2 authentication.",
+        CliCommand(
+            "enable",
+            "commands.v2.accounts:toggle_auth",
+            "Enable it, once user root exists.",
+        ),
+        CliCommand(
+            "disable",
+            "commands.v2.accounts:toggle_auth",
+            "Give all clients full access.",
+        ),
+    ),
+)

@@ -1,0 +1,146 @@
+"""The v3 ``put``, ``get`` and ``del`` commands, and helpers for other v3 commands."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+
+from kvd.cli.kvctl.apis.gateway import (
+    BlockingGatewayClient,
+    Message,
+    as_bytes,
+    connect_gateway,
+    prefix_range_end,
+)
+from kvd.cli.kvctl.apis.other_api import missing_key_hint
+from kvd.cli.kvctl.command import Context, value_argument
+from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
+
+
+def put(context: Context) -> None:
+    """Write a key."""
+    if context.int_flag("lease") and context.int_flag("ttl"):
+        raise usage_error("--ttl creates a lease, so it cannot be used with --lease")
+    if revision := context.int_flag("from-revision"):
+        _put_from_revision(context, revision)
+        return
+    value = as_bytes(value_argument(context, V3_BAD_ARGUMENTS))
+    gateway = connect_gateway(context)
+    with _lease_for_put(context, gateway) as lease:
+        message = {"key": as_bytes(context.args[0]), "value": value, "lease": lease}
+        response = gateway.call("kv/put", message)
+    print_response(context, response, ["OK"])
+
+
+@contextmanager
+def _lease_for_put(context: Context, gateway: BlockingGatewayClient) -> Iterator[int]:
+    """Provide the lease ID for ``--lease`` or ``--ttl``, or 0 without these flags."""
+    if not (ttl := context.int_flag("ttl")):
+        yield context.int_flag("lease")
+        return
+    # The request may be repeated, because a lease without keys just expires.
+    granted = gateway.call("lease/grant", {"TTL": ttl, "shared": True}, reads=True)
+    try:
+        yield granted["ID"]
+    except CommandError as error:
+        # etcd shares no leases. A write that got no response may be using this one.
+        if not granted.get("shared") and error.__cause__ is None:
+            with suppress(CommandError):
+                gateway.call("lease/revoke", {"ID": granted["ID"]}, reads=True)
+        raise
+
+
+def _put_from_revision(context: Context, revision: int) -> None:
+    """
+    Restore a key's value from an earlier revision, unless it is modified concurrently.
+    """
+    if len(context.args) > 1:
+        raise usage_error("give either a value or --from-revision")
+    key = {"key": as_bytes(context.args[0])}
+    gateway = connect_gateway(context)
+    old = gateway.call("kv/range", {**key, "revision": revision}, reads=True)
+    if not old.get("kvs"):
+        raise CommandError(f"the key did not exist at revision {revision}")
+    newest = old["header"]["revision"]
+    same = {**key, "target": "MOD", "result": "LESS", "mod_revision": newest + 1}
+    value = b64decode(old["kvs"][0].get("value", ""))
+    with _lease_for_put(context, gateway) as lease:
+        put = {"request_put": {**key, "value": value, "lease": lease}}
+        response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
+        if not response.get("succeeded"):
+            raise CommandError(
+                "the key was modified concurrently, so it was not overwritten"
+            )
+    print_response(context, response, ["OK"])
+
+
+def get(context: Context) -> None:
+    """Read a key, or a range of keys."""
+    message = {
+        **key_range_fields(context),
+        "limit": context.int_flag("limit"),
+        "revision": context.int_flag("rev"),
+        "keys_only": context.is_set("keys-only"),
+    }
+    gateway = connect_gateway(context)
+    response = gateway.call("kv/range", message, reads=True)
+    kvs = response.get("kvs", ())
+    names = ("value",) if context.is_set("print-value-only") else ("key", "value")
+    lines = (decode_base64_text(kv.get(name, "")) for kv in kvs for name in names)
+    print_response(context, response, lines)
+    if not kvs and not message["range_end"]:
+        hint = missing_key_hint(context, gateway.cluster, context.args[0])
+        if hint:
+            context.warn(f"hint: {hint}")
+
+
+def delete(context: Context) -> None:
+    """Remove a key, or a range of keys."""
+    response = connect_gateway(context).call(
+        "kv/deleterange", key_range_fields(context)
+    )
+    print_response(context, response, [str(response.get("deleted", 0))])
+
+
+def key_range_fields(context: Context, args: Sequence[str] | None = None) -> Message:
+    """
+    Build a request's ``key`` and ``range_end`` from the arguments and flags.
+
+    :param args: the key and the optional range end. The default is all arguments.
+    :raises CommandError: if the arguments and flags are inconsistent.
+    """
+    args = context.args if args is None else args
+    is_prefix, is_open = context.is_set("prefix"), context.is_set("from-key")
+    if is_prefix and is_open:
+        raise usage_error("give either --prefix or --from-key")
+    key, end = (*map(as_bytes, args), b"")[:2]
+    if not is_prefix and not is_open:
+        return {"key": key, "range_end": end}
+    if len(args) > 1:
+        raise usage_error("RANGE_END cannot be combined with --prefix or --from-key")
+    end = prefix_range_end(key) if is_prefix else b"\0"
+    return {"key": key or b"\0", "range_end": end}
+
+
+def print_response(context: Context, response: Message, lines: Iterable[str]) -> None:
+    """
+    Print and flush the response as JSON with ``--output json``, or else print
+    ``lines``.
+    """
+    if context.output == "json":
+        lines = [json.dumps(response, separators=(",", ":"))]
+    for line in lines:
+        context.print_lines(line)
+    context.streams.out.flush()
+
+
+def usage_error(text: str) -> CommandError:
+    """Return the error for invalid arguments, with etcdctl 3's exit status."""
+    return CommandError(text, V3_BAD_ARGUMENTS)
+
+
+def decode_base64_text(field: str) -> str:
+    """Decode a base64 key or value from a gateway message to text."""
+    return b64decode(field).decode("utf-8", "surrogateescape")

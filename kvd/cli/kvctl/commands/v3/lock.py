@@ -1,0 +1,171 @@
+"""
+``kvctl lock``: runs a command while holding a distributed lock.
+
+Neither the command nor any of its descendants may outlive the lock. kvctl stops them if
+the lock is lost, and a guard process kills them if kvctl itself dies.
+"""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Final, NoReturn
+
+from kvd.base.process_tree import STOP_SIGNALS, ProcessTree, start_process_tree
+from kvd.cli.kvctl.apis.endpoints import tls_files
+from kvd.cli.kvctl.apis.gateway import as_bytes, connect_gateway, prefix_range_end
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.commands.v3.keys import usage_error
+from kvd.cli.kvctl.connection.library import client_options, library_error
+from kvd.cli.kvctl.connection.transport import error_text
+from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
+from kvd.client import ClientError
+from kvd.client.sync import Client, Held
+
+NOT_ACQUIRED: Final = 75
+"""The exit status if ``--wait`` expires: ``EX_TEMPFAIL`` in ``sysexits.h``."""
+LOST: Final = 76
+# The statuses of a POSIX shell.
+_NOT_EXECUTABLE: Final = 126
+_NOT_FOUND: Final = 127
+_SIGNALED: Final = 128
+
+_MARGIN_FRACTION: Final = 0.2
+"""
+The part of the TTL that remains when kvctl gives up renewing the lock.
+
+The command gets half of it to exit after SIGTERM. The rest allows for clock skew.
+"""
+_POLL_SECONDS: Final = 0.05
+_NOTICE_SECONDS: Final = 5.0
+
+
+def run(context: Context) -> int:
+    """Acquire the lock, run the command, and return the command's exit status."""
+    name, *command = context.args
+    ttl = context.int_flag("ttl")
+    if not name or not name.isprintable():
+        raise usage_error("NAME must be printable text, such as /locks/report")
+    with _handle_stop_signals(_exit_on_signal):
+        held = _acquire(context, name, ttl)
+        try:
+            if command:
+                status = _run_command(context, held, ttl)
+            else:
+                context.print_lines(held.key)
+                context.streams.out.flush()
+                held.wait_lost()
+            if not held.is_held:
+                problem = f"the lock {name} was lost: {held.wait_lost()}"
+                raise CommandError(problem, LOST)
+            return status
+        finally:
+            held.release()
+
+
+def _acquire(context: Context, name: str, ttl: int) -> Held:
+    """
+    Wait for the lock, for as long as ``--wait`` allows.
+
+    :raises CommandError: if the lock was not acquired.
+    """
+    # The library waits through an outage. Wrong endpoints or credentials should fail
+    # at once instead, as they do in other commands.
+    gateway = connect_gateway(context, "simple")
+    prefix = as_bytes(f"{name}/")
+    count = {"key": prefix, "range_end": prefix_range_end(prefix), "count_only": True}
+    is_contended = gateway.call("kv/range", count, reads=True).get("count")
+    if is_contended and context.streams.err.isatty():
+        context.warn(f"kvctl: waiting for the lock {name}")
+    urls = gateway.cluster.endpoints
+    options = client_options(urls, tls_files(context), gateway.auth)
+    timeout = context.duration_flag("wait") if context.is_given("wait") else None
+    try:
+        client = context.closing.enter_context(Client(urls, **options))
+        return client.lock(
+            name, timeout=timeout, ttl=ttl, margin_seconds=ttl * _MARGIN_FRACTION
+        )
+    except TimeoutError:
+        problem = f"another client holds the lock {name}"
+        raise CommandError(problem, NOT_ACQUIRED) from None
+    except ClientError as error:
+        raise library_error(error, BAD_ARGUMENTS) from None
+    except ValueError as error:
+        raise CommandError(f"cannot acquire the lock {name}: {error}") from None
+
+
+def _run_command(context: Context, held: Held, ttl: int) -> int:
+    """
+    Run the command until its last descendant exits or the lock is lost.
+
+    :return: the exit status of the command itself.
+    :raises CommandError: if the command cannot be started.
+    """
+    command = context.args[1:]
+    # The variables have etcdctl's names.
+    about = {"ETCD_LOCK_KEY": held.key, "ETCD_LOCK_REV": str(held.token)}
+    received: list[int] = []
+    with (
+        _handle_stop_signals(lambda number, _: received.append(number)),
+        ExitStack() as stack,
+    ):
+        try:
+            starting = start_process_tree(command, {**context.environ, **about})
+            tree = stack.enter_context(starting)
+        except OSError as error:
+            is_missing = isinstance(error, FileNotFoundError)
+            status = _NOT_FOUND if is_missing else _NOT_EXECUTABLE
+            problem = f"cannot run {command[0]}: {error_text(error)}"
+            raise CommandError(problem, status) from None
+        if not _wait_for_exit(context, tree, held, received):
+            tree.send_signal(signal.SIGTERM)
+            tree.wait(ttl * _MARGIN_FRACTION / 2)
+    status = -signal.SIGKILL if tree.status is None else tree.status
+    return status if status >= 0 else _SIGNALED - status
+
+
+def _wait_for_exit(
+    context: Context, tree: ProcessTree, held: Held, received: list[int]
+) -> bool:
+    """
+    Forward signals until all processes exit. Return False if they must be stopped.
+
+    :param received: the list to which the signal handlers append.
+    """
+    is_signaled = has_warned = False
+    since = time.monotonic()
+    while not tree.wait(_POLL_SECONDS):
+        if tree.status is None or (received and not is_signaled):
+            since = time.monotonic()
+        while received:
+            is_signaled = True
+            tree.send_signal(received.pop(0))
+        seconds = time.monotonic() - since
+        # A signal ends a shell at once. Its descendants get a TTL to clean up.
+        if not held.is_held or (is_signaled and seconds >= context.int_flag("ttl")):
+            return False
+        if seconds >= _NOTICE_SECONDS and not (is_signaled or has_warned):
+            has_warned = True
+            context.warn("kvctl: waiting for the command's background processes")
+    return True
+
+
+def _exit_on_signal(number: int, _frame: object) -> NoReturn:
+    raise SystemExit(_SIGNALED + number)
+
+
+@contextmanager
+def _handle_stop_signals(handler: Callable[[int, object], object]) -> Iterator[None]:
+    """Handle signals during the block, except those that are ignored, as by nohup."""
+    before = {
+        number: signal.signal(number, handler)
+        for number in STOP_SIGNALS
+        if signal.getsignal(number) is not signal.SIG_IGN
+    }
+    try:
+        yield
+    finally:
+        for number, previous in before.items():
+            signal.signal(number, previous)

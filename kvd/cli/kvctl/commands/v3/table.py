@@ -1,0 +1,230 @@
+"""Declares the commands for the v3 API."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from kvd.cli.kvctl.command import CliCommand, Group
+from kvd.cli.kvctl.commands.table import TREE_OPTIONS, VALUE_HELP
+from kvd.cli.kvctl.flags import (
+    KEY,
+    PATH,
+    argument,
+    duration,
+    flag,
+    integer,
+    lease_id,
+    option,
+    ttl,
+    whole_seconds,
+)
+
+_KEY: Final = argument("key", KEY)
+_KEYS: Final = (
+    _KEY,
+    argument("range_end", required=False),
+    flag("--prefix", "Select all keys with the prefix KEY."),
+)
+_RANGE: Final = (*_KEYS, flag("--from-key", "Select KEY and all keys after it."))
+_LEASE: Final = argument("lease", lease_id)
+_USER: Final = argument("user")
+_ROLE: Final = argument("role")
+_ACCESS: Final = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
+COMMANDS: Final = (
+    CliCommand(
+        "put",
+        "commands.v3.keys:put",
+        "Write a key.",
+        _KEY,
+        argument("value", required=False),
+        option("--lease", "Hexadecimal ID of the key's lease.", lease_id),
+        option("--ttl", "Delete the key after this time, such as 90 or 5m.", ttl),
+        option("--from-revision", "Restore the key's value at this revision.", integer),
+        epilog=VALUE_HELP,
+    ),
+    CliCommand(
+        "get",
+        "commands.v3.keys:get",
+        "Get a key, or the keys in the range [KEY, RANGE_END).",
+        *_RANGE,
+        option("--limit", "Maximum number of keys. 0 means no limit.", integer),
+        option("--rev", "Read at this revision. 0 means the latest.", integer),
+        flag("--keys-only", "Print only the keys."),
+        flag("--print-value-only", "Print only the values."),
+    ),
+    CliCommand(
+        "del",
+        "commands.v3.keys:delete",
+        "Delete keys, and print their number.",
+        *_RANGE,
+    ),
+    CliCommand("history", "commands.v3.history:run", "Show a key's past values.", _KEY),
+    CliCommand(
+        "ls",
+        "commands.v3.listing:run",
+        "List keys as if slashes separated directories.",
+        argument("key", KEY, required=False),
+        flag("-p", "Ignored. Directories always end with a slash."),
+        *TREE_OPTIONS,
+    ),
+    CliCommand(
+        "watch",
+        "commands.v3.watch:run",
+        "Print changes to keys until interrupted.",
+        *_KEYS,
+        option("--rev", "Start at this revision. 0 means now.", integer),
+        has_trailing=True,
+        epilog="COMMAND runs after each change, with ETCD_WATCH_REVISION, and with "
+        "ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE in double quotes. "
+        "If it fails, kvctl exits with 1.",
+    ),
+    CliCommand(
+        "lock",
+        "commands.v3.lock:run",
+        "Run a command while holding the lock NAME.",
+        argument("name", KEY),
+        click.Argument(["command"], nargs=-1, type=click.UNPROCESSED),
+        option("--ttl", "Time until a crashed holder's lock is free.", ttl, "30"),
+        option("--wait", "Give up after this time. 0 tries only once.", duration),
+        epilog="Options must precede COMMAND, which gets the fencing token in "
+        "ETCD_LOCK_REV. kvctl exits with the status of COMMAND, with 75 if --wait "
+        "expires, or with 76 if the lock is lost, which also stops COMMAND. Without "
+        "COMMAND, kvctl holds the lock until it is interrupted.",
+    ),
+    CliCommand(
+        "export",
+        "commands.move.export_command:run",
+        "Export keys to a file, or - for standard output.",
+        argument("file", PATH),
+        option("--prefix", "Export only keys with this prefix.", KEY),
+    ),
+    CliCommand(
+        "compaction",
+        "commands.v3.maintenance:compact",
+        "Discard the history before REVISION.",
+        argument("revision", integer),
+    ),
+    Group(
+        "alarm",
+        "Manage alarms, such as NOSPACE.",
+        CliCommand(
+            "list", "commands.v3.maintenance:list_alarms", "List the active alarms."
+        ),
+        CliCommand(
+            "disarm",
+            "commands.v3.maintenance:disarm",
+            "Clear all alarms, and list them.",
+        ),
+    ),
+    Group(
+        "lease",
+        "Manage leases.",
+        CliCommand(
+            "grant",
+            "commands.v3.leases:grant",
+            "Create a lease with a TTL, such as 90 or 5m.",
+            argument("ttl", whole_seconds),
+        ),
+        CliCommand(
+            "revoke",
+            "commands.v3.leases:revoke",
+            "Delete a lease and its keys.",
+            _LEASE,
+        ),
+        CliCommand("list", "commands.v3.leases:list_leases", "List all leases."),
+        CliCommand(
+            "timetolive",
+            "commands.v3.leases:show_ttl",
+            "Show the remaining TTL of a lease.",
+            _LEASE,
+            flag("--keys", "Also list the attached keys."),
+        ),
+        CliCommand(
+            "keep-alive",
+            "commands.v3.leases:keep_alive",
+            "Keep renewing a lease until interrupted.",
+            _LEASE,
+            flag("--once", "Renew the lease once and exit."),
+        ),
+    ),
+    Group(
+        "user",
+        "Manage v3 users.",
+        CliCommand(
+            "add",
+            "commands.v3.accounts:add_user",
+            "Create USER[:PASSWORD], prompting for a missing password.",
+            _USER,
+            flag("--no-password", "Allow logins only with a client certificate."),
+        ),
+        CliCommand(
+            "delete", "commands.v3.accounts:delete_user", "Delete a user.", _USER
+        ),
+        CliCommand(
+            "get", "commands.v3.accounts:show_user", "Show a user's roles.", _USER
+        ),
+        CliCommand("list", "commands.v3.accounts:list_accounts", "List all users."),
+        CliCommand(
+            "passwd",
+            "commands.v3.accounts:change_password",
+            "Change a password.",
+            _USER,
+        ),
+        CliCommand(
+            "grant-role",
+            "commands.v3.accounts:grant_role",
+            "Grant a role.",
+            _USER,
+            _ROLE,
+        ),
+        CliCommand(
+            "revoke-role",
+            "commands.v3.accounts:revoke_role",
+            "Revoke a role.",
+            _USER,
+            _ROLE,
+        ),
+    ),
+    Group(
+        "role",
+        "Manage v3 roles and their permissions.",
+        CliCommand("add", "commands.v3.accounts:add_role", "Create a role.", _ROLE),
+        CliCommand(
+            "delete", "commands.v3.accounts:delete_role", "Delete a role.", _ROLE
+        ),
+        CliCommand(
+            "get", "commands.v3.accounts:show_role", "Show a role's permissions.", _ROLE
+        ),
+        CliCommand("list", "commands.v3.accounts:list_accounts", "List all roles."),
+        CliCommand(
+            "grant-permission",
+            "commands.v3.accounts:grant_permission",
+            "Let a role access a key or a range of keys.",
+            _ROLE,
+            argument("access", _ACCESS),
+            *_RANGE,
+        ),
+        CliCommand(
+            "revoke-permission",
+            "commands.v3.accounts:revoke_permission",
+            "Revoke a role's access to a key or a range of keys.",
+            _ROLE,
+            *_RANGE,
+        ),
+    ),
+    Group(
+        "auth",
+        "Enable or disable v3 authentication.",
+        CliCommand(
+            "enable", "commands.v3.accounts:enable", "Enable it, once user root exists."
+        ),
+        CliCommand(
+            "disable", "commands.v3.accounts:disable", "Give all clients full access."
+        ),
+        CliCommand(
+            "status", "commands.v3.accounts:show_status", "Show whether it is enabled."
+        ),
+    ),
+)

@@ -1,0 +1,135 @@
+"""``kvctl watch``: prints key changes, and resumes after member failures."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from itertools import islice
+from typing import Final
+
+from kvd.base.gocompat.strings import quote
+from kvd.cli.kvctl.apis.gateway import (
+    Message,
+    as_bytes,
+    connect_gateway,
+    prefix_range_end,
+)
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.commands.v3.keys import (
+    decode_base64_text,
+    print_response,
+    usage_error,
+)
+from kvd.cli.kvctl.connection.transport import error_text
+from kvd.cli.kvctl.errors import (
+    CommandError,
+    EndpointFailed,
+    ErrorResponse,
+    plain_message,
+)
+
+INTERRUPTED: Final = 5
+
+
+def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None:
+    """
+    Print changes until interrupted, or until the cluster cancels the watch.
+
+    :param pause: sleeps for the given seconds before a lost stream is reopened.
+    """
+    key, end = (*map(as_bytes, context.args), b"")[:2]
+    if context.is_set("prefix"):
+        if end:
+            raise usage_error("RANGE_END cannot be combined with --prefix")
+        key, end = key or b"\0", prefix_range_end(key)
+    request = {"key": key, "range_end": end, "start_revision": context.int_flag("rev")}
+    # Progress keeps the revision to resume from ahead of automatic compactions.
+    request["progress_notify"] = True
+    gateway = connect_gateway(context)
+    has_started = False
+    while True:
+        try:
+            stream = gateway.call(
+                "watch", {"create_request": request}, reads=True, streamed=True
+            )
+        except CommandError as failure:
+            if not has_started or failure.__cause__ is None:
+                raise
+        else:
+            has_started = True
+            with suppress(EndpointFailed), closing(stream["responses"]) as responses:
+                for response in _until_interrupted(responses):
+                    _print_events(context, response)
+                    if context.trailing:
+                        _run_for_events(context, response)
+                    events = response.get("events")
+                    if events:
+                        request["start_revision"] = events[-1]["kv"]["mod_revision"] + 1
+                    elif not (request["start_revision"] and response.get("created")):
+                        known = response["header"]["revision"] + 1
+                        request["start_revision"] = max(known, context.int_flag("rev"))
+        pause(1)
+
+
+def _until_interrupted(responses: Iterator[Message]) -> Iterator[Message]:
+    """
+    Yield a stream's responses. Only an error in place of the first one is raised.
+
+    etcd ends its streams with an error when it shuts down.
+    """
+    yield from islice(responses, 1)
+    with suppress(ErrorResponse):
+        yield from responses
+
+
+def _run_for_events(context: Context, response: Message) -> None:
+    """
+    Run the user's command for one event after another, with etcdctl's variables.
+
+    :raises CommandError: if the command fails.
+    """
+    command = context.trailing
+    for event in response.get("events", ()):
+        about = {
+            "ETCD_WATCH_REVISION": str(response["header"]["revision"]),
+            "ETCD_WATCH_EVENT_TYPE": quote(event.get("type", "PUT").encode()),
+            "ETCD_WATCH_KEY": quote(b64decode(event["kv"]["key"])),
+            "ETCD_WATCH_VALUE": quote(b64decode(event["kv"].get("value", ""))),
+        }
+        try:
+            status = subprocess.call(  # noqa: S603 -- the user's own command
+                command, stdin=subprocess.DEVNULL, env={**context.environ, **about}
+            )
+        except OSError as error:
+            problem = f"cannot run {command[0]}: {error_text(error)}"
+            raise CommandError(problem) from None
+        if status:
+            raise CommandError(f"{command[0]} exited with status {status}")
+
+
+def _print_events(context: Context, response: Message) -> None:
+    """
+    Print a watch response, unless it only confirms that the watch was created.
+
+    :raises CommandError: if the server canceled the watch.
+    """
+    events = response.get("events", [])
+    canceled, compacted = response.get("canceled"), response.get("compact_revision", 0)
+    if events or canceled:
+        numbered = [{**it, "type": 1} if "type" in it else it for it in events]
+        document = {"Header": response["header"], "Events": numbered}
+        document |= {"CompactRevision": compacted, "Canceled": bool(canceled)}
+        lines = (
+            f"{event.get('type', 'PUT')}\n{decode_base64_text(event['kv']['key'])}\n"
+            + decode_base64_text(event["kv"].get("value", ""))
+            for event in events
+        )
+        print_response(context, {**document, "Created": False}, lines)
+    if canceled:
+        reason = plain_message(response.get("cancel_reason", ""))
+        if compacted:
+            reason = f"the history before revision {compacted} was compacted"
+        raise CommandError(f"the server canceled the watch: {reason}", INTERRUPTED)

@@ -1,0 +1,99 @@
+"""
+Lets commands use :mod:`kvd.client`, with kvctl's flags and error messages.
+
+The library takes several times as long to import as a simple command takes to run.
+Only the commands that need its retries, watches or locks import this module.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Coroutine, Sequence
+from concurrent.futures import Future
+from typing import Any, Final, TypeVar, cast
+
+from twisted.internet.defer import Deferred
+
+from kvd.base.reactor import Reactor
+from kvd.cli.kvctl.connection.tls import TlsFiles
+from kvd.cli.kvctl.errors import (
+    AllEndpointsFailed,
+    CommandError,
+    EndpointFailed,
+    ErrorResponse,
+    KeysApiError,
+    command_error,
+)
+from kvd.cli.kvctl.jobs import wait_for_result
+from kvd.client import (
+    TLS,
+    Attempt,
+    ClientError,
+    KeysError,
+    NoResponse,
+    OutcomeUnknown,
+    RequestRejected,
+)
+from kvd.client.background import reactor_thread
+
+T = TypeVar("T")
+_CONNECT_ERROR: Final = re.compile(r"[A-Z][\w ]++: \d++: ([\w ]++)\.")
+"""Twisted's message for a failed connection, which ends with the system's."""
+
+
+def background_reactor() -> Reactor:
+    """Return the reactor in whose thread :func:`run_coroutine` runs."""
+    return cast(Reactor, reactor_thread(os.getpid()).reactor)
+
+
+def run_coroutine(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine in the library's thread, and wait for it. Ctrl-C cancels it."""
+    thread, outcome = reactor_thread(os.getpid()), Future[T]()
+    running: Deferred[None] = Deferred()
+    running.addCallback(lambda _: Deferred.fromCoroutine(coroutine)).addCallbacks(
+        outcome.set_result, lambda failure: outcome.set_exception(failure.value)
+    )
+    thread.submit(lambda: running.callback(None))
+    try:
+        return wait_for_result(outcome)
+    finally:
+        thread.submit(running.cancel)
+
+
+def client_options(
+    urls: Sequence[str], files: TlsFiles, auth: tuple[str, str] | None
+) -> dict[str, Any]:  # The values have the types of the clients' parameters.
+    """
+    Return the TLS and login arguments for a client.
+
+    :raises CommandError: if a TLS file is unusable.
+    """
+    files.check()
+    is_plain = all(url.startswith(("http://", "unix://")) for url in urls)
+    if is_plain or not (files.ca or files.certificate):
+        return {"auth": auth}
+    tls = TLS.from_files(
+        ca_file=files.ca, cert_file=files.certificate, key_file=files.key
+    )
+    return {"auth": auth, "tls": tls}
+
+
+def _endpoint_failure(attempt: Attempt) -> EndpointFailed:
+    if found := _CONNECT_ERROR.fullmatch(attempt.problem):
+        return EndpointFailed(attempt.endpoint, found[1].lower(), connection=True)
+    return EndpointFailed(attempt.endpoint, attempt.problem)
+
+
+def library_error(error: ClientError, status: int) -> CommandError:
+    """Convert an error of the library to one that reads like kvctl's own."""
+    if isinstance(error, NoResponse | OutcomeUnknown):
+        failures = list(map(_endpoint_failure, error.attempts))
+        return command_error(AllEndpointsFailed(failures), status)
+    if isinstance(error, KeysError):
+        return command_error(
+            KeysApiError(error.code, error.message, error.cause), status
+        )
+    if isinstance(error, RequestRejected):
+        return command_error(ErrorResponse(error.message, error.status), status)
+    return command_error(error, status)

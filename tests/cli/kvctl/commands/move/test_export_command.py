@@ -1,0 +1,214 @@
+"""Tests for the requests, files and messages of ``kvctl export``."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from kvd.cli.kvctl.commands.move import export_command
+from kvd.cli.kvctl.commands.move.v2_store import normalize_prefix
+from kvd.cli.kvctl.errors import CommandError
+from kvd.client import Limits
+from kvd.client.v3 import Put
+
+
+@pytest.fixture
+def tree(transfers):
+    transfers.put("/a/b", "1")
+    transfers.put("/c", b"\xff")
+    return transfers
+
+
+def records(result):
+    return [json.loads(line) for line in result.out.splitlines()[1:-1]]
+
+
+def keys(result):
+    return [record["key"] for record in records(result)]
+
+
+def test_tree_is_read_in_one_quorum_request(tree):
+    result = tree.run("export -")
+    (request,) = tree.sent
+    assert "recursive=true" in request.target and "quorum=true" in request.target
+    assert (result.status, keys(result)) == (0, ["/a/b", "/c"])
+    assert result.err.startswith("kvctl: exported 2 records under / at index ")
+    assert "1 records are marked as lossy" in result.err
+
+
+@pytest.mark.parametrize("flags", ["", "--piecewise"])
+def test_prefix_with_a_slash_reads_only_paths_that_a_wildcard_grants(tree, flags):
+    result = tree.run(f"export - --prefix /a/ {flags}")
+    assert {request.target.partition("?")[0] for request in tree.sent} == {
+        "/v2/keys/a/"
+    }
+    assert result.out == tree.run(f"export - --prefix /a {flags}").out
+
+
+def test_export_warns_about_keys_of_the_other_api(tree):
+    result = tree.run("export -", other_api={"count": "3"})
+    assert result.err.startswith("kvctl: 3 keys of the v3 API were not exported")
+
+
+def test_single_key_is_exported_as_one_record(transfers):
+    transfers.put("/a b/?", "", ttl=50)
+    (record,) = records(transfers.run("export - --prefix 'a b/?'"))
+    assert (record["key"], record["value"], record["ttl"]) == ("/a b/?", "", 50)
+
+
+@pytest.mark.parametrize("flags", ["", "--piecewise"])
+def test_only_empty_and_expiring_directories_are_exported(transfers, flags):
+    assert keys(transfers.run(f"export - {flags}")) == []
+    transfers.put("/a/b/empty")
+    transfers.put("/short", ttl=50)
+    transfers.put("/short/x/y", "1")
+    transfers.put("/z")
+    expected = ["/a/b/empty", "/short", "/short/x/y", "/z"]
+    assert keys(transfers.run(f"export - {flags}")) == expected
+
+
+def test_piecewise_export_tolerates_a_deleted_or_replaced_directory(tree):
+    tree.put("/d/e", "1")
+
+    async def change():
+        await tree.v2.delete("/a", recursive=True)
+        await tree.v2.delete("/d", recursive=True)
+        await tree.v2.set("/d", "now")
+
+    def on_request(request):
+        if request.target.startswith("/v2/keys/a"):
+            tree.member.delay_next(1, method="GET")
+            Deferred.fromCoroutine(change())
+
+    tree.on_request = on_request
+    result = tree.run("export - --piecewise")
+    assert keys(result) == ["/c", "/d"]
+    assert '"consistency":"directory"' in result.out
+    assert not any("recursive" in request.target for request in tree.sent)
+
+
+def test_directory_whose_name_cannot_be_looked_up_is_exported_as_lossy(transfers):
+    transfers.put(b"/a\xff/b", "1")
+    (record,) = records(transfers.run("export - --piecewise"))
+    assert (record["key"], record["lossy"]) == ("/a\ufffd", True)
+
+
+def test_tree_that_is_too_large_for_one_response_needs_piecewise(transfers):
+    transfers.limits = Limits(body_bytes_max=1500)
+    for key in ("/a/1", "/b/1"):
+        transfers.put(key, "x" * 1000)
+    result = transfers.run("export -")
+    assert (result.status, "--piecewise" in result.hint) == (4, True)
+    assert keys(transfers.run("export - --piecewise")) == ["/a/1", "/b/1"]
+
+
+def test_v3_pages_are_read_at_one_revision(transfers):
+    names = [f"{number:03}" for number in range(120)]
+    transfers.result_of(transfers.v3.txn(then=[Put(name, "") for name in names]))
+
+    def on_request(_):
+        if len(transfers.sent) == 2:
+            transfers.v3.delete(names[-1])
+
+    transfers.on_request = on_request
+    assert keys(transfers.run("--api 3 export -")) == names
+    assert transfers.result_of(transfers.v3.get(names[-1])) is None
+
+
+@pytest.mark.parametrize(("leases_max", "queries"), [(2, 2), (1, 3)])
+def test_lease_ttls_are_cached_up_to_a_limit(
+    transfers, monkeypatch, leases_max, queries
+):
+    monkeypatch.setattr(export_command, "LEASES_MAX", leases_max)
+    for lease in (7, 8):
+        transfers.result_of(transfers.v3.call("lease/grant", {"ID": lease, "TTL": 50}))
+    for key, lease in zip("abcd", (7, 7, 8, 7), strict=True):
+        transfers.result_of(transfers.v3.put(key, "", lease=lease))
+    found = records(transfers.run("--api 3 export -"))
+    assert [int(record["lease"]) for record in found if record["ttl"]] == [7, 7, 8, 7]
+    assert sum("timetolive" in it.target for it in transfers.sent) == queries
+
+
+def test_v3_key_whose_lease_ends_during_the_export_is_skipped(transfers):
+    transfers.result_of(transfers.v3.put("a", "", ttl=2))
+    transfers.on_request = lambda it: (
+        "timetolive" in it.target and transfers.member.delay_next(4)
+    )
+    assert keys(transfers.run("--api 3 export -")) == []
+
+
+def test_failed_export_leaves_old_file_unchanged(tree, tmp_path):
+    file = tmp_path / "x"
+    file.write_text("old")
+    tree.on_request = lambda _: len(tree.sent) == 2 and tree.member.fail_next(1000)
+    result = tree.run(f"export --piecewise {file}")
+    assert (result.status, "500" in result.err) == (4, True)
+    assert file.read_text() == "old"
+    assert os.listdir(tmp_path) == ["x"]
+
+
+def test_export_of_missing_prefix_fails(transfers):
+    result = transfers.run("export - --prefix /none")
+    assert result[:3] == (4, "", "Key not found: /none (code 100)\n")
+
+
+def test_export_replaces_old_file_with_owner_only_permissions(tree, tmp_path):
+    file = tmp_path / "x"
+    file.write_text("old")
+    file.chmod(0o644)
+    assert tree.run(f"export {file}").status == 0
+    assert len(file.read_text().splitlines()) == 4
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert os.listdir(tmp_path) == ["x"]
+
+
+def test_export_does_not_reuse_a_temporary_file_planted_by_another_user(tree, tmp_path):
+    (tmp_path / "x.tmp").write_text("mine")
+    (tmp_path / "x.tmp").chmod(0o666)
+    assert tree.run(f"export {tmp_path / 'x'}").status == 0
+    assert (tmp_path / "x").stat().st_mode & 0o777 == 0o600
+    assert (tmp_path / "x.tmp").read_text() == "mine"
+
+
+def test_export_through_symlink_replaces_the_link_target(tree, tmp_path):
+    (tmp_path / "link").symlink_to("file")
+    for _ in range(2):  # the link dangles the first time
+        assert tree.run(f"export {tmp_path / 'link'}").status == 0
+        assert (tmp_path / "link").is_symlink()
+        assert len((tmp_path / "file").read_text().splitlines()) == 4
+
+
+def test_export_to_fifo_does_not_replace_it(tree, tmp_path):
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+    reading = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        result = tree.run(f"export {pipe}")
+        assert result.status == 0
+        assert len(os.read(reading, 10_000).splitlines()) == 4
+    finally:
+        os.close(reading)
+    assert pipe.is_fifo()
+    assert os.listdir(tmp_path) == ["pipe"]
+
+
+def test_export_to_a_directory_fails(tree, tmp_path):
+    result = tree.run(f"export {tmp_path}")
+    assert result.status == 1
+    assert result.err == f"cannot write {tmp_path}: is a directory\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "prefix"), [("", "/"), ("/", "/"), ("a", "/a"), ("/a/b/", "/a/b")]
+)
+def test_export_prefix_is_normalized(text, prefix):
+    assert normalize_prefix(text) == prefix
+
+
+@pytest.mark.parametrize("text", ["/a//b", "/a/../b", "/./a", "/\udcff"])
+def test_invalid_prefix_is_rejected(text):
+    with pytest.raises(CommandError, match="--prefix"):
+        normalize_prefix(text)

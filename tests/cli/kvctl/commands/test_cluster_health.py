@@ -1,0 +1,190 @@
+"""Tests for ``kvctl cluster-health``."""
+
+import pytest
+
+from kvd.cli.kvctl.commands.cluster_health import (
+    check_health,
+    health_summary,
+    parse_health,
+)
+from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
+from tests.cli.kvctl.fake_transport import make_context, run, run_command
+
+HEALTHY = {"health": "true"}
+UNHEALTHY = (503, {"health": "false"})
+TWO = {
+    "members": [
+        {"id": "a", "clientURLs": ["http://a:1", "http://a:2"]},
+        {"id": "b", "clientURLs": ["http://b:1"]},
+    ]
+}
+REFUSED = EndpointFailed("http://a:1", "connection refused")
+
+
+@pytest.mark.parametrize(
+    ("healthy", "of", "result"),
+    [
+        (3, 3, "healthy"),
+        (2, 3, "degraded"),
+        (1, 3, "degraded"),
+        (0, 3, "unavailable"),
+        (0, 0, "healthy"),  # matches etcdctl
+    ],
+)
+def test_health_summary_depends_on_healthy_member_count(healthy, of, result):
+    assert health_summary(healthy, total=of) == f"cluster is {result}"
+
+
+@pytest.mark.parametrize(
+    ("body", "healthy"),
+    [
+        (b'{"health":"true"}', True),
+        (b'{"health": true}', True),
+        (b'{"health":"false"}\n', False),
+        (b'{"health":false}', False),
+        (b'{"health":"TRUE"}', False),
+        (b'{"health":null}', False),
+        (b"{}", False),
+    ],
+)
+def test_health_response_body_is_parsed(body, healthy):
+    assert parse_health(body) is healthy
+
+
+@pytest.mark.parametrize("body", [b"", b"yes", b"[]", b'{"health":1}', b"[" * 99_999])
+def test_malformed_health_response_is_an_error(body):
+    with pytest.raises(InvalidResponse):
+        parse_health(body)
+
+
+def test_cluster_health_exits_zero_if_all_members_are_healthy():
+    result = run("cluster-health", TWO, HEALTHY, b"", HEALTHY, REFUSED)
+    assert result.status == 0
+    assert result.out == (
+        "member a is healthy: got healthy result from http://a:1\n"
+        "member b is healthy: got healthy result from http://b:1\n"
+        "cluster is healthy\n"
+    )
+    assert [target for _, target, _ in result.sent] == [
+        "/v3/cluster/member/list",
+        *["/health", "/metrics"] * 2,
+    ]
+
+
+def test_member_health_is_taken_from_its_first_client_url_that_responds():
+    context = make_context("cluster-health", TWO, REFUSED, HEALTHY, b"", UNHEALTHY)
+    result = run_command(context)
+    assert result.status == 5
+    assert result.out == (
+        "failed to check the health of member a on http://a:1: connection refused\n"
+        "member a is healthy: got healthy result from http://a:2\n"
+        "member b is unhealthy: got unhealthy result from http://b:1\n"
+        "cluster is degraded\n"
+    )
+    assert context.transport.endpoints[1:] == [
+        "http://a:1",
+        *["http://a:2"] * 2,
+        "http://b:1",
+    ]
+    assert context.transport.anonymous == [False, True, True, True, True]
+
+
+def test_unreachable_members_and_members_without_client_urls_are_reported():
+    document = {"members": [TWO["members"][0], {"id": "c"}]}
+    result = run(
+        "cluster-health", document, DeadlineExceeded("http://a:1", "late"), b"?"
+    )
+    assert result.status == 5
+    assert result.out.splitlines() == [
+        "failed to check the health of member a on http://a:1: late",
+        (
+            "failed to check the health of member a on http://a:2: the response is "
+            "not valid JSON: b'?'"
+        ),
+        "member a is unreachable: [http://a:1 http://a:2] are all unreachable",
+        "member c is unreachable: no available published client urls",
+        "cluster is unavailable",
+    ]
+
+
+def test_invalid_client_url_is_reported_without_a_request():
+    result = run("cluster-health", {"members": [{"id": "a", "clientURLs": ["::"]}]})
+    assert result.status == 5
+    assert (
+        "failed to check the health of member a on ::: invalid endpoint" in result.out
+    )
+
+
+def test_health_command_fails_if_the_member_list_is_unavailable():
+    result = run("cluster-health", REFUSED)
+    assert result.status == 4
+    assert result.out == "cluster may be unhealthy: failed to list members\n"
+    assert result.err == "http://a:1: connection refused\n"
+    result = run("cluster-health", (404, b""), (404, b""))
+    assert result.status == 4
+    assert result.err == "the endpoint does not serve the v3 API over HTTP\n"
+
+
+def interrupted_after(rounds, pauses):
+    def pause(seconds):
+        pauses.append(seconds)
+        if len(pauses) == rounds:
+            raise KeyboardInterrupt
+
+    return pause
+
+
+def test_forever_flag_repeats_the_health_check_until_interrupted():
+    pauses = []
+    context = make_context(
+        "cluster-health -f", TWO, HEALTHY, b"", UNHEALTHY, UNHEALTHY, UNHEALTHY
+    )
+    result = run_command(context, check_health, pause=interrupted_after(2, pauses))
+    assert (result.status, pauses) == (0, [10, 10])
+    between = "\nnext check after 10 second...\n\n"
+    first, second, rest = result.out.split(between)
+    assert first.endswith("cluster is degraded\n")
+    assert second.endswith("cluster is unavailable\n")
+    assert rest == ""
+
+
+def test_ctrl_c_exits_with_zero_only_with_the_forever_flag():
+    with pytest.raises(KeyboardInterrupt):
+        run("cluster-health", KeyboardInterrupt())
+    assert run("cluster-health --forever", KeyboardInterrupt()).status == 0
+
+
+def test_member_whose_disk_does_not_respond_is_unhealthy():
+    slow, stuck = b"kvd_save_seconds 2\n", b"kvd_save_seconds 15\n"
+    result = run("cluster-health", TWO, HEALTHY, slow, HEALTHY, stuck)
+    assert result.status == 5
+    assert result.out.splitlines()[1:] == [
+        "member b is unhealthy: its disk has not responded for 15 s",
+        "cluster is degraded",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("ids", "missing", "status", "line"),
+    [
+        ("abc", "bc", 0, "member c is healthy: got healthy result from http://c:1"),
+        ("abc", "bc cb", 5, "problem: b cannot reach c, so the quorum depends on a"),
+        ("abcde", "bc cb", 0, "warning: b cannot reach c"),
+    ],
+)
+def test_cut_link_is_a_problem_if_the_quorum_depends_on_one_member(
+    ids, missing, status, line
+):
+    members = [
+        {"id": id_, "name": id_, "clientURLs": [f"http://{id_}:1"]} for id_ in ids
+    ]
+    responses = []
+    for local in ids:
+        metrics = "".join(
+            f'etcd_network_active_peers{{Local="{local}",Remote="{remote}"}} '
+            f"{int(local + remote not in missing)}\n"
+            for remote in ids.replace(local, "")
+        )
+        responses += [HEALTHY, metrics.encode()]
+    result = run("cluster-health", {"members": members}, *responses)
+    assert (result.status, result.out.splitlines()[-2]) == (status, line)

@@ -1,0 +1,36 @@
+"""Tests for parsing JSON responses from the members, auth and v3 APIs."""
+
+import pytest
+
+from kvd.cli.kvctl.connection import documents
+from kvd.cli.kvctl.errors import InvalidResponse
+
+
+@pytest.mark.parametrize(
+    ("body", "problem"),
+    [
+        (b"", "the response is not valid JSON: b''"),
+        (b'{"a":1', "the response is not valid JSON: b'{\"a\":1'"),
+        (b"[" * 99_999, f"the response is not valid JSON: {b'[' * 100!r}"),
+        (b'"text"', "the response is not a JSON object: 'text'"),
+        (
+            b"[" + b"1," * 99 + b"1]",
+            f"the response is not a JSON object: {[1] * 99}"[:135],
+        ),
+    ],
+)
+def test_non_object_json_response_is_an_error(body, problem):
+    with pytest.raises(InvalidResponse) as bad:
+        documents.parse_object(body)
+    assert str(bad.value) == problem
+
+
+def test_deeply_nested_json_is_an_error():
+    """Python 3.14 can parse this depth, but earlier versions raise RecursionError."""
+    with pytest.raises(InvalidResponse, match=r"^the response is not valid JSON"):
+        documents.parse_object(b"[" * 30_000 + b"]" * 30_000)
+
+
+def test_json_with_invalid_utf8_or_null_is_parsed_without_error():
+    assert documents.parse_object(b'{"user":"\xff"}') == {"user": "\udcff"}
+    assert documents.parse_object(b"null") == {}

@@ -1,0 +1,84 @@
+"""Tests that kvctl sends its requests only to a member that can serve them."""
+
+from __future__ import annotations
+
+from threading import Event
+
+import pytest
+from twisted.internet.task import Clock
+
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.connection.probes import find_member
+from kvd.cli.kvctl.connection.transport import ClientRequest, EndpointResponse
+from kvd.cli.kvctl.errors import AllEndpointsFailed, TimedOut
+from kvd.net.client_core import parse_endpoint
+
+PUT = ClientRequest("POST", "/v3/kv/put", b"{}")
+
+
+class Members:
+    """A fake transport to members that behave as their host names say."""
+
+    def __init__(self):
+        self.clock, self.finished = Clock(), Event()
+        self.requests, self.probes = [], []
+
+    def send(self, endpoint, request, _deadline):
+        (self.probes if request.is_probe else self.requests).append(endpoint.host)
+        if endpoint.host == "silent":
+            assert request.is_probe
+            self.finished.wait()
+            raise TimedOut(endpoint.url, "no response")
+        elected_at = {"healthy": 0, "electing": 3, "leaderless": 99}[endpoint.host]
+        is_local = not (request.needs_leader or request.target.startswith("/health"))
+        if is_local or self.clock.seconds() >= elected_at:
+            return EndpointResponse(endpoint.url, 200, {}, b"{}")
+        body = b'{"message":"etcdserver: no leader","code":14}'
+        return EndpointResponse(endpoint.url, 503, {}, body)
+
+    def cluster(self, *hosts):
+        return Cluster(
+            [*map(parse_endpoint, hosts)],
+            self,
+            total_seconds=5,
+            shuffle=list,
+            find_member=lambda order, _, needs: find_member(self, order, 60, needs),
+            clock=self.clock.seconds,
+            pause=self.clock.advance,
+        )
+
+
+@pytest.fixture
+def members():
+    fake = Members()
+    yield fake
+    fake.finished.set()
+
+
+@pytest.mark.parametrize("bad", ["silent", "leaderless"])
+def test_writes_avoid_a_bad_member_after_one_round_of_probes(members, bad):
+    cluster = members.cluster(bad, "healthy")
+    cluster.send(PUT, once=True)
+    cluster.send(PUT, once=True)
+    assert (members.requests, len(members.probes)) == (["healthy"] * 2, 2)
+
+
+def test_single_endpoint_is_not_probed(members):
+    members.cluster("healthy").send(PUT, once=True)
+    assert members.probes == []
+
+
+def test_member_list_needs_no_leader(members):
+    request = PUT._replace(target="/v3/cluster/member/list")
+    assert members.cluster("silent", "leaderless").send(request).status == 200
+
+
+@pytest.mark.parametrize("others", [[], ["leaderless"]])
+def test_write_waits_for_an_election(members, others):
+    assert members.cluster(*others, "electing").send(PUT, once=True).status == 200
+
+
+def test_write_that_finds_no_leader_is_known_to_have_failed(members):
+    with pytest.raises(AllEndpointsFailed, match=r"2379: no leader$"):
+        members.cluster("leaderless").send(PUT, once=True)
+    assert len(members.requests) < 25

@@ -1,0 +1,89 @@
+"""Tests for kvctl's HTTP transport. Integration tests cover it with real members."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.cli.kvctl.connection.transport import (
+    BlockingTransport,
+    ClientRequest,
+    TransportSettings,
+    curl_command,
+)
+from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
+from kvd.net.client_core import parse_endpoint
+from tests.conformance.misbehaving import EVENT, misbehaving_server
+
+
+def make_transport(body_bytes_max=100, **options):
+    settings = TransportSettings(20.0, dial_seconds=20.0, body_bytes_max=body_bytes_max)
+    return BlockingTransport(settings, **options)
+
+
+def test_request_past_its_deadline_is_not_sent_but_appears_in_debug_output():
+    logged = []
+    transport = make_transport(debug_log=logged.append, clock=lambda: 10.0)
+    with pytest.raises(DeadlineExceeded):
+        transport.send(
+            parse_endpoint("http://m1:1"), ClientRequest("GET", "/v2/keys/a"), 10.0
+        )
+    assert logged == ["cURL Command: curl -X GET http://m1:1/v2/keys/a"]
+
+
+@pytest.mark.parametrize(
+    ("body", "shown"),
+    [
+        (None, ""),
+        (b"", ' -d ""'),
+        (b"value=a+b&ttl=5", ' -d "value=a+b&ttl=5"'),
+        (b'{"a":"\xc3\xa9\xff"}', ' -d "{\\"a\\":\\"é\\xff\\"}"'),
+    ],
+)
+def test_debug_output_shows_the_request_as_a_curl_command(body, shown):
+    request = ClientRequest("PUT", "/v2/keys/a", body)
+    line = f"cURL Command: curl -X PUT http://m1:1/v2/keys/a{shown}"
+    assert curl_command(parse_endpoint("http://m1:1/"), request) == line
+
+
+def test_debug_output_omits_login_password():
+    request = ClientRequest("POST", "/v3/auth/authenticate", b'{"password":"sesame"}')
+    assert "sesame" not in curl_command(parse_endpoint("http://m1:1"), request)
+
+
+def stream_lines(how, **settings):
+    with misbehaving_server() as url:
+        request = ClientRequest("GET", f"/{how}", streamed=True)
+        yield from (
+            make_transport(**settings).send(parse_endpoint(url), request, None).lines
+        )
+
+
+def test_streamed_response_yields_lines_until_connection_is_lost():
+    lines = stream_lines("torn")
+    assert next(lines) == EVENT
+    with pytest.raises(EndpointFailed):
+        next(lines)
+
+
+def test_stream_that_may_not_idle_times_out():
+    request = ClientRequest("GET", "/silent", streamed=True, may_idle=False)
+    with misbehaving_server() as url:
+        transport = make_transport(clock=lambda: 0.0)
+        response = transport.send(parse_endpoint(url), request, 2.0)
+        with pytest.raises(EndpointFailed, match="no response"):
+            next(response.lines)
+
+
+def test_response_size_limit_applies_to_each_line_of_a_streamed_response():
+    with pytest.raises(InvalidResponse, match="larger than 10 bytes"):
+        next(stream_lines("torn", body_bytes_max=10))
+
+
+def test_redirect_is_reported_and_not_followed():
+    transport = make_transport()
+    with (
+        misbehaving_server() as url,
+        pytest.raises(EndpointFailed, match="localhost/whoami"),
+    ):
+        transport.send(parse_endpoint(url), ClientRequest("GET", "/there"), None)
+    transport.close()
