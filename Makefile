@@ -147,7 +147,7 @@ imports: $(TESTS) ## check that imports follow the package layers
 	@$(BIN)/lint-imports --no-cache > $(VENV)/imports.log 2>&1 || \
 		{ cat $(VENV)/imports.log; exit 1; }
 
-NOT_UNIT := simulator/scenarios conformance integration browser fresh s3 kubernetes upgrade
+NOT_UNIT := simulator/scenarios conformance integration browser long
 UNIT := -n $(WORKERS) $(NOT_UNIT:%=--ignore=tests/%)
 SLOW := slow or system or netns
 unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
@@ -163,9 +163,9 @@ unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
 seeds: $(TESTS) ## simulate clusters with random faults; SEEDS=20, SEED=N is the first
 	@$(BIN)/python -m tests.simulator --seeds $(or $(SEEDS),20) --start $(or $(SEED),250)
 
-CLUSTER := $(addprefix tests/integration/,test_torture.py test_v3_kills.py \
-	test_tls.py::test_certificate_rotation_and_revocation_do_not_disrupt_other_clients \
-	test_tls.py::test_cluster_works_with_peer_auto_tls)
+CLUSTER := $(addprefix tests/integration/,cluster/test_torture.py cluster/test_v3_kills.py \
+	security/test_tls.py::test_certificate_rotation_and_revocation_do_not_disrupt_other_clients \
+	security/test_tls.py::test_cluster_works_with_peer_auto_tls)
 cluster: $(TESTS) ## test real three-member clusters with TLS and kill -9
 	@$(PYTEST) -n 3 $(BY_FILE) $(CLUSTER)
 
@@ -194,7 +194,7 @@ browser: $(TESTS) ## test the web UI in Debian's Chromium
 # the process and the disk. Planted bugs run on the source, because compiled code cannot
 # be patched. Run all integration tests natively before a release. Only test_disk.py
 # runs on both builds, because the source needs it for branch coverage.
-ON_NATIVE = tests/simulator/scenarios/test_seeds.py tests/conformance tests/integration/test_process.py \
+ON_NATIVE = tests/simulator/scenarios/test_seeds.py tests/conformance tests/integration/process/test_process.py \
 	tests/replica/storage/test_disk.py
 on-native: compiled ## test the native build; choose tests with ON_NATIVE="tests/integration"
 	@PYTHONPATH=$(CURDIR)/$(NATIVE) KVD_TESTED=compiled $(PYTEST) \
@@ -208,17 +208,17 @@ docs: $(TESTS) ## build the manual in docs/_build/html
 
 # Not part of make test-all, because it needs the Git history.
 upgrade: $(TESTS) ## upgrade clusters of earlier releases under load, member by member
-	@$(PYTEST) tests/upgrade
+	@$(PYTEST) tests/long/upgrade
 
 memory-limit: $(TESTS) ## write 20 times the quota to members in 512 MiB cgroups; needs root
-	@$(PYTEST) -s tests/integration/memory_cgroup.py
+	@$(PYTEST) -s tests/long/memory_cgroup.py
 
 # Scale it down with, for example, QUOTAS=3.
 disk-budget: $(TESTS) ## overwrite a nearly full store during backups and restarts; needs root and weed
-	@$(PYTEST) -s tests/integration/disk_budget.py
+	@$(PYTEST) -s tests/long/disk_budget.py
 
 large-queue: $(TESTS) ## fill and drain a queue of 100,000 items, and one of 500 MB
-	@$(PYTEST) -s tests/integration/large_queue.py
+	@$(PYTEST) -s tests/long/large_queue.py
 
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
@@ -236,25 +236,25 @@ fuzz-planted: $(TESTS) ## check that the fuzzer finds five planted bugs; MINUTES
 
 bad-network: $(TESTS) tools ## run every recipe behind one address while members fail; needs root and nft
 	@unshare --net --mount --pid --fork --kill-child --mount-proc \
-		$(PYTEST) -s tests/integration/bad_network.py
+		$(PYTEST) -s tests/long/bad_network.py
 
 lock-contention: $(TESTS) tools ## all clients contend for locks and semaphores on kvd and etcd, under faults
 	@$(PYTEST) tests/integration/contention/mixed_clients.py tests/integration/contention/shared_locks.py
 
 # Not part of make test-all, because Debian has no S3 server. conda-forge has seaweedfs.
 s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH
-	@$(PYTEST) tests/s3
+	@$(PYTEST) tests/long/s3
 
 # Run as root, with the tools that CONTRIBUTING.rst lists. On a busy machine, raise
 # ELECTION_TIMEOUT (in milliseconds). Select tests with ONLY=EXPRESSION.
 kubernetes: $(TESTS) tools ## test the image and the Helm chart on a single-node Kubernetes
-	@bash tests/kubernetes/build_images.sh
-	@bash tests/kubernetes/isolate.sh $(PYTEST) -s -k '$(ONLY)' tests/kubernetes
+	@bash tests/long/kubernetes/build_images.sh
+	@bash tests/long/kubernetes/isolate.sh $(PYTEST) -s -k '$(ONLY)' tests/long/kubernetes
 
 # Run as root. Not part of make test-all, because it needs minutes, the default ports and
 # the network.
 fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian 12 and 13
-	@$(PYTEST) -x tests/fresh
+	@$(PYTEST) -x tests/long/fresh
 
 ##@ Benchmarks (python -m bench)
 
@@ -284,7 +284,7 @@ bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio 
 
 # Run this after adding or changing an option in kvd/config/options.py.
 tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
-	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
+	@KVD_REWRITE=1 $(PYTEST) -q tests/project/test_documents.py
 
 proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/store/protobuf
 	@$(BIN)/python tools/schema.py

@@ -20,7 +20,7 @@ from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.wire import varint
 from tests.fuzzer.cases import request_step
 from tests.fuzzer.clients import Http2Client
-from tests.servers import HOST
+from tests.support.servers import HOST
 
 ADDRESS = "127.0.0.2"  # The ordinary client connects from 127.0.0.1.
 KEYS = 20_000

@@ -29,7 +29,7 @@ from bench.conditions import CpuTime, Machine, use_build
 from bench.crowd_workloads import WORKLOADS, Crowd, Workload
 from kvd.net.tls.generate import generate
 from kvd.testing.servers import free_ports
-from tests.servers import HOST, Implementation, cluster, kill_all, start_all
+from tests.support.servers import HOST, Implementation, cluster, kill_all, start_all
 
 _HEADING = (
     f"{'workload':<48} {'server':<6} {'errors':>6} {'seconds':>7} {'CPU s':>6} "

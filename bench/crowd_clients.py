@@ -24,7 +24,7 @@ from h2.settings import SettingCodes
 
 from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.store.protobuf import messages as pb
-from tests.servers import HOST
+from tests.support.servers import HOST
 
 _WINDOW_BYTES = 4 << 20  # what grpcio grants
 _SLOW_READ_BYTES = 16 << 10

@@ -16,7 +16,7 @@ import attrs
 from h2.exceptions import ProtocolError
 
 from bench.crowd_clients import PROTOCOLS, Client, GrpcClient, RequestFailed, V2Client
-from tests.servers import HOST, Server
+from tests.support.servers import HOST, Server
 
 DIRECTORY = b"/crowd"
 SLOW_READERS = 10  # of each kind: ranges and watches

@@ -21,7 +21,7 @@ from bench.faults import FAULTS
 from bench.table import BenchFailed
 from kvd.client import ClientError
 from kvd.client.sync import Client
-from tests.servers import Server, start_all
+from tests.support.servers import Server, start_all
 
 HEADINGS = (
     "server",

@@ -26,7 +26,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from bench.table import BenchFailed
-from tests.servers import HOST, Server, free_ports, kill_all
+from tests.support.servers import HOST, Server, free_ports, kill_all
 
 Inject = Callable[[Server], AbstractContextManager[None]]
 NEEDS_ROOT = ("frozen disk",)

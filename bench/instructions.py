@@ -28,7 +28,7 @@ from bench.baseline import Baseline, Comparison
 from bench.conditions import use_build
 from bench.loads import VALUE, Clients, fan_out, path_of
 from kvd.testing import ServerFailed, servers
-from tests.servers import Implementation, Server, missing_tools, single_member
+from tests.support.servers import Implementation, Server, missing_tools, single_member
 
 BASELINE = Path(__file__).parent / "baseline.json"
 CONNECTIONS = 50

@@ -23,7 +23,7 @@ from bench.conditions import iteration_counts, longest_iteration
 from bench.table import Measurement
 from bench.v3_loads import PREFIX_END, V3Client, key_of, load_keys, new_put
 from kvd.store.protobuf import messages as pb
-from tests.servers import Server
+from tests.support.servers import Server
 
 PROBE_SECONDS = 0.02
 TIMES_MIN = 20  # phases with fewer latency samples report no latency

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from bench.table import BenchFailed, Measurement, read_wrk
-from tests.servers import HOST, Server
+from tests.support.servers import HOST, Server
 
 KEYS = 10_000
 VALUE = "v" * 64

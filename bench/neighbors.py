@@ -38,7 +38,7 @@ from bench.conditions import (
 from bench.v3_loads import PREFIX, PREFIX_END, V3Client, load_keys
 from kvd.config import Config
 from kvd.store.protobuf import messages as pb
-from tests.servers import Implementation, Server, cluster, kill_all, start_all
+from tests.support.servers import Implementation, Server, cluster, kill_all, start_all
 
 TIMEOUT_SECONDS = 5.0
 REQUEST_SECONDS = 0.01  # between requests, whether or not the last one has completed

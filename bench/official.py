@@ -39,7 +39,7 @@ from bench.table import BenchFailed, align_columns
 from bench.v3_loads import V3Client
 from kvd.store.protobuf import messages as pb
 from kvd.testing import ServerFailed
-from tests.servers import HOST, Implementation, Server, cluster, kill_all
+from tests.support.servers import HOST, Implementation, Server, cluster, kill_all
 
 RESULTS = Path(__file__).parent / "results"
 MANY = "--conns=100 --clients=1000"

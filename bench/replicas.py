@@ -27,7 +27,7 @@ from threading import Lock
 from bench.conditions import CpuTime, Machine, use_build
 from bench.v3_loads import V3Client, fan_out, h2load, key_of, new_put
 from kvd.store.protobuf import messages as pb
-from tests.servers import Implementation, Server, cluster, kill_all, start_all
+from tests.support.servers import Implementation, Server, cluster, kill_all, start_all
 
 VOTERS = 3
 GOAL = 0.2

@@ -42,7 +42,7 @@ from bench.loads import KEYS, fan_out, load_keys, wrk
 from bench.table import BenchFailed, BenchResult, Measurement, align_columns, table
 from kvd.net.tls.generate import generate
 from kvd.testing import ServerFailed
-from tests.servers import (
+from tests.support.servers import (
     HOST,
     Implementation,
     Server,

@@ -25,7 +25,7 @@ from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.net.http2 import frames
 from kvd.net.tls.generate import generate
 from kvd.store.protobuf import messages as pb
-from tests.servers import HOST, Server, free_ports
+from tests.support.servers import HOST, Server, free_ports
 
 USER = "bench"
 _FRAME_HEADER_BYTES = 9

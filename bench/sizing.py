@@ -19,7 +19,7 @@ import grpc
 from bench.table import BenchFailed
 from bench.v3_loads import V3Client, key_of
 from kvd.store.protobuf import messages as pb
-from tests.servers import Implementation, Server
+from tests.support.servers import Implementation, Server
 
 PUTS_IN_TXN = 16
 TIMEOUT_SECONDS = 1800

@@ -41,8 +41,8 @@ from bench.soak_checker import Violation
 from bench.soak_load import ControlPlane
 from bench.table import align_columns
 from kvd.testing import ServerFailed
-from tests import heap
-from tests.servers import (
+from tests.support import heap
+from tests.support.servers import (
     Implementation,
     Server,
     cluster,

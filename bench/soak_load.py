@@ -29,7 +29,7 @@ from bench.soak_checker import (
 from kvd.replica.node.settings import FORWARDED_IDS_MAX
 from kvd.store.protobuf import messages as pb
 from kvd.testing import ServerFailed
-from tests.servers import HOST, Implementation, Server
+from tests.support.servers import HOST, Implementation, Server
 
 KINDS: Final = ("configmaps", "events", "nodes", "pods")
 KEYS_EACH, WATCHERS_EACH, LEASES = 1200, 12, 300

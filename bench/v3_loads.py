@@ -21,7 +21,7 @@ from bench.table import BenchFailed, Measurement
 from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.net.http2 import frames
 from kvd.store.protobuf import messages as pb
-from tests.servers import HOST, Server
+from tests.support.servers import HOST, Server
 
 KEYS = 10_000
 PREFIX, PREFIX_END = b"/bench/", b"/bench0"

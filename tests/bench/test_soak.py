@@ -6,7 +6,7 @@ import pytest
 
 from bench.soak import check_memory
 from bench.soak_checker import Violation
-from tests.heap import heap_bytes
+from tests.support.heap import heap_bytes
 
 MIB = 1 << 20
 SECONDS = range(0, 1790, 5)  # a run of 30 minutes that ends slightly early

@@ -16,7 +16,7 @@ from playwright.sync_api import Browser, sync_playwright
 
 from tests.browser.visit import Visit
 from tests.integration.conftest import require
-from tests.servers import Implementation, Server, cluster, kill_all, start_all
+from tests.support.servers import Implementation, Server, cluster, kill_all, start_all
 
 _HAS_FAILED = pytest.StashKey[bool]()
 

@@ -9,8 +9,8 @@ from http.client import HTTPConnection
 from urllib.parse import quote, urlencode
 
 from kvd.testing.servers import FORM
-from tests.polling import until
-from tests.servers import HOST, Server
+from tests.support.polling import until
+from tests.support.servers import HOST, Server
 
 RESPONSE_SECONDS = 30
 

@@ -6,7 +6,7 @@ import socket
 from contextlib import suppress
 from threading import Thread
 
-from tests.servers import HOST
+from tests.support.servers import HOST
 
 _HEAD_END = b"\r\n\r\n"
 

@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3, write
-from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
-from tests.servers import HOST, kill_all, start_all
+from tests.support.servers import HOST, kill_all, start_all
+from tests.support.tls_members import CertificateDirectory, secure_port, tls_cluster
 
 
 @pytest.fixture(scope="module")

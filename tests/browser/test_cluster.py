@@ -9,7 +9,7 @@ from playwright.sync_api import Page, expect
 
 from kvd import __version__
 from tests.browser.data import put, start_without_health
-from tests.servers import Server, kill_all
+from tests.support.servers import Server, kill_all
 
 
 @pytest.fixture(scope="module")

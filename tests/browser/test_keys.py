@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.browser.data import delete, put, put_v3, write
-from tests.polling import until
+from tests.support.polling import until
 
 BYTES = bytes(range(256)) * 3
 

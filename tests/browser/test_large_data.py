@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put_v3, write
-from tests.servers import HOST
+from tests.support.servers import HOST
 
 KEYS = 100_000
 KEYS_AT_ONCE = 2_000

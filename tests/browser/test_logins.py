@@ -16,9 +16,9 @@ from playwright.sync_api import expect
 from kvd.client.sync import Client
 from tests.browser.data import put, put_v3
 from tests.browser.visit import WAIT_MS
-from tests.integration.guarded_site import PASSWORDS, enable_auth, guarded_site
-from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
-from tests.servers import HOST, kill_all, start_all
+from tests.support.guarded_site import PASSWORDS, enable_auth, guarded_site
+from tests.support.servers import HOST, kill_all, start_all
+from tests.support.tls_members import CertificateDirectory, secure_port, tls_cluster
 
 # Tries to write a key, and returns the ways in which the page could read one.
 ATTACK = """async ([url, key]) => {

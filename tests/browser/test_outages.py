@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3, start_without_health, write
-from tests.servers import HOST, free_ports
+from tests.support.servers import HOST, free_ports
 
 # True once the page has fetched the other members' addresses.
 KNOWS_OTHERS = """() => performance.getEntriesByType("resource")

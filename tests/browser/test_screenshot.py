@@ -21,7 +21,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.palette import with_palette
-from tests.servers import Server
+from tests.support.servers import Server
 
 PICTURE = Path(__file__).parents[2] / "docs/operations/web-ui.png"
 REWRITE = os.environ.get("KVD_REWRITE") == "1"

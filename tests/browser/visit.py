@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import BrowserContext, ConsoleMessage, Page, Request, expect
 
-from tests.polling import WAIT_TIMEOUT_SECONDS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 WAIT_MS = round(WAIT_TIMEOUT_SECONDS * 1000)
 V3_READS = re.compile(

@@ -8,9 +8,9 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from kvd.client import TLS
 from kvd.client.tls import ClientTlsPolicy
 from kvd.client.v2 import Client
-from tests.certificates import make_certificates
 from tests.client.cluster import FakeCluster
 from tests.net.tls.helpers import ADDRESS, Certificates, Echo, Wire
+from tests.support.certificates import make_certificates
 
 
 @pytest.fixture(scope="module")

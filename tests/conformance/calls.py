@@ -6,7 +6,7 @@ from math import inf
 import grpc
 
 from kvd.store.protobuf.messages import METHODS
-from tests.servers import HOST
+from tests.support.servers import HOST
 
 SECONDS = 60
 _SERVER_IDS = re.compile(r"^ *(cluster_id|member_id|raft_term): .*\n", re.MULTILINE)

@@ -20,7 +20,7 @@ from tests.conformance.programs import (
     CommandResult,
     shared_part,
 )
-from tests.servers import (
+from tests.support.servers import (
     Implementation,
     Server,
     free_ports,

@@ -15,7 +15,7 @@ import pytest
 
 from tests.conformance.rows import Row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
-from tests.servers import (
+from tests.support.servers import (
     Implementation,
     Server,
     cluster,

@@ -8,8 +8,8 @@ from http.client import HTTPConnection
 
 import attrs
 
-from tests.polling import WAIT_TIMEOUT_SECONDS
-from tests.servers import (
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
+from tests.support.servers import (
     HOST,
 )
 

@@ -13,7 +13,7 @@ import pytest
 
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
-from tests.servers import missing_tools
+from tests.support.servers import missing_tools
 
 COMMAND_SECONDS = 60
 # Use long timeouts, because the machine may be busy.

@@ -38,7 +38,7 @@ from tests.conformance.wire import (
     ResponseTimeout,
     WireResponse,
 )
-from tests.polling import WAIT_TIMEOUT_SECONDS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 QUIET_SECONDS = 0.15
 LISTEN_SECONDS = 0.01

@@ -17,7 +17,7 @@ from tests.conformance.programs import (
     require_etcdctl,
     shared_part,
 )
-from tests.servers import Server
+from tests.support.servers import Server
 
 pytestmark = pytest.mark.oracle
 

@@ -42,7 +42,7 @@ from tests.conformance.certificate_cases import (
     usages,
 )
 from tests.net.tls.helpers import TlsSession
-from tests.servers import HOST, Implementation, free_ports, single_member
+from tests.support.servers import HOST, Implementation, free_ports, single_member
 
 # The tests parse a certificate whose common name is too long.
 pytestmark = pytest.mark.filterwarnings("ignore:Attribute's length")

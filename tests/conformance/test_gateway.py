@@ -12,8 +12,8 @@ import pytest
 from tests.conformance.conftest import SUBJECT
 from tests.conformance.normalization import mask_error_messages
 from tests.conformance.wire import Connection, ResponseTimeout
-from tests.polling import until
-from tests.servers import Implementation
+from tests.support.polling import until
+from tests.support.servers import Implementation
 
 pytestmark = pytest.mark.oracle
 

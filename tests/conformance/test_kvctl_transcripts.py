@@ -11,9 +11,9 @@ import pytest
 from tests.conformance.cli_matrix import CliMatrix, CommandCase
 from tests.conformance.misbehaving import misbehaving_server
 from tests.conformance.programs import PROGRAMS, require_etcdctl
-from tests.integration.secure import CertificateDirectory, tls_cluster
-from tests.polling import WAIT_TIMEOUT_SECONDS
-from tests.servers import Implementation, Server
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
+from tests.support.servers import Implementation, Server
+from tests.support.tls_members import CertificateDirectory, tls_cluster
 
 pytestmark = pytest.mark.oracle
 

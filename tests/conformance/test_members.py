@@ -19,7 +19,12 @@ from tests.conformance.random_helpers import EXAMPLES
 from tests.conformance.rows import JsonStep, Row, names
 from tests.conformance.side_by_side import ServerPair
 from tests.frontend.v2.members_helpers import IDS
-from tests.servers import ADVERTISED_PEER_URL, Implementation, Server, free_ports
+from tests.support.servers import (
+    ADVERTISED_PEER_URL,
+    Implementation,
+    Server,
+    free_ports,
+)
 
 pytestmark = pytest.mark.oracle
 

@@ -15,8 +15,8 @@ from tests.conformance.metrics_helpers import (
 from tests.conformance.non_key_endpoints_helpers import COUNTED
 from tests.conformance.rows import names, row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
-from tests.polling import until
-from tests.servers import (
+from tests.support.polling import until
+from tests.support.servers import (
     HOST,
     Implementation,
     free_ports,

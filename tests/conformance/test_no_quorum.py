@@ -12,8 +12,8 @@ import pytest
 from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import JsonStep, Step
 from tests.conformance.side_by_side import ComparedServer
-from tests.polling import until
-from tests.servers import Implementation, Server
+from tests.support.polling import until
+from tests.support.servers import Implementation, Server
 
 pytestmark = pytest.mark.oracle
 

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from tests.conformance.side_by_side import ComparedServer, ServerPair
-from tests.servers import Server
+from tests.support.servers import Server
 
 pytestmark = [pytest.mark.oracle, pytest.mark.slow]
 

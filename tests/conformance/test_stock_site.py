@@ -16,7 +16,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import make_certificates
 from tests.conformance import (
     test_gateway,
     test_json,
@@ -28,7 +27,8 @@ from tests.conformance.auth_helpers import SWITCH, USERS
 from tests.conformance.conftest import ALIKE, check
 from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.conformance.wire import HOST, TlsPort
-from tests.servers import (
+from tests.support.certificates import make_certificates
+from tests.support.servers import (
     Implementation,
     Server,
     free_ports,

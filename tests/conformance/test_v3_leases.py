@@ -19,7 +19,7 @@ from tests.conformance.v3_leases_helpers import (
     RANGE,
     REVOKE,
 )
-from tests.polling import until
+from tests.support.polling import until
 
 pytestmark = pytest.mark.oracle
 EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))

@@ -10,7 +10,7 @@ import pytest
 from tests.conformance.calls import CallSide
 from tests.conformance.v3_auth_helpers import HASH
 from tests.conformance.v3_leases_helpers import DELETE, GRANT, LEFT, PUT, RANGE
-from tests.servers import (
+from tests.support.servers import (
     ADVERTISED_PEER_URL,
     Implementation,
     kill_all,

@@ -16,7 +16,7 @@ import attrs
 import grpc
 
 from kvd.store.protobuf import messages as pb
-from tests.polling import WAIT_TIMEOUT_SECONDS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 RESPONSE_SECONDS: Final = 10.0
 QUIET_SECONDS: Final = 0.15

@@ -8,8 +8,8 @@ from kvd.embedding.inprocess import ENDPOINT
 from kvd.store.v2.accounts import PutUser
 from kvd.store.v2.auth_codec import SetAuthEnabled
 from tests.client.cluster import result
-from tests.client_port import Port
 from tests.frontend.v2.accounts import HASH, apply_auth_change
+from tests.support.client_port import Port
 
 
 class EmbeddedMember:

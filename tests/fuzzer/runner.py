@@ -23,7 +23,7 @@ from tests.fuzzer.cases import V2_PATHS, Encoder, crowd_of, request_step
 from tests.fuzzer.clients import Http1Client, Http2Client, Requests
 from tests.fuzzer.crowd import Crowd
 from tests.fuzzer.member import BUDGET_BYTES, Member, Socket
-from tests.heap import heap_bytes
+from tests.support.heap import heap_bytes
 
 LIMITS = {
     "iteration": 0.1,  # CPU seconds of the longest reactor iteration

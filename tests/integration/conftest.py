@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.docs_runner import DocsRunner
-from tests.integration.pages import ROOT
-from tests.servers import (
+from tests.support.docs_runner import DocsRunner
+from tests.support.pages import ROOT
+from tests.support.servers import (
     Implementation,
     Server,
     cluster,

@@ -25,12 +25,12 @@ from kvd.store.membership.codec import encode_record
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.protobuf import messages as pb
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.service_context import service_context
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.invariants import Violated
 from tests.simulator.member import CheckedRun
 from tests.simulator.simulated_member import record_of
+from tests.support.service_context import service_context
 
 TIMEOUT_SECONDS: Final = 10.0
 PAUSE_SECONDS: Final = 2.0  # long enough for peers to drop their connections

@@ -42,10 +42,10 @@ from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 from kvd.testing.clock import SimulatedProcess
 from kvd.testing.worker import SimulatedWorker
-from tests.admission import ticking_clock
 from tests.simulator.clocks import DriftingClock
 from tests.simulator.disks import FaultyDisk, FreezableWorker
 from tests.simulator.network import SimulatedTransport
+from tests.support.admission import ticking_clock
 
 if TYPE_CHECKING:
     from tests.simulator.simulated_cluster import SimulatedCluster

@@ -14,8 +14,8 @@ import pytest
 import kvd.testing.process
 from kvd.testing import MemberProcess, ServerFailed
 from kvd.testing.servers import Server
-from tests.forked_member import ForkedMember
-from tests.servers import call_v3
+from tests.support.forked_member import ForkedMember
+from tests.support.servers import call_v3
 
 LIMIT_SECONDS = 120
 

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.base.gocompat import strings
-from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
+from tests.support.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 MS = 10**6
 MIB = 2**20

@@ -15,7 +15,7 @@ import pytest
 from kvd.cli.kvctl.completion import SHELLS
 from tests.cli.kvctl.conftest import all_commands, run_kvctl
 from tests.integration.conftest import require
-from tests.servers import missing_tools
+from tests.support.servers import missing_tools
 
 KEYS = ["/a/b c", "/a/$(touch owned)", "/x:y"]
 NODES = [{"key": "/a/bee", "dir": True}, *({"key": key, "value": ""} for key in KEYS)]

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.integration.conftest import require
-from tests.polling import WAIT_TIMEOUT_SECONDS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 
 def run(program, *prefix):

@@ -11,8 +11,8 @@ import pytest
 import kvd
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
-from tests.certificates import make_certificates
 from tests.cli.kvctl.conftest import all_commands
+from tests.support.certificates import make_certificates
 
 UNREACHABLE = ["--api", "2", "--no-sync", "--endpoints", "unix:///nowhere"]
 

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from kvd.client import Limits
 from kvd.client.recipes import Election
 from kvd.testing import InMemoryCluster
-from tests.integration.pages import ROOT
+from tests.support.pages import ROOT
 
 EXAMPLE = runpy.run_path(str(ROOT / "docs/python/examples/when_leader.py"))
 TTL, MARGIN, STOP_SECONDS = 30, 10, 7.5

@@ -22,7 +22,7 @@ from kvd.features.audit.log import (
     json_string,
     key_list_field,
 )
-from tests.audit_lines import AuditLines, Worker
+from tests.support.audit_lines import AuditLines, Worker
 
 LINE_BYTES_MAX = 48 << 10  # journald's limit on the length of a line
 

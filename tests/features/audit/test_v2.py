@@ -4,8 +4,6 @@ import pytest
 
 from kvd.features.audit.v2 import Audit
 from kvd.store.v2.accounts import ROOT, PutUser
-from tests.audit_lines import AuditLines
-from tests.client_port import NOW_NS, Port
 from tests.frontend.v2.accounts import (
     HASH,
     apply_auth_change,
@@ -13,6 +11,8 @@ from tests.frontend.v2.accounts import (
     enable_auth,
     request_as,
 )
+from tests.support.audit_lines import AuditLines
+from tests.support.client_port import NOW_NS, Port
 
 
 @pytest.fixture

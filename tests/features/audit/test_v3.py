@@ -13,9 +13,9 @@ from kvd.store.protobuf.messages import (
     LeaseGrantRequest,
     LeaseRevokeRequest,
 )
-from tests.client_port import NOW_NS
 from tests.features.audit.v3_helpers import AuditedPort, base64, put
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
+from tests.support.client_port import NOW_NS
 
 
 @pytest.fixture

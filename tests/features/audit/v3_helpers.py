@@ -10,9 +10,9 @@ from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.protobuf.messages import (
     Request,
 )
-from tests.audit_lines import AuditLines
-from tests.client_port import NOW_NS, Port
-from tests.service_context import service_context
+from tests.support.audit_lines import AuditLines
+from tests.support.client_port import NOW_NS, Port
+from tests.support.service_context import service_context
 
 
 class AuditedPort:

@@ -14,12 +14,12 @@ from kvd.store.protobuf.messages import (
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.permissions import Permissions
-from tests.client_port import NOW_NS
 from tests.features.ui.page import UiPort
 from tests.frontend.v2.accounts import (
     HASH,
     apply_auth_change,
 )
+from tests.support.client_port import NOW_NS
 
 PATTERNS = ("/web/*", "/one", "/deep/er/key", "/begin*", "/sl/")
 

@@ -11,8 +11,8 @@ from kvd.features.ui.service import WebUi
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.admission import admission_control
 from tests.replica.node.fakes import World
+from tests.support.admission import admission_control
 
 START_SECONDS = 1_700_000_000
 

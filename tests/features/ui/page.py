@@ -15,8 +15,8 @@ from kvd.store.mvcc.results import ApplyResult
 from kvd.store.protobuf.messages import PutRequest, Request
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
-from tests.client_port import NOW_NS, ParsedResponse, Port
 from tests.frontend.v2.accounts import basic_auth_header
+from tests.support.client_port import NOW_NS, ParsedResponse, Port
 
 
 def as_user(user):

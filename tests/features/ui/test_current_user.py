@@ -7,7 +7,6 @@ import pytest
 from kvd.features.audit.v2 import Audit
 from kvd.store.v2.accounts import PutUser
 from kvd.store.v2.auth_codec import SetAuthEnabled
-from tests.audit_lines import AuditLines
 from tests.features.ui.page import UiPort, as_user
 from tests.frontend.v2.accounts import (
     HASH,
@@ -15,6 +14,7 @@ from tests.frontend.v2.accounts import (
     basic_auth_header,
     enable_auth,
 )
+from tests.support.audit_lines import AuditLines
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.client_port import parse_responses
 from tests.embedding.mounted_helpers import MountedMember
 from tests.features.ui.page import add_page
+from tests.support.client_port import parse_responses
 
 
 @pytest.fixture

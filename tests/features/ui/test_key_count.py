@@ -8,7 +8,7 @@ from kvd.features.ui.key_count import CACHE_SECONDS, STEP_NAMES, KeyCounter
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
-from tests.admission import admission_control
+from tests.support.admission import admission_control
 
 
 def write(v2, *paths, **more):

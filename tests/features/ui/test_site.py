@@ -10,8 +10,8 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.features.ui.service import EARLY_REQUEST_PREFIXES
-from tests.admission import ticking_clock
 from tests.features.ui.page import UiPort
+from tests.support.admission import ticking_clock
 
 BROWSER = "Accept: text/html,application/xhtml+xml,*/*;q=0.8\r\n"
 POLICY = (

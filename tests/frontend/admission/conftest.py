@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.admission import assert_nothing_is_charged
 from tests.frontend.admission.member import Member
+from tests.support.admission import assert_nothing_is_charged
 
 
 @pytest.fixture

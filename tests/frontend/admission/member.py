@@ -20,10 +20,10 @@ from kvd.net.http2.frames import END_HEADERS, END_STREAM, FRAME_BYTES_MAX, WINDO
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Client, parse_responses
 from tests.frontend.grpc.calls import framed
 from tests.net.http2.wire import block
 from tests.server.harness import CONFIG, MemberHarness
+from tests.support.client_port import Client, parse_responses
 
 KIB, MIB = 1 << 10, 1 << 20
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}

@@ -10,10 +10,10 @@ from twisted.internet.defer import Deferred
 from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.http2 import frames
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Client
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB
 from tests.fuzzer.runner import heap_bytes
 from tests.net.http2.client import Http2Client
+from tests.support.client_port import Client
 
 HOLDS = pb.Compare(**EVERYTHING, target="VERSION", result="GREATER")
 

@@ -4,10 +4,10 @@ import pytest
 
 from kvd.store.mvcc import rpc_errors
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Port
 from tests.features.audit.v3_helpers import AuditedPort
 from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, grpc_status
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
+from tests.support.client_port import Port
 
 TXN = "/etcdserverpb.KV/Txn"
 

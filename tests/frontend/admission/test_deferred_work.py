@@ -3,10 +3,10 @@
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM
-from tests.client_port import Client, Port, parse_responses
 from tests.frontend.admission.member import KIB, MIB
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 from tests.net.http2.wire import block
+from tests.support.client_port import Client, Port, parse_responses
 
 
 def send_gets(member, address, paths):

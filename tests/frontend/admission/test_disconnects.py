@@ -3,9 +3,9 @@
 import pytest
 
 from kvd.store.protobuf import messages as pb
-from tests.admission import assert_nothing_is_charged
-from tests.client_port import Client
 from tests.frontend.admission.member import KIB
+from tests.support.admission import assert_nothing_is_charged
+from tests.support.client_port import Client
 
 LOCK_QUEUE = pb.RangeRequest(key=b"a/", range_end=b"a0")
 WAITING_CALLS = {

@@ -11,9 +11,9 @@ from kvd.net.admission.control import SHED
 from kvd.net.http2 import frames
 from kvd.store.mvcc.rpc_errors import Status
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Client
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB, response_of
 from tests.net.http2.client import Http2Client
+from tests.support.client_port import Client
 
 LARGE_PUT = pb.PutRequest(key=b"a", value=bytes(100 * KIB))
 READ_ALL = pb.RequestOp(request_range=pb.RangeRequest(**EVERYTHING))

@@ -5,7 +5,7 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from kvd.net.admission.slow_requests import LINES_PER_SECOND_MAX
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Client
+from tests.support.client_port import Client
 
 PUT = pb.PutRequest(key=b"/k", value=b"secret")
 V2_PUT = "PUT /v2/keys/k?value=secret HTTP/1.1\r\nHost: k\r\n\r\n"

@@ -9,7 +9,6 @@ import pytest
 from kvd.net.admission import scheduler
 from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Client
 from tests.frontend.admission.member import (
     EVERYTHING,
     KIB,
@@ -19,6 +18,7 @@ from tests.frontend.admission.member import (
 )
 from tests.frontend.v3.gateway.handler_helpers import chunks
 from tests.fuzzer.runner import heap_bytes
+from tests.support.client_port import Client
 
 VALUE = Random(0).randbytes(MIB)
 PUT = pb.PutRequest(key=b"a/1", value=VALUE)

@@ -8,8 +8,8 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import Caller, ResponseOutlet, Rpc
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Port
 from tests.net.http2.client import Http2Client, StreamResponse
+from tests.support.client_port import Port
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

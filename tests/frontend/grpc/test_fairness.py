@@ -8,9 +8,9 @@ from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_sender import BATCH_BYTES
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame, settings, window_update
-from tests.admission import ticking_clock
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
+from tests.support.admission import ticking_clock
 
 LONG = 100 << 20
 FIELDS = [

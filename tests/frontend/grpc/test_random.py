@@ -10,9 +10,9 @@ from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, SETTING, frame, window_update
 from kvd.store.mvcc.rpc_errors import COMPACTED, RequestRejected
-from tests.admission import assert_nothing_is_charged, ticking_clock
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
+from tests.support.admission import assert_nothing_is_charged, ticking_clock
 
 HEAD = [(":scheme", "http"), ("content-type", "application/grpc")]
 HTTP = [("GET", "/v2/keys/a?wait=true"), ("GET", "/version"), ("PUT", "/v2/keys/a")]

@@ -11,7 +11,6 @@ from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.header_decoder import HeaderDecoder
 from kvd.store.mvcc.rpc_errors import COMPACTED, Rejection, RequestRejected
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Port
 from tests.frontend.grpc.calls import (
     PUT,
     RANGE,
@@ -21,6 +20,7 @@ from tests.frontend.grpc.calls import (
     messages,
 )
 from tests.net.http2.wire import read_frames
+from tests.support.client_port import Port
 
 
 def test_unary_response_has_headers_message_and_trailers(client, port):

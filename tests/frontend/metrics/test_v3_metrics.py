@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from kvd.store.protobuf import messages as pb
-from tests.client_port import Client
 from tests.frontend.admission.conftest import start_member  # noqa: F401 -- a fixture
 from tests.frontend.metrics.collector_helpers import metrics_of
 from tests.frontend.v3.gateway.websocket_helpers import Socket
+from tests.support.client_port import Client
 
 WATCH = ("bidi_stream", "etcdserverpb.Watch", "Watch")
 PUT = ("unary", "etcdserverpb.KV", "Put")

@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.errors import Unavailable
 from kvd.frontend.passwords.checks import PasswordChecks
-from tests.reactor_timing import count_executed_lines
+from tests.support.reactor_timing import count_executed_lines
 
 
 class CheckHarness:

@@ -1,5 +1,5 @@
-"""Fixtures for tests that speak to a client port: see :mod:`tests.client_port`."""
+"""Fixtures for tests of a client port, from :mod:`tests.support.client_port`."""
 
-from tests.client_port import make_port, port, read
+from tests.support.client_port import make_port, port, read
 
 __all__ = ["make_port", "port", "read"]

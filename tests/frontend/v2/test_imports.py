@@ -6,9 +6,9 @@ import pytest
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.features.audit.v2 import Audit
-from tests.audit_lines import AuditLines
-from tests.client_port import Port
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
+from tests.support.audit_lines import AuditLines
+from tests.support.client_port import Port
 
 INDEXES = "createdIndex=5&modifiedIndex=7"
 

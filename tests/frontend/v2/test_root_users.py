@@ -6,8 +6,8 @@ import pytest
 
 from kvd.net.http.exchange import ClientIdentity
 from kvd.store.mvcc.accounts import User
-from tests.client_port import Port
 from tests.frontend.v2.accounts import HASH, basic_auth_header, enable_auth, request_as
+from tests.support.client_port import Port
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 WRITES = [

@@ -11,7 +11,7 @@ import pytest
 from kvd.frontend.v2.key_json import event_json_chunks
 from kvd.frontend.v2.watches import ChunkedEvent
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.admission import ticking_clock
+from tests.support.admission import ticking_clock
 
 
 def watch(query: str = "", path: str = "/a", version: str = "1.1") -> str:

@@ -12,8 +12,8 @@ from kvd.frontend.v3.failures import translate_error
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
-from tests.client_port import NOW_NS, FakeMember
-from tests.service_context import service_context
+from tests.support.client_port import NOW_NS, FakeMember
+from tests.support.service_context import service_context
 
 
 class ServiceHarness:

@@ -13,7 +13,7 @@ from kvd.store.mvcc.rpc_errors import (
 )
 from kvd.store.protobuf.messages import METHODS, PutRequest, RangeRequest
 from tests.frontend.v3.outlet import Outlet
-from tests.service_context import service_context
+from tests.support.service_context import service_context
 
 UNARY, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
 LEARNER_METHODS = {

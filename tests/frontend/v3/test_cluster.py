@@ -17,8 +17,8 @@ from kvd.store.membership.feature_level import LEARNER_LIMIT, STAYING_LEARNERS
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import rpc_errors
 from kvd.store.protobuf import messages as pb
-from tests.client_port import NOW_NS
 from tests.frontend.v3.harness import ServiceHarness
+from tests.support.client_port import NOW_NS
 
 ONE = MemberRecord(1, "", ("http://a:1",), ())
 

@@ -26,12 +26,12 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf.messages import METHODS, PutRequest, Request, TxnRequest
-from tests.admission import step_clock
-from tests.audit_lines import AuditLines
-from tests.client_port import Port
 from tests.frontend.grpc.calls import GrpcClient
-from tests.reactor_timing import ITERATION_MAX_LINES, count_executed_lines
-from tests.service_context import service_context
+from tests.support.admission import step_clock
+from tests.support.audit_lines import AuditLines
+from tests.support.client_port import Port
+from tests.support.reactor_timing import ITERATION_MAX_LINES, count_executed_lines
+from tests.support.service_context import service_context
 
 SIZE = 256 << 10
 """Approximate size of each request in bytes, enough to reach every count limit."""

@@ -14,7 +14,7 @@ from kvd.frontend.v3.kv.responses import repeated_field_response
 from kvd.frontend.v3.long_responses import SHED_ERROR, LongResponses
 from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.store.mvcc.rpc_errors import Status
-from tests.admission import admission_control
+from tests.support.admission import admission_control
 
 SIZE = 1 << 20
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from tests.integration.contention.program import CALM
 from tests.integration.contention.record import RunLog
 from tests.integration.contention.worker import OLD_PYTHON, Worker, WorkerFailed
-from tests.servers import Server
+from tests.support.servers import Server
 
 BEGIN_SECONDS = 60.0
 SETTLE_SECONDS = 180.0

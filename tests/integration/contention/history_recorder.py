@@ -10,8 +10,8 @@ from kvd.client import NoResponse
 from kvd.client.sync import Client
 from kvd.client.v3 import prefix
 from tests.integration.contention.worker import END_SECONDS
-from tests.polling import until
-from tests.servers import Server
+from tests.support.polling import until
+from tests.support.servers import Server
 
 
 @attrs.frozen

@@ -18,8 +18,14 @@ import pytest
 
 from tests.integration.conftest import require
 from tests.integration.contention.worker import OLD_PYTHON
-from tests.polling import until
-from tests.servers import Implementation, cluster, kill_all, missing_tools, start_all
+from tests.support.polling import until
+from tests.support.servers import (
+    Implementation,
+    cluster,
+    kill_all,
+    missing_tools,
+    start_all,
+)
 
 KILLS = 3
 TURNS = 5  # that each contender must complete after each kill

@@ -17,7 +17,7 @@ from kvd.client import LockLost, aio, recipes, sync
 from tests.integration.contention.fault_injection import LOST_SHARE, FaultInjectionRun
 from tests.integration.contention.program import LIMITS, RoleContext, drop_responses
 from tests.integration.contention.roles import TIMES
-from tests.integration.contention_helpers import SEED
+from tests.integration.contention.settings import SEED
 
 CLIENTS = ("twisted", "sync", "aio")
 SLOTS = 2

@@ -10,14 +10,20 @@ import pytest
 
 from tests.integration.conftest import require
 from tests.integration.contention.checkers import check_read_write_lock, check_semaphore
+from tests.integration.contention.settings import HERE, REPRODUCE, SECONDS
 from tests.integration.contention.shared_lock_roles import (
     CLIENTS,
     ROLES,
     SLOTS,
     run_workers,
 )
-from tests.integration.contention_helpers import HERE, REPRODUCE, SECONDS
-from tests.servers import Implementation, cluster, kill_all, missing_tools, start_all
+from tests.support.servers import (
+    Implementation,
+    cluster,
+    kill_all,
+    missing_tools,
+    start_all,
+)
 
 
 @pytest.fixture(scope="module", params=Implementation, ids=lambda kind: kind.value)

@@ -9,7 +9,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from tests.integration.docs_runner import ROOT
+from tests.support.docs_runner import ROOT
 
 PROGRAM = "tests.integration.contention.program"
 END_SECONDS = 60.0

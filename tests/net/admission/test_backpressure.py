@@ -8,7 +8,7 @@ from twisted.internet.task import Clock
 from kvd.net.admission.backpressure import BACKLOG_MAX
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
-from tests.admission import admission_control
+from tests.support.admission import admission_control
 
 
 class Connection:

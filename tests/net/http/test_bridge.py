@@ -18,10 +18,10 @@ from kvd.net.http.resources import (
     mounts,
     render_routing_error,
 )
-from tests.audit_lines import AuditLines
-from tests.client_port import Port, parse_responses
 from tests.embedding.mounted_helpers import MountedMember
 from tests.frontend.v3.gateway.handler_helpers import LOCK, FakeUnaryHandler, post
+from tests.support.audit_lines import AuditLines
+from tests.support.client_port import Port, parse_responses
 
 
 class Nested:

@@ -9,9 +9,13 @@ import pytest
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.permissions import Permissions
-from tests.admission import step_clock
 from tests.frontend.v2.accounts import HASH, apply_auth_change
-from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
+from tests.support.admission import step_clock
+from tests.support.reactor_timing import (
+    ITERATION_MAX_MS,
+    IterationRunner,
+    longest_iteration_ms,
+)
 
 KIB = 1 << 10
 MIB = 1 << 20

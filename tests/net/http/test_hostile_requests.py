@@ -13,9 +13,9 @@ from typing import Self
 
 import pytest
 
-from tests.admission import step_clock
 from tests.frontend.v2.accounts import enable_auth
-from tests.reactor_timing import (
+from tests.support.admission import step_clock
+from tests.support.reactor_timing import (
     ITERATION_MAX_MS,
     IterationRunner,
     iteration_ms,

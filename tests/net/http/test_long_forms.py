@@ -15,7 +15,7 @@ from kvd.net.http import long_forms
 from kvd.net.http.exchange import Request
 from kvd.net.http.headers import HeaderBlockCache
 from kvd.net.http.query import parse_form_into
-from tests.admission import admission_control, step_clock, ticking_clock
+from tests.support.admission import admission_control, step_clock, ticking_clock
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 BLOCK = HeaderBlockCache().parse(f"Host: k\r\n{FORM}".strip().encode(), False)

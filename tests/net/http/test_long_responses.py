@@ -8,8 +8,8 @@ import pytest
 
 from kvd.frontend.v2.key_json import event_json
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.admission import step_clock
-from tests.client_port import NOW_NS
+from tests.support.admission import step_clock
+from tests.support.client_port import NOW_NS
 
 LONG = "\x01<é\udcff" * 50_000
 KEYS = 3000

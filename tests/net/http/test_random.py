@@ -8,7 +8,7 @@ import h11
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.admission import assert_nothing_is_charged
+from tests.support.admission import assert_nothing_is_charged
 
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 SETTINGS = settings(

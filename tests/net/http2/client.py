@@ -8,7 +8,7 @@ from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
-from tests.client_port import Client, Port
+from tests.support.client_port import Client, Port
 
 Fields = list[tuple[str, str]]
 

@@ -1,5 +1,5 @@
-"""Fixtures for HTTP/2 tests of the client port. See :mod:`tests.client_port`."""
+"""Fixtures for tests of a client port, from :mod:`tests.support.client_port`."""
 
-from tests.client_port import make_port, port
+from tests.support.client_port import make_port, port
 
 __all__ = ["make_port", "port"]

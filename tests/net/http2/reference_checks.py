@@ -12,8 +12,8 @@ from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import encode_header_block
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
-from tests.admission import admission_control
 from tests.net.http2.wire import read_frames
+from tests.support.admission import admission_control
 
 EMPTY = HeaderFrame(encode_header_block(200, []), ends_stream=True)
 

@@ -14,9 +14,9 @@ from kvd.net.http2.connection import WAITING_FRAMES_MAX
 from kvd.net.http2.frame_layer import OVERHEAD_FRAMES_PER_SECOND
 from kvd.net.http2.frames import END_HEADERS, SETTING, frame, settings, window_update
 from kvd.net.http2.stream import Http2Stream
-from tests.admission import ticking_clock
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import REQUEST, RawClient, block, headers
+from tests.support.admission import ticking_clock
 
 WAIT = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
 CALL = [

@@ -15,8 +15,8 @@ from kvd.net.http.common_responses import EMPTY
 from kvd.net.http2.frames import PREFACE
 from kvd.net.tls.contexts import _select_protocol
 from kvd.net.tls.rejections import VerifiedConnection
-from tests.client_port import Wire
 from tests.net.http2.client import Http2Client
+from tests.support.client_port import Wire
 
 FORM = [("content-type", "application/x-www-form-urlencoded")]
 

@@ -14,9 +14,9 @@ from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES as WINDOW
 from kvd.net.http2.request_headers import parse_request_headers
 from kvd.net.http2.stream import STREAM_BYTES, Http2Stream, StreamReceiver
-from tests.client_port import Client
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
 from tests.net.http2.wire import REQUEST, RawClient, headers
+from tests.support.client_port import Client
 
 CALL = [
     (":method", "POST"),

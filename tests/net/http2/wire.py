@@ -8,7 +8,7 @@ from hpack import Encoder
 
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import PREFACE, frame
-from tests.client_port import Client, Port
+from tests.support.client_port import Client, Port
 
 REQUEST = [
     (":method", "GET"),

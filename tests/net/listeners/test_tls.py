@@ -18,7 +18,7 @@ from kvd.net.listeners.tls import TlsManager
 from kvd.net.tls.certificates import CLIENT, SERVER, issue, make_ca
 from kvd.net.tls.material import utc_now
 from kvd.net.tls.settings import tls_settings
-from tests.certificates import make_certificates
+from tests.support.certificates import make_certificates
 
 
 def make_port_tls(config, **others):

@@ -15,8 +15,8 @@ from twisted.internet.task import Clock
 from kvd.net.certificate_names import certificate_hosts
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
-from tests.certificates import make_certificates
 from tests.net.tls.helpers import TlsSession
+from tests.support.certificates import make_certificates
 
 
 def port(directory, name, **others):

@@ -11,7 +11,7 @@ from kvd.net.certificate_names import display_name, normalize_name
 from kvd.net.tls.rejections import VerifiedConnection
 from kvd.net.tls.trust import Trust
 from tests.net.tls.helpers import NOW
-from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
+from tests.support.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 SELF_SIGNED_ERROR = SSL.X509VerificationCodes.ERR_DEPTH_ZERO_SELF_SIGNED_CERT
 NAMES = 3000  # OpenSSL accepts up to 100 KiB of certificates before verifying them

@@ -36,7 +36,7 @@ from tests.net.tls.helpers import (
     TlsSession,
     Wire,
 )
-from tests.reactor_timing import count_executed_lines
+from tests.support.reactor_timing import count_executed_lines
 
 CA_ONLY = TlsSettings(trusted_ca_file="ca.pem")
 

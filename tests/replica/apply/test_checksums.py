@@ -16,9 +16,9 @@ from kvd.store.v2.accounts import PutUser
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
 from kvd.store.v2.tree import BUCKET_MAX
-from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 from tests.replica.apply.conftest import Machines
 from tests.store.v2.states import state_of
+from tests.support.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 
 
 def run_checksum(checking):

@@ -10,7 +10,7 @@ from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX, ProposalTracker
-from tests.admission import admission_control
+from tests.support.admission import admission_control
 
 
 def make_tracker(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker:

@@ -22,9 +22,13 @@ from kvd.replica.node.proposals import BATCH_BYTES_MAX
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION
-from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
 from tests.replica.transport.network import Stream, World
 from tests.replica.transport.raw_peer import RawPeerClient
+from tests.support.reactor_timing import (
+    ITERATION_MAX_MS,
+    IterationRunner,
+    longest_iteration_ms,
+)
 
 READ = 64 << 10  # The size of one read from a TCP transport.
 ONE = struct.pack(">Q", 1)

@@ -9,8 +9,8 @@ from twisted.logger import capturedLogs
 from kvd.replica.transport.http_queries import HEADER_BYTES_MAX, respond_to_get
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.members import MemberRecord
-from tests.client_port import parse_responses
 from tests.replica.transport.network import World
+from tests.support.client_port import parse_responses
 
 MEMBERS = (
     MemberRecord(1, "a", ("http://a:1",), ("http://a:2",), directory_id=77),

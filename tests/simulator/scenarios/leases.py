@@ -17,9 +17,9 @@ from kvd.store.protobuf.messages import (
     LeaseKeepAliveResponse,
     Request,
 )
-from tests.service_context import service_context
 from tests.simulator.member import Factories
 from tests.simulator.scenarios.world import World
+from tests.support.service_context import service_context
 
 NAME = "etcdserverpb.Lease"
 SERVICE = f"/{NAME}/"

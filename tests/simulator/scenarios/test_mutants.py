@@ -56,9 +56,17 @@ from kvd.testing.worker import SimulatedWorker
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.invariants import Violated
 from tests.simulator.member import CheckedRun, Factories
+from tests.simulator.scenarios.durability_helpers import single_node, slow_fsync
 from tests.simulator.scenarios.leaving_helpers import (
     survives_faults_during_removal,
     survives_loss_after_removal,
+)
+from tests.simulator.scenarios.membership_helpers import (
+    everybody_else_is_replaced,
+    everybody_moves,
+    removed_member_comes_back,
+    slow_newcomer,
+    two_changes_at_once,
 )
 from tests.simulator.scenarios.mutants_helpers import (
     MANY_SNAPSHOTS,
@@ -67,21 +75,13 @@ from tests.simulator.scenarios.mutants_helpers import (
     expect,
     expect_in_ordinary_seeds,
 )
-from tests.simulator.scenarios.named_members_helpers import (
-    everybody_else_is_replaced,
-    everybody_moves,
-    removed_member_comes_back,
-    slow_newcomer,
-    two_changes_at_once,
-)
-from tests.simulator.scenarios.named_raft_helpers import (
+from tests.simulator.scenarios.raft_rules_helpers import (
     _only_out,
     _ring,
     core_breaks,
     leader_dies_before_it_commits,
     partial_connectivity,
 )
-from tests.simulator.scenarios.named_storage_helpers import single_node, slow_fsync
 from tests.simulator.simulated_member import Tuning
 from tests.simulator.transport import DialingTransport
 

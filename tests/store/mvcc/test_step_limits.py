@@ -19,7 +19,7 @@ from kvd.store.mvcc.leases import Lease, LeaseOwner
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
-from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
+from tests.support.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 
 from .conftest import Subject, finished
 

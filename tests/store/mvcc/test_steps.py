@@ -16,7 +16,7 @@ from kvd.store.mvcc import (
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ReadView
 from kvd.store.protobuf import messages as pb
-from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
+from tests.support.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 
 from .conftest import Subject, finished
 

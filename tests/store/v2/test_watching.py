@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.reactor_timing import count_executed_lines
+from tests.support.reactor_timing import count_executed_lines
 
 NOW = 1_700_000_000_000_000_000
 

@@ -19,7 +19,7 @@ from kvd.cli.kvctl.connection.transport import (
 )
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
 from kvd.net.client_core import Verdict, parse_endpoint
-from tests.certificates import make_certificates
+from tests.support.certificates import make_certificates
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from kvd.frontend.v3.failures import translate_error
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.messages import METHODS
-from tests.service_context import service_context
+from tests.support.service_context import service_context
 
 ROOT = b"Basic " + b64encode(b"root:pw")
 PUT = "/etcdserverpb.KV/Put"

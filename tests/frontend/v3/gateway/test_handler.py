@@ -24,7 +24,6 @@ from kvd.store.mvcc.rpc_errors import (
     RequestRejected,
 )
 from kvd.store.protobuf import messages as pb
-from tests.admission import assert_nothing_is_charged, step_clock
 from tests.frontend.v3.gateway.handler_helpers import (
     LOCK,
     FakeUnaryHandler,
@@ -32,6 +31,7 @@ from tests.frontend.v3.gateway.handler_helpers import (
     post,
     split_chunks,
 )
+from tests.support.admission import assert_nothing_is_charged, step_clock
 
 RANGE = "/etcdserverpb.KV/Range"
 PUT = "/etcdserverpb.KV/Put"

@@ -8,7 +8,7 @@ import pytest
 from kvd.frontend.v3.calls import BadBodyError
 from kvd.frontend.v3.gateway.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.store.protobuf import messages as pb
-from tests.reactor_timing import count_executed_lines
+from tests.support.reactor_timing import count_executed_lines
 
 
 def read(text, kind=pb.RangeRequest):

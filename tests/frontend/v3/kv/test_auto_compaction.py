@@ -13,7 +13,7 @@ from kvd.frontend.v3.kv.auto_compaction import AutoCompaction
 from kvd.store.membership.feature_level import NEWEST, RESUMABLE_WATCHES
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf.messages import CompactionRequest, PutRequest, Request
-from tests.service_context import service_context
+from tests.support.service_context import service_context
 
 
 class Member:

@@ -11,9 +11,9 @@ from kvd.frontend.v3.kv.service import Keys
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
-from tests.admission import step_clock, ticking_clock
 from tests.frontend.v3.harness import ServiceHarness
-from tests.reactor_timing import count_executed_lines
+from tests.support.admission import step_clock, ticking_clock
+from tests.support.reactor_timing import count_executed_lines
 
 STEP_LINES_MAX = 100_000
 OLD_REVISION = 2

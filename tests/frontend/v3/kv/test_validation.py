@@ -17,7 +17,7 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import contains, interval
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
-from tests.reactor_timing import ITERATION_MAX_LINES, count_executed_lines
+from tests.support.reactor_timing import ITERATION_MAX_LINES, count_executed_lines
 
 
 def validation_error(check, request, **more):

@@ -23,8 +23,8 @@ from kvd.frontend.v3.lease.deadlines import (
 from kvd.frontend.v3.lease.transfer import RETAIN_SECONDS
 from kvd.store.protobuf.messages import Request
 from tests.frontend.v3.lease_fakes import FakeMember
-from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
-from tests.service_context import service_context
+from tests.support.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
+from tests.support.service_context import service_context
 
 
 def start_member(member=None, *, leads=True, checkpoints=False, **options):

@@ -27,7 +27,7 @@ from kvd.store.protobuf.messages import (
 from kvd.store.protobuf.wire import varint_size
 from tests.frontend.v3.lease_fakes import FakeMember
 from tests.frontend.v3.outlet import Outlet
-from tests.service_context import service_context
+from tests.support.service_context import service_context
 
 ANN = V3Identity("ann", 1)
 

@@ -1,0 +1,236 @@
+"""Migrates a live etcd cluster to kvd and back, with writes and member failures."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+from contextlib import contextmanager
+from itertools import pairwise
+
+import pytest
+
+from kvd.cli.kvctl.commands.move.migrator import SMALL_STORE_KEYS
+from tests.integration.conftest import run
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.support.servers import (
+    HOST,
+    Implementation,
+    cluster,
+    free_ports,
+    kill_all,
+    start_all,
+)
+from tests.support.tls_members import CertificateDirectory
+from tests.support.writers import Writer, fill, revisions, stored_keys
+
+pytestmark = pytest.mark.slow
+
+KVCTL = [sys.executable, "-m", "kvd.cli.kvctl", "--no-sync"]
+# Key counts by etcd release: one above and one below the small-store threshold.
+KEYS = {"3.4": SMALL_STORE_KEYS + 2000, "3.5": 1000}
+GATEWAY = {"enable-grpc-gateway": True}
+
+
+def urls(servers):
+    return ",".join(server.url for server in servers)
+
+
+def switch(process, log, writer):
+    """
+    Press Enter, stop the writer when prompted, and wait for the migration to succeed.
+    """
+    process.stdin.write(b"\n")
+    process.stdin.flush()
+    until(lambda: "stop all clients" in log() or process.poll() is not None, log)
+    writer.stop()
+    assert process.wait(WAIT_TIMEOUT_SECONDS) == 0, log()
+    assert "the switchover took" in log()
+
+
+@contextmanager
+def moving(directory, source, target, *flags):
+    """Run ``kvctl move``, and yield its process and a function that reads its log."""
+    log = directory / "log"
+    with open(log, "wb") as output:
+        process = subprocess.Popen(
+            [*KVCTL, "move", "--from", source, "--to", target, *flags],
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=output,
+        )
+    try:
+        yield process, log.read_text
+    finally:
+        process.kill()
+        process.communicate()
+
+
+def etcd_cluster(directory, size, programs):
+    """
+    Create etcd members that serve both APIs, using etcd 3.4 if ``programs`` is None.
+    """
+    servers = cluster(Implementation.ETCD, directory, size, **GATEWAY)
+    for server in servers:
+        server.program = str(programs / "etcd") if programs else "etcd"
+    return servers
+
+
+def kill_and_start_the_leader(servers, writer):
+    name = until(servers[0].leader_name, "a leader")
+    (leader,) = (server for server in servers if server.name == name)
+    leader.kill()
+    writer.wait(10)
+    leader.start()
+    leader.wait_ready()
+
+
+def check_revisions(source, target):
+    """
+    Check that kvd keeps the revisions, etcd keeps their order, and both end higher.
+    """
+    for api in (2, 3):
+        (seen, before), (now, after) = revisions(source, api), revisions(target, api)
+        assert now > seen
+        if target.implementation is Implementation.KVD:
+            assert after == before
+        for field in (0, 1):
+            ordered = sorted((before[key][field], after[key][field]) for key in before)
+            assert all(a[0] == b[0] or a[1] < b[1] for a, b in pairwise(ordered))
+            assert all(old <= new for old, new in ordered)
+        if api == 2:
+            body = target.fetch(f"/v2/keys/live?wait=true&waitIndex={seen + 1}")[2]
+            assert json.loads(body)["errorCode"] == 401
+        else:
+            read = json.dumps({"key": "AA==", "revision": seen + 1})
+            assert "compacted" in str(target.fetch("/v3/kv/range", "POST", read)[2])
+
+
+@pytest.mark.parametrize("release", KEYS)
+def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
+    etcdctl_installed, request, tmp_path, release
+):
+    """
+    The switchover must recheck only recently written keys, not all keys.
+
+    ``pytest -s`` prints its duration, and ``tests/cli/kvctl/commands/move`` asserts a
+    bound in simulated time. Before a release, run this with ``KVD_MOVE_KEYS=100000``,
+    which takes a few minutes.
+    """
+    programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
+    count = int(os.environ.get("KVD_MOVE_KEYS", KEYS[release]))
+    old = etcd_cluster(tmp_path / "old", 3, programs)
+    new = cluster(Implementation.KVD, tmp_path / "new", 3)
+    try:
+        start_all(old)
+        start_all(new)
+        fill(old[0], count)
+        for source, target in ((old, new), (new, old)):
+            writer = Writer(source)
+            flags = ["--delete-others"] if source is new else []
+            with moving(tmp_path, urls(source), urls(target), *flags) as (process, log):
+                until(lambda log=log: "press Enter" in log(), log)
+                kill_and_start_the_leader(old, writer)
+                kill_and_start_the_leader(new, writer)
+                switch(process, log, writer)
+            again = re.search(r"v3: (\d+) keys changed after that", log())
+            assert count < SMALL_STORE_KEYS or (again and int(again[1]) < count // 5), (
+                log()
+            )
+            print(
+                release,
+                source[0].implementation.value,
+                re.search("keys.* match.*", log())[0],
+            )
+            assert ("and revisions match" in log()) == (target is new), log()
+            keys = stored_keys(source[0])
+            assert {api for api, _ in keys} == {2, 3}
+            assert len(keys) > count
+            assert stored_keys(target[0]) == keys
+            check_revisions(source[0], target[0])
+    finally:
+        kill_all([*old, *new])
+
+
+def etcdctl(server, *words, typed=""):
+    command = ["etcdctl", "--endpoints", server.url, *words]
+    command += ["--dial-timeout=60s", "--command-timeout=60s"]
+    environment = os.environ | {"ETCDCTL_API": "3"}
+    subprocess.run(command, input=typed.encode(), env=environment, check=True)
+
+
+def with_tls(server, directory):
+    """Add a TLS client port with its own CA, and return its URL and the CA file."""
+    files, url = CertificateDirectory(directory), f"https://{HOST}:{free_ports(1)[0]}"
+    server.options |= {
+        "auth-token-ttl": 1,
+        "bcrypt-cost": 4,
+        "listen-client-urls": f"{url},{server.url}",
+        "client-transport-security": {
+            "cert-file": files.file("server.pem"),
+            "key-file": files.file("server.key"),
+        },
+    }
+    return url, files.file("ca.pem")
+
+
+def test_move_between_tls_clusters_with_auth_keeps_the_passwords_of_restored_users(
+    etcdctl_installed, newer_etcd, tmp_path
+):
+    """
+    Each cluster has its own CA and root password, and tokens expire during the move.
+    """
+    (old,) = etcd_cluster(tmp_path / "old", 1, newer_etcd)
+    (new,) = cluster(
+        Implementation.KVD, tmp_path / "new", 1, **{"force-new-cluster": True}
+    )
+    sides = {
+        old: (*with_tls(old, tmp_path / "old-tls"), "root:old"),
+        new: (*with_tls(new, tmp_path / "new-tls"), "root:new"),
+    }
+    try:
+        start_all([old])
+        fill(old, 300)
+        old.fetch("/v2/keys/color", "PUT", "value=red")
+        for words in ("user add root:old", "user add ann:hers", "auth enable"):
+            etcdctl(old, *words.split())
+        file = str(tmp_path / "old.db")
+        etcdctl(old, "--user=root:old", "snapshot", "save", file)
+        etcdctl(old, "--user=root:old", "user", "add", "bob:his")
+        etcdctl(old, "--user=root:old", "put", "/many/late", "1")
+        restore = [sys.executable, "-m", "kvd.cli.restore", file]
+        assert run(*restore, "--data-dir", new.options["data-dir"]).returncode == 0
+        new.start()
+        new.wait_ready()
+        passwd = ("user", "passwd", "root", "--interactive=false")
+        etcdctl(new, "--user=root:old", *passwd, typed="new\n")
+        for source, target in ((old, new), (new, old)):
+            flags = ["--delete-others", "--when-equal", "--quiet=3s"]
+            for end, (_, ca, user) in (("from", sides[source]), ("to", sides[target])):
+                flags += [f"--{end}-cacert={ca}", f"--{end}-user={user}"]
+            ends = sides[source][0], sides[target][0]
+            with moving(tmp_path, *ends, *flags) as (process, log):
+                assert process.wait(WAIT_TIMEOUT_SECONDS) == 0, log()
+            assert "v3 /many/  301 keys" in log()
+            assert "v2 (top-level keys)  1 keys" in log()
+            assert re.findall(r"user (\w+) needs", log()) == ["bob"] * (source is old)
+        etcdctl(new, "--user=ann:hers", "user", "get", "ann")
+    finally:
+        kill_all([old, new])
+
+
+def test_migration_fails_if_url_never_responds():
+    url = "http://127.0.0.1:1"
+    command = [*KVCTL, "move", "--from", url, "--to", url]
+    ended = subprocess.run(
+        command,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_TIMEOUT_SECONDS,
+        check=False,
+    )
+    assert ended.returncode == 4
+    (line,) = ended.stderr.splitlines()
+    assert f"move: --from: {url}: " in line

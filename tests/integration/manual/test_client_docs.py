@@ -1,0 +1,80 @@
+"""
+Runs every example in docs/python/twisted-client.rst and docs/python/recipes.rst, with
+the port changed.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import textwrap
+
+import pytest
+from twisted.internet.task import Clock
+
+from tests.support.certificates import make_certificates
+from tests.support.docs_runner import ROOT
+from tests.support.servers import Implementation, kill_all, single_member, start_all
+
+_BLOCK = re.compile(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", re.MULTILINE)
+EXAMPLES = [
+    textwrap.dedent(item)
+    for page in ("twisted-client", "recipes")
+    for item in _BLOCK.findall((ROOT / f"docs/python/{page}.rst").read_text())
+]
+EXPECTED_OUTPUT = {
+    "KeyNotFound": "hello 60\n/greeting does not exist\n",
+    "recursive=True": "set /jobs/2 mop\n",
+    "Counter(": "1 11\n16\n16 is not added twice\n",
+    "DoubleBarrier(": "same round: True\nboth have left\n",
+    " Barrier(": "blocked: True True\npassed\n",
+    "Topic(": "milk is after the first: True\nbilling resumes with milk\n",
+    "CompareFailed": "/hosts/web/1 10.0.0.1 1\nthe key has changed\nTrue\n"
+    "/hosts/web/1 10.0.0.7\n1 None\n",
+    "client.lease": "/services/web/1 10.0.0.1:80\n/services/web/1 was deleted\n",
+    "client.members": "alone http://127.0.0.1:12379\n{version} True\n",
+}
+
+
+@pytest.fixture(scope="module")
+def alone(tmp_path_factory):
+    server = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
+    try:
+        start_all([server])
+        yield server
+    finally:
+        kill_all([server])
+
+
+def example(word):
+    (found,) = [item for item in EXAMPLES if word in item]
+    return found
+
+
+def test_every_example_in_the_client_docs_is_run_by_a_test():
+    assert len(EXAMPLES) == len(EXPECTED_OUTPUT) + 1
+
+
+@pytest.mark.parametrize("word", EXPECTED_OUTPUT)
+def test_client_docs_example_prints_the_expected_output(alone, word):
+    program = example(word).replace("http://127.0.0.1:2379", alone.url)
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=30,
+        check=False,
+    )
+    version = re.search(rb'"etcdserver":"([^"]+)', alone.fetch("/version")[2])
+    assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout == EXPECTED_OUTPUT[word].format(version=version[1].decode())
+
+
+def test_tls_example_accepts_generated_certificates(tmp_path, monkeypatch):
+    make_certificates([str(tmp_path), "--client", "ann"])
+    monkeypatch.chdir(tmp_path)
+    (program,) = [item for item in EXAMPLES if "TLS.from_files" in item]
+    names = {}
+    exec(program, names)
+    assert names["secured"](Clock()).endpoints == ("https://127.0.0.1:2379",)

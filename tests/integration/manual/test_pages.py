@@ -1,0 +1,214 @@
+"""Runs every command in the user documentation, and checks its output."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+
+import attrs
+import pytest
+
+from tests.support.docs_runner import needs_clients
+from tests.support.pages import (
+    NOT_TYPED,
+    ROOT,
+    Commands,
+    Line,
+    commands,
+    parse_console_block,
+    steps,
+    stray_commands,
+    unused_code_blocks,
+)
+
+pytestmark = pytest.mark.slow
+
+DOCS = ROOT / "docs"
+# The (page, chapter) pairs that are run from start to finish. "" means the whole page.
+FOLLOWED = (
+    ("README.rst", ""),
+    ("docs/tutorials/quick-start.rst", ""),
+    ("docs/tutorials/service-discovery.rst", ""),
+    ("docs/tutorials/distributed-locks.rst", ""),
+    ("docs/tutorials/job-queues.rst", ""),
+    ("docs/tutorials/live-configuration.rst", ""),
+    ("docs/tutorials/twisted.rst", ""),
+    ("docs/reference/v2-api.rst", ""),
+    ("docs/reference/v3-api.rst", ""),
+    ("docs/operations/running-a-member.rst", ""),
+    ("docs/operations/cluster-setup.rst", "Starting a new cluster"),
+    ("docs/operations/high-availability.rst", ""),
+    ("docs/operations/upgrades.rst", ""),
+    ("docs/operations/backup.rst", ""),
+    ("docs/operations/access-control.rst", ""),
+    ("docs/operations/tls.rst", ""),
+    ("docs/reference/kvctl.rst", ""),
+    ("docs/operations/monitoring.rst", ""),
+    ("docs/operations/proxy.rst", ""),
+    ("docs/operations/migrating.rst", ""),
+    ("docs/python/embedding.rst", ""),
+    ("docs/python/scripts-and-asyncio.rst", ""),
+    ("docs/python/recipes.rst", "Sharing a lock with Go and etcdctl"),
+)
+# Chapters that other tests run, with additional checks.
+ELSEWHERE = (
+    (
+        "docs/operations/cluster-setup.rst",
+        "Changing the members",
+    ),  # test_membership_docs.py
+    (
+        "docs/operations/cluster-setup.rst",
+        "Moving a member to another host",
+    ),  # test_recovery.py
+    (
+        "docs/operations/disaster-recovery.rst",
+        "",
+    ),  # test_runbook.py and tests/long/fresh
+    ("docs/operations/load-balancing.rst", ""),  # test_load_balancers.py
+    ("docs/operations/installation.rst", ""),  # tests/long/fresh
+)
+PAGES = (
+    "README.rst",
+    *(
+        str(page.relative_to(ROOT))
+        for page in sorted(DOCS.rglob("*.rst"))
+        if page.parent.name != "design"
+    ),
+)
+
+
+def test_backslash_continues_a_command_line_in_a_documented_shell_session():
+    text = "$ one \\\n  two\nsaid\nmore\n$ three\n"
+    assert parse_console_block(text) == (
+        Line("one \\\n  two", "said\nmore\n"),
+        Line("three"),
+    )
+
+
+@pytest.mark.parametrize(
+    ("shown", "said", "same"),
+    [
+        ("a [b].", "a [b].", True),
+        ("a [b].", "a b.", False),
+        ("a", "a\nb", False),
+        ("a ... c", "a b b c", True),
+        ("a ... c", "a\nc", False),
+        ("a\n...\nc", "a\nb\nb\nc", True),
+        ("a\n...\nc", "a\nc", True),
+        ("a\n...\nc", "a\nb", False),
+        ('"2026-11-24T16:20:31.5Z"', '"2031-01-02T03:04:05.123456789Z"', True),
+        ('"2026-11-24T16:20:31.5Z"', '"yesterday"', False),
+        ("id 8e9e05c52164694d", "id cdf818194e3a8c32", True),
+        ("id 8e9e05c52164694d", "id df818194e3a8c3z", False),
+        ('{"ttl":30,"a":1}', '{"ttl":29,"a":1}', True),
+        ('{"ttl":30,"a":1}', '{"ttl":30,"a":2}', False),
+    ],
+)
+def test_wildcards_in_documented_command_output_match_the_actual_output(
+    shown, said, same
+):
+    found = Line("", f"{shown}\n").pattern().fullmatch(f"{said}\n")
+    assert (found is not None) == same
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        [Line("echo a", "b\n")],
+        [Line("true", "a\n")],
+        [Line("echo a")],
+        [Line("false"), Line("true")],
+        [Line("false")],
+    ],
+)
+def test_doc_test_runner_detects_unexpected_output_or_exit_status(reader, lines):
+    with pytest.raises(AssertionError):
+        reader.type(lines)
+
+
+def test_shell_state_persists_between_the_commands_of_a_documentation_page(reader):
+    reader.type([Line("export A=1"), Line("cd conf"), Line("f() { echo f$1; }")])
+    reader.type(
+        [Line("echo $A; f 2", "1\nf2\n"), Line("ls single.yml", "single.yml\n")]
+    )
+    reader.type([Line("(exit 4)"), Line("echo $?", "4\n")])
+
+
+@pytest.mark.parametrize("document", PAGES)
+def test_every_documented_command_is_run_by_a_test(document):
+    typed = {chapter for page, chapter in (*FOLLOWED, *ELSEWHERE) if page == document}
+    missing = [
+        command for chapter, command in commands(document) if not typed & {"", chapter}
+    ]
+    assert [
+        command
+        for command in (*missing, *stray_commands(document))
+        if (document, command) not in NOT_TYPED
+    ] == []
+
+
+@pytest.mark.parametrize("document", [page for page in PAGES if "/tutorials/" in page])
+def test_every_code_block_in_a_tutorial_is_run_by_a_test(document):
+    assert unused_code_blocks(document) == []
+
+
+def test_list_of_untested_doc_commands_has_no_stale_entries():
+    for document, command in NOT_TYPED:
+        lines = [each for _, each in commands(document)] + stray_commands(document)
+        assert command in lines
+
+
+def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
+    done = subprocess.run(
+        ["make", "test", "--dry-run"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    for stage in ("ruff", "mypy", "lint-imports", "coverage", "tests/integration"):
+        assert stage in done.stdout
+
+
+@pytest.mark.parametrize(("document", "chapter"), FOLLOWED)
+def test_documented_commands_produce_documented_output(reader, document, chapter):
+    needs_clients()
+    reader.follow(steps(document, chapter))
+
+
+def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
+    needs_clients()
+    reader.environment["PATH"] = f"{newer_etcd}:{reader.environment['PATH']}"
+    reader.terminal.type(f"PATH={newer_etcd}:$PATH")
+    reader.follow(steps("docs/operations/migrating.rst"))
+    reader.type(
+        [Line("curl -s http://127.0.0.1:2379/version", '{"etcdserver":"3.5...\n')]
+    )
+
+
+def test_authentication_guide_works_with_etcdctl_instead_of_kvctl(reader):
+    needs_clients()
+    patient = "etcdctl --timeout 60s"  # the default is 1 s
+    replaced = 0
+    for step in steps("docs/operations/access-control.rst"):
+        if step.chapter == "Using both APIs":  # etcdctl has no "check" for v2
+            break
+        if isinstance(step, Commands):
+            replaced += sum(each.command.startswith("kvctl ") for each in step.lines)
+            lines = (
+                attrs.evolve(each, command=re.sub(r"^kvctl\b", patient, each.command))
+                for each in step.lines
+            )
+            step = attrs.evolve(step, lines=tuple(lines))  # noqa: PLW2901
+        reader.do(step)
+    assert replaced > 2
+
+
+def test_single_member_example_can_be_restarted_and_removes_its_pid_file(reader):
+    """``twistd -n kvd --config conf/single.yml``, with a PID file."""
+    for _ in range(2):
+        running = reader.start("twistd -n kvd --config conf/single.yml")
+        reader.wait_ready()
+        assert (reader.directory / "twistd.pid").exists()
+        assert reader.end_one(running) == 0
+        assert not (reader.directory / "twistd.pid").exists()

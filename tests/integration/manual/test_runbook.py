@@ -1,0 +1,93 @@
+"""
+Follows the installation guide's TLS setup and the recovery runbook on loopback.
+
+Each host is a shell with its own directory and ports, and a stand-in for systemctl.
+This takes under a minute, and needs neither root nor the network.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import ExitStack
+
+from tests.long.fresh.runbook import follow_runbook
+from tests.support.docs_runner import DocsRunner
+from tests.support.pages import ROOT, Line, steps
+from tests.support.servers import HOST
+
+_FUNCTIONS = r"""
+chown() { :; }
+systemctl() {
+    case "$*" in
+    "start --no-block kvd")
+        : > "$here/log"
+        kvd --config /etc/kvd/kvd.yml >> "$here/log" 2>&1 &
+        pid=$!
+        disown ;;
+    "start kvd")
+        [ "$pid" ] || systemctl start --no-block kvd
+        until grep -q 'ready to serve' "$here/log"; do
+            kill -0 $pid || { cat "$here/log"; return 1; }
+            sleep 0.1
+        done ;;
+    "stop kvd")
+        while kill $signal $pid 2> /dev/null; do signal=-0; sleep 0.1; done
+        pid= signal= ;;
+    "restart kvd") systemctl stop kvd; systemctl start kvd ;;
+    "kill -s KILL kvd") kill -KILL $pid ;;
+    "start kvd-backup") BACKUP > "$here/backup-log" 2>&1 ;;
+    set-environment*) export "$2" ;;
+    unset-environment*) unset "$2" ;;
+    "enable -q kvd") ;;
+    *) return 1 ;;
+    esac
+}
+"""
+
+
+class LoopbackHost(DocsRunner):
+    """A host whose system directories and addresses are mapped to temporary ones."""
+
+    def __init__(self, directory, number, ports=None):
+        self._number = number
+        directory.mkdir()
+        super().__init__(directory)
+        self.ports = ports or self.ports
+
+    def remap_ports(self, text):
+        text = text.replace("0.0.0.0:", f"kvd{self._number}:")
+        text = re.sub(r"\bkvd([123]):(23\d\d)", rf"{HOST}:\1\2", text)
+        text = re.sub(r"/(?:etc|var/lib|var/log)/kvd", rf"{self.directory}\g<0>", text)
+        return super().remap_ports(text.replace("10.10.0.1", HOST))
+
+    def install(self, certificates):
+        """Do what the Debian package and the guide's ``install`` commands do."""
+        for name in ("etc/kvd", "var/lib/kvd", "var/log/kvd"):
+            (self.directory / name).mkdir(parents=True)
+        (self.directory / "etc/kvd/certificates").symlink_to(certificates)
+        text = (ROOT / f"conf/machines-tls/kvd{self._number}.yml").read_text()
+        text += "enable-v2: false\naudit-log: /var/log/kvd/audit.log\n"
+        text += f"backup-url: file://{self.directory.parent}/archive\n"
+        (self.directory / "etc/kvd/kvd.yml").write_text(self.remap_ports(text))
+        unit = (ROOT / "deploy/kvd-backup.service").read_text()
+        (backup,) = re.findall("ExecStart=/opt/kvd/bin/(.*)", unit)
+        functions = _FUNCTIONS.replace("BACKUP", backup)
+        self.type([Line(f"unset ETCDCTL_ENDPOINTS; here=$PWD; {functions}")])
+
+
+def test_disaster_recovery_guide_works_with_v3_auth_enabled_and_the_v2_api_disabled(
+    tmp_path,
+):
+    with ExitStack() as stack:
+        hosts = []
+        for number in (1, 2, 3):
+            ports = hosts[0].ports if hosts else None
+            hosts.append(LoopbackHost(tmp_path / f"host{number}", number, ports))
+            stack.callback(hosts[-1].kill)
+        hosts[0].do(steps("docs/operations/installation.rst", "Adding certificates")[0])
+        for host in hosts:
+            host.install(hosts[0].directory / "certificates")
+            host.type([Line("systemctl start --no-block kvd")])
+        for host in hosts:
+            host.type([Line("systemctl start kvd")])
+        follow_runbook(*hosts, has_archive=True)

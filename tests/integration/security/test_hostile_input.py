@@ -1,0 +1,139 @@
+"""
+Sends hostile input to all ports of a real member while it serves a normal client.
+
+Set ``KVD_FUZZ_SECONDS`` to lengthen a run, and ``KVD_FUZZ_SEED`` to repeat it.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import socket
+import time
+from collections import Counter
+
+import pytest
+
+from tests.integration.security.hostile import CLIENT, GET, PEER, SECURE, Attacker
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.support.servers import HOST, kill_all, start_all
+from tests.support.tls_members import (
+    CertificateDirectory,
+    Client,
+    LoadThread,
+    secure_port,
+    tls_cluster,
+)
+
+pytestmark = pytest.mark.slow
+
+SECONDS = float(os.environ.get("KVD_FUZZ_SECONDS", "8"))
+SEED = int(os.environ.get("KVD_FUZZ_SEED", random.randrange(1 << 32)))
+GROWTH_BYTES_MAX = 200 << 20
+WATCHERS = 2000
+
+
+@pytest.fixture
+def member(tmp_path):
+    files = CertificateDirectory(tmp_path / "certificates")
+    (server,) = tls_cluster(tmp_path, files, 1)
+    server.options |= {
+        "header-timeout": 1000,
+        "body-timeout": 2000,
+        "tls-handshake-timeout": 1000,
+        "tls-handshakes-max": 50,
+        "connections-max": WATCHERS + 200,
+    }
+    server.files = files
+    try:
+        start_all([server])
+        yield server
+    finally:
+        kill_all([server])
+
+
+def test_hostile_input_harms_no_other_client(member, capsys):
+    assert member.fetch("/v2/keys/kept", "PUT", "value=intact")[0] == 201
+    port, peer = member.port, member.location.peer_port
+    before = member.resident_bytes()
+    attackers = [
+        Attacker(target, attacks, SEED + number)
+        for number, (target, attacks) in enumerate(
+            [(port, CLIENT)] * 6
+            + [(secure_port(member), SECURE)] * 2
+            + [(peer, PEER)] * 2
+        )
+    ]
+    honest = LoadThread(
+        Client(member, member.files.context("anna"), keep=True), "honest"
+    )
+    for item in (*attackers, honest):
+        item.start()
+    time.sleep(SECONDS)
+    for item in (*attackers, honest):
+        item.end()
+    counts = sum((item.counts for item in attackers), Counter())
+    with capsys.disabled():
+        print(f"\nfuzz, seed {SEED}: {sum(counts.values())} visits")
+        for name, count in sorted(counts.items()):
+            print(f"  {name}: {count}")
+    assert [item.errors for item in attackers] == [[]] * len(attackers), SEED
+    assert honest.errors == [], SEED
+    assert honest.done > SECONDS, SEED
+    for attack in (*CLIENT, *SECURE, *PEER):
+        assert any(name.startswith(attack.__name__) for name in counts), counts
+    assert member.resident_bytes() - before < GROWTH_BYTES_MAX, SEED
+    assert b'"value":"intact"' in member.fetch("/v2/keys/kept")[2]
+    assert "Traceback" not in log_of(member), SEED
+    member.stop()
+    member.start()
+    member.wait_ready()
+    assert b'"value":"intact"' in member.fetch("/v2/keys/kept")[2]
+
+
+def log_of(member):
+    return (member.location.directory / "log").read_text(errors="replace")
+
+
+def test_idle_watchers_survive_a_connection_flood(member):
+    """
+    Connections beyond the limit are rejected, and those within it are still served.
+    """
+    watchers = [
+        socket.create_connection((HOST, member.port), timeout=WAIT_TIMEOUT_SECONDS)
+        for _ in range(WATCHERS)
+    ]
+    try:
+        for item in watchers:
+            item.sendall(b"GET /v2/keys/w?wait=true HTTP/1.1\r\nHost: h\r\n\r\n")
+        for item in watchers:
+            assert item.recv(4096).startswith(b"HTTP/1.1 200")
+        flood, rejected = [], 0
+        for _ in range(400):
+            try:
+                flood.append(
+                    socket.create_connection(
+                        (HOST, member.port), timeout=WAIT_TIMEOUT_SECONDS
+                    )
+                )
+            except ConnectionResetError:  # The reset can arrive before connect returns.
+                rejected += 1
+        for item in flood:
+            try:
+                item.sendall(GET)
+                output = item.recv(4096)  # empty if closed without a 503
+                rejected += not output or output.startswith(b"HTTP/1.1 503")
+            except ConnectionError:
+                rejected += 1
+        # Close them only now, because a freed slot would go to a waiting connection.
+        for item in flood:
+            item.close()
+        assert rejected >= 200
+        until(lambda: member.fetch("/v2/keys/w", "PUT", "value=now")[0] == 201)
+        for item in watchers:
+            response = item.recv(4096)
+            assert b'"value":"now"' in response
+    finally:
+        for item in watchers:
+            item.close()
+    assert "Traceback" not in log_of(member)

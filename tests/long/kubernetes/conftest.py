@@ -1,0 +1,25 @@
+import os
+import shutil
+
+import pytest
+
+from tests.long.kubernetes.control_plane import ControlPlane
+
+_PROGRAMS = (
+    *("helm", "kubeadm", "kubectl", "kube-apiserver", "kubelet", "kube-proxy"),
+    *("containerd", "runc", "/usr/lib/cni/ptp", "iptables", "dnsmasq", "weed"),
+)
+
+
+@pytest.fixture(scope="session")
+def control_plane(tmp_path_factory):
+    assert "KVD_TEST_ISOLATED" in os.environ, "run these tests with make kubernetes"
+    for program in _PROGRAMS:
+        assert shutil.which(program), f"install {program} (see CONTRIBUTING.rst)"
+    plane = ControlPlane(tmp_path_factory.mktemp("logs"))
+    print(f"\nthe logs of all processes are in {plane.directory}")
+    try:
+        plane.start()
+        yield plane
+    finally:
+        plane.kill()

@@ -1,0 +1,150 @@
+"""The objects that the Helm chart renders."""
+
+import pytest
+import yaml
+
+from tests.long.kubernetes.control_plane import ROOT, run
+from tests.long.kubernetes.release import BASE, CHART, create_namespace
+
+BUILT_IN = (
+    "tls.existingSecret=tls,auth.rootPasswordSecret=root,networkPolicy.enabled=true,"
+    "networkPolicy.clients[0].podSelector.matchLabels.app=web,"
+    "backup.url=s3://bucket/kvd,backup.credentialsSecret=aws,"
+    "autopilot.existingSecret=own,podAntiAffinity=preferred,nodeSelector.disk=ssd,"
+    "readReplicaCount=2,backup.restoreFrom=s3://bucket/old,"
+    "service.type=LoadBalancer,service.loadBalancerSourceRanges={10.0.0.0/8},"
+    "persistence.storageClass=fast,config.quota-backend-bytes=8589934592"
+)
+CUSTOM = (
+    "tls.certManager.issuerRef.name=ca,metrics.serviceMonitor.enabled=true,"
+    "metrics.prometheusRule.enabled=true,metrics.prometheusRule.labels.team=a"
+)
+
+
+def render(values):
+    text = run("helm", "template", "kvd", CHART, "--set", BASE, "--set", values)
+    objects = list(yaml.safe_load_all(text))
+    by_name = {(it["kind"], it["metadata"]["name"]): it for it in objects}
+    assert len(by_name) == len(objects)
+    return by_name
+
+
+@pytest.mark.parametrize("values", ["replicaCount=1", BUILT_IN, CUSTOM], ids=range(3))
+def test_chart_passes_helm_lint(values):
+    run("helm", "lint", "--strict", CHART, "--set", BASE, "--set", values)
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ("replicaCount=2", "replicaCount"),
+        ("replicas=3", "replicas"),
+        ("readReplicaCount=-1", "readReplicaCount"),
+        ("backup.url=file:///backups", "backup/url"),
+        ("config.force-new-cluster=true", "its own cluster"),
+        ("extraEnv[0].name=KVD_FORCE_NEW_CLUSTER", "its own cluster"),
+        ("extraEnv[0].name=ETCD_FORCE_NEW_CLUSTER", "its own cluster"),
+        ("config.default-force-new-cluster=true", "its own cluster"),
+        ("extraEnv[0].name=KVD_DEFAULT_FORCE_NEW_CLUSTER", "its own cluster"),
+        ("config.initial-cluster-state=", "an empty cluster"),
+        ("extraEnv[0].name=KVD_INITIAL_CLUSTER_STATE", "an empty cluster"),
+        ("config.initial-cluster-state=new", "an empty cluster"),
+        (
+            "extraEnv[0].name=KVD_INITIAL_CLUSTER_STATE,extraEnv[0].value=new",
+            "an empty cluster",
+        ),
+        ("config.cluster-size=1", "remove cluster-size"),
+        ("extraEnv[0].name=KVD_LISTEN_PEER_URLS", "remove listen-peer-urls"),
+        ("image.digest=latest", "image/digest"),
+        ("service.selector.app=web", "service/selector"),
+        ("image.repository=", "set image.repository"),
+        ("tls.existingSecret=a,tls.certManager.issuerRef.name=b", "not both"),
+    ],
+)
+def test_chart_rejects_invalid_values(values, message):
+    output = run("helm", "template", CHART, "--set", BASE, "--set", values, check=False)
+    assert message in output.partition("Error:")[2]
+
+
+def test_chart_installs_prometheus_alert_rules_and_a_monitor_for_every_member():
+    objects = render(CUSTOM)
+    alerts = yaml.safe_load((ROOT / "deploy/alerts.yml").read_text())
+    assert objects["PrometheusRule", "kvd"]["spec"] == alerts
+    monitor = objects["ServiceMonitor", "kvd"]["spec"]
+    (service,) = (
+        it
+        for (kind, _), it in objects.items()
+        if kind == "Service"
+        and monitor["selector"]["matchLabels"].items()
+        <= it["metadata"]["labels"].items()
+    )
+    assert service["spec"]["publishNotReadyAddresses"]
+    assert service["metadata"]["labels"][monitor["jobLabel"]] == "kvd"
+
+
+def test_api_server_accepts_the_chart_in_a_restricted_namespace(control_plane):
+    create_namespace("validation")
+    objects = list(render(BUILT_IN).values())
+    for it in objects:
+        it["metadata"]["namespace"] = "validation"
+    command = ["kubectl", "create", "--dry-run=server", "--warnings-as-errors"]
+    run(*command, "--validate=strict", "-f", "-", stdin=yaml.safe_dump_all(objects))
+
+
+@pytest.mark.parametrize(
+    ("values", "name", "value"),
+    [
+        ("replicaCount=3", "KVD_DEFAULT_AUTO_COMPACTION_RETENTION", "1h"),
+        ("config.auto-compaction-retention=0", "KVD_AUTO_COMPACTION_RETENTION", "0"),
+        (BUILT_IN, "KVD_QUOTA_BACKEND_BYTES", "8589934592"),
+    ],
+    ids=range(3),
+)
+def test_chart_passes_options_as_environment_variables(values, name, value):
+    pod = render(values)["StatefulSet", "kvd"]["spec"]["template"]["spec"]
+    assert {"name": name, "value": value} in pod["containers"][0]["env"]
+
+
+def test_pod_labels_reach_all_pods_but_do_not_change_selectors():
+    objects = render(f"{BUILT_IN},podLabels.team=a,podLabels.kvd-role=other")
+    for (kind, _), it in objects.items():
+        if kind in {"StatefulSet", "Job"}:
+            labels = it["spec"]["template"]["metadata"]["labels"]
+            assert labels.pop("team") == "a"
+            assert kind == "Job" or it["spec"]["selector"]["matchLabels"] == labels
+
+
+@pytest.mark.parametrize("prefix", ["KVD", "ETCD"])
+def test_extra_variable_replaces_an_option_that_the_chart_sets(prefix):
+    variable = {"name": f"{prefix}_TRUSTED_CA_FILE", "value": "/own"}
+    values = ",".join(f"extraEnv[0].{key}={value}" for key, value in variable.items())
+    pod = render(f"{BUILT_IN},{values}")["StatefulSet", "kvd"]["spec"]["template"][
+        "spec"
+    ]
+    variables = pod["containers"][0]["env"]
+    assert [it for it in variables if "D_TRUSTED_CA" in it["name"]] == [variable]
+
+
+def test_etcd_variable_that_kvd_ignores_does_not_turn_the_backup_off():
+    objects = render(f"{BUILT_IN},extraEnv[0].name=ETCD_BACKUP_URL,extraEnv[0].value=a")
+    pod = objects["StatefulSet", "kvd"]["spec"]["template"]["spec"]
+    fallback = {"name": "KVD_DEFAULT_BACKUP_URL", "value": "s3://bucket/kvd"}
+    assert fallback in pod["containers"][0]["env"]
+
+
+@pytest.mark.parametrize("source", ["value=existing", "valueFrom.secretKeyRef.key=a"])
+def test_extra_variable_can_record_that_the_cluster_exists(source):
+    render(f"extraEnv[0].name=KVD_INITIAL_CLUSTER_STATE,extraEnv[0].{source}")
+
+
+def test_fullname_override_renames_all_objects():
+    objects = render(f"{BUILT_IN},fullnameOverride=store")
+    assert all(name.startswith("store") for _, name in objects)
+
+
+def test_pods_get_no_api_access_without_rbac():
+    objects = render("rbac.create=false")
+    pod = objects["StatefulSet", "kvd"]["spec"]["template"]["spec"]
+    assert ("Role", "kvd") not in objects
+    assert not pod["automountServiceAccountToken"]
+    assert "httpGet" in pod["containers"][0]["startupProbe"]

@@ -1,0 +1,242 @@
+"""Validates the files in ``deploy/`` and ``conf/`` with the tools that read them."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kvd import __version__
+from kvd.config import Config
+from kvd.server.options.load import load
+from tests.integration.conftest import require
+from tests.support.servers import missing_tools
+
+ROOT = Path(__file__).parents[2]
+DEPLOY = ROOT / "deploy"
+MONITORING = (ROOT / "docs/operations/monitoring.rst").read_text(encoding="utf-8")
+DOCKERFILE = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
+IMAGE_ENVIRONMENT = dict(re.findall(r"(KVD_\w+)=(\S+)", DOCKERFILE))
+ALERTS = yaml.safe_load((DEPLOY / "alerts.yml").read_text(encoding="utf-8"))
+EXPRESSIONS = [rule["expr"] for group in ALERTS["groups"] for rule in group["rules"]]
+
+
+def load_config(environ, path="") -> Config:
+    """Load a configuration as a member does, and assert that it has no warnings."""
+    flags = [("config-file", str(path))] if path else []
+    found = load(
+        flags=flags,
+        environ=environ,
+        read_file=lambda name: Path(name).read_bytes(),
+        is_new=lambda _: True,
+    )
+    assert found.warnings == ()
+    return found.config
+
+
+def assert_one_cluster(members: list[Config]) -> None:
+    """Assert that three members have unique names and the same initial cluster."""
+    assert len({config.name for config in members}) == 3
+    for member in members:
+        assert member.initial_cluster == members[0].initial_cluster
+        assert member.initial_cluster_token == members[0].initial_cluster_token
+        urls = {url for name, url in _pairs(member) if name == member.name}
+        assert urls == set(member.initial_advertise_peer_urls)
+
+
+def _pairs(member: Config) -> list[tuple[str, str]]:
+    return [(name, url) for name, urls in member.initial_cluster for url in urls]
+
+
+@pytest.mark.system
+def test_unit_files_are_accepted_by_systemd(tmp_path):
+    require(not missing_tools("systemd-analyze"), "systemd-analyze (Debian: systemd)")
+    for unit in DEPLOY.glob("kvd*.*"):
+        text = unit.read_text(encoding="utf-8")
+        # systemd-analyze checks that the executable exists.
+        text = text.replace("/opt/kvd/bin/kvd", sys.executable)
+        (tmp_path / unit.name).write_text(text, encoding="utf-8")
+    units = sorted(map(str, tmp_path.iterdir()))
+    assert len(units) == 3
+    done = subprocess.run(
+        ["systemd-analyze", "verify", *units],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    ours = [line for line in done.stderr.splitlines() if "kvd" in line]
+    assert (done.returncode, ours) == (0, [])
+
+
+def promtool_accepts(rules, tmp_path) -> None:
+    require(not missing_tools("promtool"), "promtool (Debian: prometheus)")
+    path = tmp_path / "rules.yml"
+    path.write_text(yaml.safe_dump(rules), encoding="utf-8")
+    done = subprocess.run(
+        ["promtool", "check", "rules", path],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.system
+def test_alerting_rules_are_accepted_by_prometheus(tmp_path):
+    promtool_accepts(ALERTS, tmp_path)
+
+
+@pytest.mark.system
+def test_membership_alerts_fire_only_for_the_affected_member(tmp_path):
+    require(not missing_tools("promtool"), "promtool (Debian: prometheus)")
+    series = {
+        'kvd_cluster_size{instance="healthy"}': "1x60",
+        'kvd_voter{instance="healthy",peer_urls="a"}': "1x60",
+        'kvd_cluster_id{instance="healthy",cluster_id="1"}': "1x10 _x30 1x20",
+        'kvd_cluster_size{instance="shrunk"}': "2x60",
+        'kvd_voter{instance="shrunk",peer_urls="a"}': "1x60",
+        'kvd_voter{instance="shrunk",peer_urls="b"}': "1x10",
+        'kvd_cluster_id{instance="new",cluster_id="2"}': "1x10",
+        'kvd_cluster_id{instance="new",cluster_id="3"}': "_x40 1x20",
+        'kvd_unreachable_members{instance="healthy",role="voter"}': "0x57 1x2",
+        'kvd_unreachable_members{instance="healthy",role="learner"}': "1x60",
+        'kvd_unreachable_members{instance="pending",role="voter"}': "1x60",
+        'kvd_alarm{instance="healthy",type="NOSPACE"}': "0x60",
+        'kvd_alarm{instance="full",type="NOSPACE"}': "1x60",
+        'up{job="kvd",namespace="healthy",instance="a"}': "1x60",
+        'up{job="kvd",namespace="healthy",instance="b"}': "1x10",
+        'up{job="kvd",namespace="gone",instance="a"}': "1x10",
+    }
+    check = {
+        "expr": 'count by (alertname, instance) (ALERTS{alertstate="firing"})',
+        "eval_time": "1h",
+        "exp_samples": [
+            {
+                "labels": '{alertname="KvdVoterUnreachable",instance="pending"}',
+                "value": 1,
+            },
+            {"labels": '{alertname="KvdAlarm",instance="full"}', "value": 1},
+            {"labels": '{alertname="KvdClusterMissing"}', "value": 1},
+            {"labels": '{alertname="KvdTooFewVoters",instance="shrunk"}', "value": 1},
+            {"labels": '{alertname="KvdClusterIdChanged",instance="new"}', "value": 1},
+        ],
+    }
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
+    document = {"rule_files": [str(DEPLOY / "alerts.yml")], "tests": [test]}
+    (tmp_path / "test.yml").write_text(yaml.safe_dump(document), encoding="utf-8")
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True)
+
+
+def test_every_alert_is_documented_on_the_monitoring_page():
+    shown = re.sub(r"\s+", " ", MONITORING)
+    for expression in EXPRESSIONS:
+        for part in expression.replace('up{job="kvd"}', "up").split(" or "):
+            assert f"``{part}``" in shown
+
+
+@pytest.mark.system
+def test_dashboard_queries_only_existing_metrics(tmp_path):
+    document = json.loads((DEPLOY / "dashboard.json").read_text(encoding="utf-8"))
+    drawn = [
+        target["expr"] for panel in document["panels"] for target in panel["targets"]
+    ]
+    assert len(drawn) > 10
+    rules = [
+        {"record": f"drawn:{number}", "expr": expression}
+        for number, expression in enumerate(drawn)
+    ]
+    promtool_accepts({"groups": [{"name": "drawn", "rules": rules}]}, tmp_path)
+    known = set(re.findall(r"^   \* - ``(\w+)``$", MONITORING, re.MULTILINE))
+    named = re.findall(
+        r"\b(?:etcd|kvd|process|os)_\w+", " ".join([*drawn, *EXPRESSIONS])
+    )
+    assert {name.removesuffix("_bucket") for name in named} <= known
+
+
+@pytest.mark.parametrize("directory", ["cluster", "tls", "machines", "machines-tls"])
+def test_example_config_files_bootstrap_one_cluster(directory):
+    files = sorted((ROOT / "conf" / directory).glob("*.yml"))
+    assert_one_cluster([load_config({}, path) for path in files])
+
+
+def compose_file(state=None):
+    """Parse the Compose file with this value of its variable ``STATE``."""
+    text = (DEPLOY / "compose.yml").read_text(encoding="utf-8")
+    return yaml.safe_load(re.sub(r"\${STATE:-(\w+)}", state or r"\1", text))
+
+
+def test_compose_members_return_after_a_reboot_but_do_not_bootstrap_again():
+    for service in compose_file()["services"].values():
+        assert service["restart"] == "unless-stopped"
+        member = load_config(IMAGE_ENVIRONMENT | service["environment"])
+        assert member.initial_cluster_state == "existing"
+
+
+def test_unit_reloads_with_nothing_but_a_shell():
+    unit = (DEPLOY / "kvd.service").read_text(encoding="utf-8")
+    (line,) = re.findall(r"ExecReload=(.*)", unit)
+    with subprocess.Popen(
+        ["env", "--default-signal=HUP", "cat"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+    ) as member:
+        member.stdin.write(b"started\n")
+        member.stdout.readline()
+        command = shlex.split(line.replace("${MAINPID}", str(member.pid)))
+        assert command[0] == "/bin/sh"
+        subprocess.run(command, env={"PATH": "/nowhere"}, check=True)
+    assert member.returncode == -signal.SIGHUP
+
+
+def test_compose_services_bootstrap_one_cluster():
+    document = compose_file("new")
+    members = []
+    for service in document["services"].values():
+        assert (DEPLOY / service["build"]["context"]).resolve() == ROOT
+        assert (ROOT / service["build"]["dockerfile"]).exists()
+        members.append(load_config(IMAGE_ENVIRONMENT | service["environment"]))
+    assert_one_cluster(members)
+
+
+def test_compose_members_listen_for_peers_only_on_the_internal_network():
+    document = compose_file("new")
+    network = document["networks"]["members"]
+    assert network["internal"]
+    for service in document["services"].values():
+        address = service["networks"]["members"]["ipv4_address"]
+        assert ip_address(address) in ip_network(network["ipam"]["config"][0]["subnet"])
+        member = load_config(IMAGE_ENVIRONMENT | service["environment"])
+        assert member.listen_peer_urls == (f"http://{address}:2380",)
+        assert member.initial_advertise_peer_urls == member.listen_peer_urls
+
+
+def test_docker_image_can_be_health_checked_from_outside_the_container():
+    assert IMAGE_ENVIRONMENT["KVD_DEFAULT_LISTEN_METRICS_URLS"] == "http://0.0.0.0:2381"
+
+
+def test_helm_chart_matches_the_docker_image_and_has_the_projects_alerting_rules():
+    chart = DEPLOY / "helm" / "kvd"
+    values = yaml.safe_load((chart / "values.yaml").read_text(encoding="utf-8"))
+    user = "USER {runAsUser:d}:{runAsGroup:d}".format(**values["podSecurityContext"])
+    assert user in DOCKERFILE.splitlines()
+    metadata = yaml.safe_load((chart / "Chart.yaml").read_text(encoding="utf-8"))
+    assert metadata["appVersion"] == __version__.partition("+")[0]
+    assert (chart / "files" / "alerts.yml").samefile(DEPLOY / "alerts.yml")
+
+
+def test_dockerfile_copies_only_existing_files():
+    copied = re.findall(r"^COPY (?!--from)(.*) \S+$", DOCKERFILE, re.MULTILINE)
+    assert copied
+    for line in copied:
+        for name in line.split():
+            assert (ROOT / name).exists(), name

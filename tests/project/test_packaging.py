@@ -1,0 +1,211 @@
+"""Tests for the contents of kvd's wheel and source distribution."""
+
+from __future__ import annotations
+
+import ast
+import re
+import shutil
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+import kvd
+from kvd.base.process.logs import version_string
+
+ROOT = Path(__file__).parents[2]
+
+
+def run_command(*command: str, cwd: Path | None = None) -> None:
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+def built(kind: str, source: Path, directory: Path) -> Path:
+    """Build a ``wheel`` or an ``sdist`` through setuptools' backend, as pip does."""
+    directory.mkdir(exist_ok=True)
+    program = (
+        "import sys; from setuptools import build_meta as b; "
+        f"b.build_{kind}(sys.argv[1])"
+    )
+    run_command(sys.executable, "-c", program, str(directory), cwd=source)
+    (made,) = directory.iterdir()
+    return made
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    """A copy of the project whose build directory contains a stale, deleted module."""
+    source = tmp_path_factory.mktemp("project")
+    for name in ("setup.py", "pyproject.toml", "README.rst", "LICENSE"):
+        shutil.copy(ROOT / name, source)
+    for name in ("kvd", "twisted"):
+        ignored = shutil.ignore_patterns("__pycache__", "dropin.cache")
+        shutil.copytree(ROOT / name, source / name, ignore=ignored)
+    built = source / "build" / "lib" / "kvd"
+    built.mkdir(parents=True)
+    (built / "deleted.py").write_text("")
+    return source
+
+
+@pytest.fixture(scope="module")
+def wheel(source, tmp_path_factory):
+    return built("wheel", source, tmp_path_factory.mktemp("wheel"))
+
+
+def names_in(wheel):
+    names = zipfile.ZipFile(wheel).namelist()
+    return {name for name in names if ".dist-info/" not in name}
+
+
+@pytest.mark.slow
+def test_wheel_built_from_sdist_has_the_same_files(source, wheel, tmp_path):
+    archive = built("sdist", source, tmp_path / "sdist")
+    run_command("tar", "-xzf", str(archive), cwd=tmp_path)
+    (unpacked,) = tmp_path.glob("txkvd-*")
+    made = built("wheel", unpacked, tmp_path / "wheel")
+    assert names_in(made) == names_in(wheel)
+
+
+def test_wheel_is_named_txkvd_with_the_current_version(wheel):
+    assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
+
+
+def test_version_is_a_calendar_version():
+    """A leading zero would be dropped from the wheel's name, and rejected by Helm."""
+    assert re.fullmatch(r"[2-9]\d\.([1-9]|1[0-2])\.(0|[1-9]\d*)", kvd.__version__)
+
+
+def git(clone, *arguments):
+    author = ("-c", "user.name=a", "-c", "user.email=a@b.example")
+    command = ["git", "-C", clone, *author, *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+@pytest.fixture
+def clone(source, tmp_path):
+    """A Git checkout of the project, without tags or news fragments."""
+    clone = tmp_path / "clone"
+    shutil.copytree(source, clone)
+    (clone / "newsfragments").mkdir()
+    (clone / "newsfragments" / ".gitignore").touch()
+    git(clone, "init", "-q")
+    git(clone, "commit", "-q", "--allow-empty", "-m", "first")
+    return clone
+
+
+def test_release_has_a_plain_version_in_a_clone_without_tags(clone, tmp_path):
+    wheel = built("wheel", clone, tmp_path / "wheel")
+    assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
+
+
+def test_version_includes_the_commit_between_releases(clone, tmp_path, monkeypatch):
+    """This applies to both the running version and a wheel, whatever the tags are."""
+    (clone / "newsfragments" / "1.bugfix.rst").touch()
+    git(clone, "tag", kvd.__version__)
+    commit = git(clone, "rev-parse", "HEAD")
+    monkeypatch.setattr(kvd, "__file__", str(clone / "kvd" / "__init__.py"))
+    version_string.cache_clear()
+    try:
+        assert version_string() == f"{kvd.__version__}+g{commit[:8]}"
+    finally:
+        version_string.cache_clear()
+
+    archive = zipfile.ZipFile(built("wheel", clone, tmp_path / "wheel"))
+
+    (module,) = [name for name in archive.namelist() if name == "kvd/__init__.py"]
+    version = re.search(r'__version__ = "(.*)"', archive.read(module).decode())[1]
+    assert re.fullmatch(rf"{kvd.__version__}\+\d{{12}}\.g{commit[:7]}\w*", version)
+    assert Path(archive.filename).name.startswith(f"txkvd-{version}-")
+
+
+def test_wheel_contains_every_module_and_the_twistd_plugin(wheel):
+    names = set(zipfile.ZipFile(wheel).namelist())
+    ours = {
+        path.relative_to(ROOT).as_posix()
+        for path in (ROOT / "kvd").rglob("*")
+        if path.is_file() and "__pycache__" not in path.parts
+    }
+    assert ours == {name for name in names if name.startswith("kvd/")}
+    assert "kvd/py.typed" in names
+    assert "twisted/plugins/kvd_plugin.py" in names
+
+
+def test_wheel_does_not_shadow_the_twisted_package(wheel):
+    """Shipping ``twisted/__init__.py`` would hide Twisted itself."""
+    names = zipfile.ZipFile(wheel).namelist()
+    assert [name for name in names if name.startswith("twisted/")] == [
+        "twisted/plugins/kvd_plugin.py"
+    ]
+    assert not any(name.startswith(("tests/", "bench/")) for name in names)
+
+
+def test_kvd_and_kvctl_are_entry_points(wheel):
+    archive = zipfile.ZipFile(wheel)
+    (name,) = [item for item in archive.namelist() if item.endswith("entry_points.txt")]
+    names = archive.read(name).decode()
+    assert "kvd = kvd.cli.command:main" in names
+    assert "kvctl = kvd.cli.kvctl.__main__:main" in names
+
+
+def test_twistd_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
+    """The wheel is unpacked separately from Twisted's own plugin directory."""
+    zipfile.ZipFile(wheel).extractall(tmp_path)
+    program = (
+        "import sys; sys.path.insert(0, sys.argv.pop(1))\n"
+        "from twisted.application.service import IServiceMaker\n"
+        "from twisted.plugin import getPlugins\n"
+        "import kvd\n"
+        "print(kvd.__file__)\n"
+        "print([p.tapname for p in getPlugins(IServiceMaker)].count('kvd') > 0)\n"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program, str(tmp_path)],
+        capture_output=True,
+        text=True,
+        check=True,
+        cwd=tmp_path,
+    )
+    assert done.stdout.splitlines() == [str(tmp_path / "kvd" / "__init__.py"), "True"]
+
+
+def compiled_modules():
+    """Map each module that ``setup.py`` lists for compilation to its files."""
+    (compiled,) = (
+        ast.literal_eval(item.value)
+        for item in ast.parse((ROOT / "setup.py").read_text()).body
+        if isinstance(item, ast.Assign) and ast.unparse(item.targets[0]) == "COMPILED"
+    )
+    return {
+        f"{package}/{name}": list((ROOT / "kvd" / package).glob(f"{name}.py"))
+        for package, names in compiled.items()
+        for name in names.split()
+    }
+
+
+def test_every_module_listed_for_compilation_exists():
+    """Otherwise a module that was moved would silently stop being compiled."""
+    listed = compiled_modules()
+    assert listed
+    assert [name for name, files in listed.items() if not files] == []
+
+
+def test_compiled_modules_have_no_slice_bounds_with_side_effects():
+    """mypyc may evaluate slice bounds twice (see ``docs/design/native-build.rst``)."""
+    harmless = (
+        r"len|min|max|bisect_(left|right)|\w+\.(start|end)"
+        r"|count_names_fitting_in_response"
+    )
+    found = [
+        f"{file}:{call.lineno}"
+        for files in compiled_modules().values()
+        for file in files
+        for bounds in ast.walk(ast.parse(file.read_text()))
+        if isinstance(bounds, ast.Slice)
+        for call in ast.walk(bounds)
+        if isinstance(call, ast.Call)
+        and not re.fullmatch(harmless, ast.unparse(call.func))
+    ]
+    assert found == []
