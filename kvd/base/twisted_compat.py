@@ -4,8 +4,8 @@ The only module that uses private names of Twisted and pyOpenSSL.
 Each entry gives the measured gain, or the reason why no public API will do, and says
 what happens if a release lacks the names. An optimization falls back to the public
 API. Anything else raises :class:`ConfigError` when the feature is set up.
-``docs/design/twisted.rst`` has an overview, and ``tests/base/test_twisted_compat.py``
-checks the other modules.
+``docs/design/dependencies.rst`` has an overview,
+and ``tests/base/test_twisted_compat.py`` checks the other modules.
 """
 
 # ruff: noqa: SLF001, ANN401 -- private names, which have no types

@@ -4,7 +4,7 @@ Decides when a member with an empty data directory may bootstrap its cluster.
 Such a member cannot tell whether it is new or has lost its disk. If it took part in the
 cluster before, it has forgotten its votes and acknowledged entries, and could cause a
 write to be lost. It therefore queries the other initial members, and waits until they
-all report the same directory IDs. ``docs/design/bootstrap.rst`` explains why this is
+all report the same directory IDs. ``docs/design/membership.rst`` explains why this is
 safe.
 """
 

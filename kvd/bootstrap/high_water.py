@@ -1,7 +1,7 @@
 """
 Estimates the highest revision that the clients of a lost cluster may have seen.
 
-See ``docs/design/revisions-after-restore.rst``.
+See ``docs/design/backup.rst``.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 Runs the Twisted client in a background thread, for the blocking and asyncio clients.
 
 Only that thread changes the state of Twisted objects. Other threads reach it through a
-:class:`BackgroundCall`. ``docs/design/blocking-and-asyncio-clients.rst`` explains the
+:class:`BackgroundCall`. ``docs/design/clients.rst`` explains the
 design.
 """
 

@@ -2,7 +2,7 @@
 The command ``python -m tests.fuzzer``, which searches for clients that harm a member.
 
 It prints each finding with the command that replays it, continues, and exits with
-status 1 if there was any. See ``docs/design/adversarial-testing.rst``.
+status 1 if there was any. See ``docs/design/testing.rst``.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ A distributed work queue with at-least-once delivery.
     path/claims/NAME    the claim on that item, with its worker's lease
     path/failed/NAME    an item that has used all its attempts
 
-``docs/design/recipes.rst`` explains how a worker finds the oldest item.
+``docs/design/clients.rst`` explains how a worker finds the oldest item.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """
 Authenticated encryption of saved backups and of the objects in an archive.
 
-See ``docs/design/restoring-backups.rst``. Field sizes are in bytes::
+See ``docs/design/backup.rst``. Field sizes are in bytes::
 
     "kvd-aes1" key_id:8 salt:32 block ...      each block is 1 MiB of data and a tag:16,
                                                except the last, which is shorter

@@ -74,7 +74,7 @@ class Authentication:
     Verifies passwords, caches the results, and lets equal requests share one check.
 
     A cached result is valid until the user's password hash changes; see
-    ``docs/design/v2-authentication.rst``.
+    ``docs/design/authentication.rst``.
 
     :param secret: a per-process random key for hashing the cached headers.
     :param hash_of: returns a user's password hash, or ``""`` if there is no such user.

@@ -2,7 +2,7 @@
 The envelope that wraps a state machine request in a Raft entry.
 
 Integers are big-endian, and field sizes are in bytes
-(``docs/design/request-format.rst``)::
+(``docs/design/disk-format.rst``)::
 
     version:1 member_id:8 sequence:8 time_ns:8 name_bytes:1  name body
 

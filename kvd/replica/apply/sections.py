@@ -3,7 +3,7 @@ Encodes snapshot content as a stream of frames, one section per state machine.
 
 Each frame's CRC-32 continues from the previous frame's, so the reader detects a
 corrupt, missing, repeated or reordered frame immediately. Field sizes are in bytes
-(``docs/design/snapshots.rst``)::
+(``docs/design/disk-format.rst``)::
 
     frame   kind:1 payload_bytes:4 payload crc:4
 

@@ -1,4 +1,4 @@
-"""Reacts to a full or stuck local disk (``docs/design/disk-stalls.rst``)."""
+"""Reacts to a full or stuck local disk (``docs/design/failover.rst``)."""
 
 from __future__ import annotations
 

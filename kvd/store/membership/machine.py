@@ -49,7 +49,7 @@ class ClusterMachine(V2WriteSourceBase):
     :ivar archive_claims: the IDs of the claims with which the cluster proves that it
         owns its backup archive (``docs/design/backup.rst``).
     :ivar ceiling_offset: the revision ceiling at time 0, or None if there is none yet
-        (``docs/design/revisions-after-restore.rst``).
+        (``docs/design/backup.rst``).
     :param feature_level_max: the highest feature level that this member supports. Its
         only effect is that a higher level raises :class:`UpgradeRequired`.
     """

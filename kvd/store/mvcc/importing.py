@@ -1,7 +1,7 @@
 """
 Imports keys from another cluster, preserving their original revisions.
 
-See ``docs/design/import.rst``.
+See ``docs/design/v3-store.rst``.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 Encodes a point-in-time snapshot of the v3 store lazily, and decodes it.
 
 Integers are big-endian. The section is a sequence of items, each of which is
-``kind:1 length:4 content`` (``docs/design/snapshots.rst``)::
+``kind:1 length:4 content`` (``docs/design/disk-format.rst``)::
 
      1 header          revision:8 compacted_revision:8 first_logged_revision:8
      2 lease           id:8 ttl:8 remaining:8

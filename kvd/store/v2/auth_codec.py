@@ -1,5 +1,5 @@
 """
-JSON encoding of v2 auth requests and snapshots (``docs/design/v2-authentication.rst``).
+JSON encoding of v2 auth requests and snapshots (``docs/design/authentication.rst``).
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
 """
 The v2 write commands in the Raft log, and their binary encoding.
 
-Integers are big-endian (``docs/design/request-format.rst``)::
+Integers are big-endian (``docs/design/disk-format.rst``)::
 
     version:1 op:1 flags:1 prev_index:8 expiration:8 limit:4
     path_bytes:4 value_bytes:4 prev_value_bytes:4  path value prev_value
 
 If authentication is enabled, the user name comes first
-(``docs/design/v2-authentication.rst``)::
+(``docs/design/authentication.rst``)::
 
     version:1 (= 2) slash:1 auth_index:8 user_bytes:4  user  version 1 command
 """

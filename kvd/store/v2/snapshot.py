@@ -3,7 +3,7 @@ Encodes a point-in-time snapshot of the v2 store lazily, and decodes it.
 
 Integers are big-endian, sizes are in bytes, and text is stored as its original bytes.
 The header is followed by the event history, and then the tree in depth-first order
-(``docs/design/snapshots.rst``)::
+(``docs/design/disk-format.rst``)::
 
     header    etcd_index:8 counters:8*13 event_count:4
     event     0                                       a member or auth change

@@ -1,6 +1,6 @@
 """
 Authenticates v3 calls and checks their permissions
-(``docs/design/v3-authentication.rst``).
+(``docs/design/authentication.rst``).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tracks lease expiry on the leader; see ``docs/design/leases.rst``."""
+"""Tracks lease expiry on the leader; see ``docs/design/v3-store.rst``."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """
-The v3 Lease service: grants, revocations and keep-alives (``docs/design/leases.rst``).
+The v3 Lease service: grants, revocations and keep-alives.
+
+See "Leases in the v3 API" in ``docs/design/v3-store.rst``.
 """
 
 from __future__ import annotations

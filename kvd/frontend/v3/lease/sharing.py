@@ -1,4 +1,4 @@
-"""Lets keys that expire together share a lease (``docs/design/leases.rst``)."""
+"""Lets keys that expire together share a lease (``docs/design/v3-store.rst``)."""
 
 from __future__ import annotations
 

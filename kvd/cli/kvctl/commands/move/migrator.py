@@ -95,7 +95,7 @@ class StoreMigrator:
         also limits how many written keys are tracked.
     :ivar tracked_bytes_max: maximum total size of the tracked keys.
     :ivar imports: True if the target stores keys with the source's revisions. Otherwise
-        they are written in the source's order (``docs/design/import.rst``).
+        they are written in the source's order (``docs/design/v3-store.rst``).
     :ivar is_ahead: False if the target's revision has to stay below the source's.
     :ivar is_preparing: True once the switchover is requested. It starts when
         :attr:`is_ready_for_switchover`.
