@@ -42,7 +42,7 @@ VERSION = (
 # docs/design/native-build.rst explains their coding rules and why others are left out.
 COMPILED = {
     "": "errors",
-    "base": "completion fsync histogram sorted_map after_reading value_class",
+    "base": "completion disk fsync histogram sorted_map after_reading value_class",
     "base/gocompat": "strings",
     "base/process": "main_loop",
     "features/audit": "*",
@@ -66,7 +66,7 @@ COMPILED = {
     "raft": "*",
     "replica/apply": "*",
     "replica/node": "*",
-    "replica/storage": "disk log_state persistence records segments snapshots wal "
+    "replica/storage": "log_state persistence records segments snapshots wal "
     "wal_index worker",
     "replica/transport": "message_stream peer_counts send_queue transport",
     "store": "state_machine",

@@ -15,6 +15,7 @@ from functools import partial
 from types import FrameType
 from typing import Final, NoReturn
 
+from kvd.base.disk import Disk, RealDisk
 from kvd.cli.kvctl.command import CliCommand, Context
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.flags import PATH, flag, integer, option
@@ -28,7 +29,6 @@ from kvd.features.backup.data_dir_copy import (
     back_up,
 )
 from kvd.replica.storage.data_dir import Identity, StorageSettings
-from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.salvage import read_intact_data
 
 _OPTIONS: Final = (

@@ -18,13 +18,13 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
+from kvd.base.disk import Disk, RealDisk
 from kvd.base.process.exit_status import ExitStatus
 from kvd.base.process.host import Process
 from kvd.base.reactor import Reactor
 from kvd.bootstrap.discover import InitialMemberDiscovery
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.server.service import KvdService
 
 if TYPE_CHECKING:

@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
 from kvd.base.class_logger import ClassLogger
+from kvd.base.disk import Disk, RealDisk
 from kvd.base.process.exit_status import ExitStatus
 from kvd.base.process.host import Process
 from kvd.base.process.logs import EMBEDDING
@@ -46,7 +47,6 @@ from kvd.net.http.calls import STOPPED
 from kvd.net.http.exchange import AnyResponse, Request
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.service import CHILD_STOP_SECONDS, PortService
-from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.open import open_storage
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.server.components import Components, Environment

@@ -34,7 +34,7 @@ def _round_down_to_sector(offset: int, size: int) -> int:
 
 class SimulatedDisk:
     """
-    An in-memory implementation of :class:`kvd.replica.storage.disk.Disk`.
+    An in-memory implementation of :class:`kvd.base.disk.Disk`.
 
     Changes are visible immediately, but survive :meth:`power_cut` only once the file or
     directory has been fsynced. A power loss keeps an arbitrary prefix of the other
@@ -405,7 +405,7 @@ class SimulatedFile:
     """
     A simulated file opened for appending.
 
-    It implements :class:`kvd.replica.storage.disk.AppendFile`.
+    It implements :class:`kvd.base.disk.AppendFile`.
     """
 
     def __init__(self, disk: SimulatedDisk, inode: Inode) -> None:
@@ -444,7 +444,7 @@ class SimulatedOpenFile:
     """
     A simulated file opened for reading.
 
-    It implements :class:`kvd.replica.storage.disk.OpenFile`.
+    It implements :class:`kvd.base.disk.OpenFile`.
     """
 
     _disk: SimulatedDisk
@@ -462,7 +462,7 @@ class SimulatedOpenFile:
 
 class SimulatedLock:
     """
-    A simulated file lock, which implements :class:`kvd.replica.storage.disk.FileLock`.
+    A simulated file lock, which implements :class:`kvd.base.disk.FileLock`.
     """
 
     def __init__(self, disk: SimulatedDisk, path: str) -> None:

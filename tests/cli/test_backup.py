@@ -11,12 +11,12 @@ from functools import partial
 
 import pytest
 
+from kvd.base.disk import RealDisk
 from kvd.cli import backup, command
 from kvd.cli.kvctl.command import CliCommand
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
-from kvd.replica.storage.disk import RealDisk
 from tests.replica.storage.disk_helpers import opened
 from tests.replica.storage.fakes import entries, meta_at, state
 

@@ -12,12 +12,12 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
+from kvd.base.disk import RealDisk
 from kvd.cli import command, restore
 from kvd.cli.kvctl.streams import Streams
 from kvd.errors import StorageError
 from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.data_dir import StorageSettings
-from kvd.replica.storage.disk import RealDisk
 from kvd.store.bbolt import bolt_file
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.bolt_reader import BoltReader

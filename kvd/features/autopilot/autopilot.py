@@ -13,6 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvd.base.class_logger import ClassLogger
+from kvd.base.disk import DISK_FULL, Disk
 from kvd.base.reactor import Reactor
 from kvd.bootstrap.directories import storage_settings
 from kvd.bootstrap.identity import InitialLog
@@ -31,7 +32,6 @@ from kvd.features.autopilot.survey import (
 )
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.replica.storage.data_dir import DataDir, Identity
-from kvd.replica.storage.disk import DISK_FULL, Disk
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.segments import WAL_SUFFIX
 from kvd.replica.storage.set_aside import (

@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.disk import Disk
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
@@ -32,7 +33,6 @@ from kvd.bootstrap.peer_url_check import resolve_host
 from kvd.config import Config
 from kvd.errors import ConfigError, PeerError, RequestError
 from kvd.net.tls.settings import tls_settings
-from kvd.replica.storage.disk import Disk
 from kvd.replica.transport.commands import RpcDeclined
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.survey import request_autopilot_status

@@ -16,6 +16,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
+from kvd.base.disk import Disk
 from kvd.errors import StorageError
 from kvd.raft.messages import NOBODY, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.contents import BackupChecksum, DataDirContents, read_contents
@@ -27,7 +28,6 @@ from kvd.replica.storage.data_dir import (
     remove_files,
     storage_error_from,
 )
-from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.records import RaftStateRecord
 from kvd.replica.storage.recovery import NO_SNAPSHOT

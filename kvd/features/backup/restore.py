@@ -19,6 +19,7 @@ from zlib import crc32
 
 import attrs
 
+from kvd.base.disk import RealDisk
 from kvd.bootstrap.high_water import HighWaterMark
 from kvd.errors import ArchiveError, StorageError
 from kvd.features.backup.data_dir_copy import create_data_dir_from_snapshot
@@ -38,7 +39,6 @@ from kvd.features.backup.timelines import archive_exists, format_time
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage.contents import DataDirContents, read_contents
 from kvd.replica.storage.data_dir import Identity, StorageSettings
-from kvd.replica.storage.disk import RealDisk
 from kvd.store.mvcc.intervals import EVERYTHING
 
 _SAVED: Final = b"kvd-backup "

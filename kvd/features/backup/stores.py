@@ -15,9 +15,9 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from kvd.base.disk import RealDisk
 from kvd.base.fsync import fsync
 from kvd.errors import ArchiveError
-from kvd.replica.storage.disk import RealDisk
 
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store

@@ -9,10 +9,10 @@ from typing import Final
 
 import attrs
 
+from kvd.base.disk import Disk
 from kvd.errors import StorageError
 from kvd.raft.messages import Entry
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
-from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.recovery import NO_SNAPSHOT, reconcile_snapshot_with_wal
 from kvd.replica.storage.replay import WalReplay

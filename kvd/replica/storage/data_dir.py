@@ -22,6 +22,7 @@ from zlib import crc32
 
 import attrs
 
+from kvd.base.disk import Disk, FileLock
 from kvd.errors import CorruptionError, Quarantined, StorageError, invariant
 from kvd.replica.storage.directory_identity import (
     DIRECTORY_IDENTITY_BYTES_MAX,
@@ -29,7 +30,6 @@ from kvd.replica.storage.directory_identity import (
     decode_directory_identity,
     encode_directory_identity,
 )
-from kvd.replica.storage.disk import Disk, FileLock
 from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.replica.storage.records import FORMAT_VERSION
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from kvd.base.disk import Disk
 from kvd.errors import StorageError
-from kvd.replica.storage.disk import Disk
 
 _WAL_SUFFIX: Final = ".wal"
 # An etcd WAL file starts with an 8-byte length and a checksum record (type 4).

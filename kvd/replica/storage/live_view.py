@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from kvd.base.disk import Disk, OpenFile
 from kvd.replica.storage.data_dir import TEMPORARY, DataDir, storage_error_from
-from kvd.replica.storage.disk import Disk, OpenFile
 from kvd.replica.storage.segments import list_segments
 from kvd.replica.storage.snapshots import durable_snapshot_names
 

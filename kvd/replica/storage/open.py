@@ -7,13 +7,13 @@ from collections.abc import Callable
 import attrs
 from twisted.internet.defer import Deferred
 
+from kvd.base.disk import Disk
 from kvd.replica.storage.data_dir import (
     DataDir,
     Identity,
     StorageSettings,
     storage_error_from,
 )
-from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.recovery import RecoveredState, RecoveryResult, recover
 from kvd.replica.storage.worker import Worker

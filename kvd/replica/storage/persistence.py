@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 from zlib_ng.zlib_ng import crc32
 
+from kvd.base.disk import DISK_FULL, AppendFile, Disk
 from kvd.errors import (
     InsufficientDiskSpace,
     InvariantViolated,
@@ -30,7 +31,6 @@ from kvd.replica.storage.data_dir import (
     storage_error_from,
 )
 from kvd.replica.storage.directory_identity import DirectoryIdentity
-from kvd.replica.storage.disk import DISK_FULL, AppendFile, Disk
 from kvd.replica.storage.records import RaftStateRecord, SnapshotReference
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,

@@ -6,6 +6,7 @@ from collections.abc import Callable, Generator
 
 import attrs
 
+from kvd.base.disk import Disk
 from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import Configuration, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.data_dir import (
@@ -15,7 +16,6 @@ from kvd.replica.storage.data_dir import (
     StorageSettings,
     remove_files,
 )
-from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.records import (
     EMPTY_SAVE,
     SEGMENT_HEADER_BYTES,

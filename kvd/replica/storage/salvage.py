@@ -7,6 +7,7 @@ from collections.abc import Generator, Iterator
 from contextlib import suppress
 from typing import Final
 
+from kvd.base.disk import Disk, ReadableDisk
 from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import Entry, EntryKind, SnapshotMeta
 from kvd.replica.storage.contents import DataDirContents
@@ -16,7 +17,6 @@ from kvd.replica.storage.data_dir import (
     StorageSettings,
     storage_error_from,
 )
-from kvd.replica.storage.disk import Disk, ReadableDisk
 from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.records import (
     SEGMENT_HEADER_BYTES,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvd.base.disk import Disk
 from kvd.replica.storage.data_dir import (
     TEMPORARY,
     DataDir,
@@ -12,7 +13,6 @@ from kvd.replica.storage.data_dir import (
     storage_error_from,
     take_lock,
 )
-from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.segments import SET_ASIDE, WAL_SUFFIX
 
 COPIES_MAX: Final = 3

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import attrs
 
+from kvd.base.disk import Disk
 from kvd.errors import InsufficientDiskSpace
 from kvd.replica.node.disk_budget import DiskUsage
 from kvd.replica.storage.data_dir import DataDir
-from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.snapshots import SnapshotDirectory
 from kvd.replica.storage.wal import Wal
 

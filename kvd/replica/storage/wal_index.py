@@ -7,10 +7,10 @@ from typing import Final
 
 from zlib_ng.zlib_ng import crc32
 
+from kvd.base.disk import ReadableDisk
 from kvd.errors import CorruptionError
 from kvd.raft.messages import Entry
 from kvd.replica.storage.data_dir import storage_error_from
-from kvd.replica.storage.disk import ReadableDisk
 from kvd.replica.storage.records import (
     RECORD_HEADER_BYTES,
     RaftStateRecord,

@@ -7,9 +7,9 @@ import socket
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from kvd.base.disk import RealDisk
 from kvd.base.process.cgroup import usable_memory_bytes
 from kvd.errors import StorageError
-from kvd.replica.storage.disk import RealDisk
 from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.server.options.config_file import BYTES_MAX
 from kvd.server.options.load import Loaded, load

@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
 
 from kvd.base.class_logger import ClassLogger
+from kvd.base.disk import Disk, RealDisk
 from kvd.base.process.host import Process
 from kvd.base.process.logs import EMBEDDING
 from kvd.base.reactor import Reactor
@@ -29,7 +30,6 @@ from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
 from kvd.net.http.port import DRAIN_SECONDS
 from kvd.net.listeners.listeners import ListenerGroup, endpoint
 from kvd.net.listeners.service import CHILD_STOP_SECONDS, PortService
-from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.server.options.checks import proxy_problems
 from kvd.server.proxy.data_dir import ProxyDataDir

@@ -4,7 +4,7 @@ import os
 
 from twisted.internet.defer import Deferred
 
-from kvd.replica.storage.disk import RealDisk
+from kvd.base.disk import RealDisk
 from kvd.replica.storage.open import StorageSettings, open_storage
 from tests.replica.storage.fakes import IDENTITY, FakeWorker
 

@@ -11,9 +11,9 @@ from contextlib import suppress
 
 import pytest
 
+from kvd.base.disk import RealDisk
 from kvd.errors import StorageError
 from kvd.replica.storage.data_dir import take_lock
-from kvd.replica.storage.disk import RealDisk
 from tests.replica.storage.disk_helpers import opened
 from tests.replica.storage.fakes import entries, meta_at, state
 
@@ -307,7 +307,7 @@ def test_write_interrupted_by_a_signal_completes(disk, path):
     """
     code = """
 import os, signal, sys, threading
-from kvd.replica.storage.disk import _RealFile
+from kvd.base.disk import _RealFile
 signal.signal(signal.SIGALRM, lambda *_: None)
 signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)
 read, write = os.pipe()
@@ -460,8 +460,7 @@ def test_directory_lock_names_its_holder_and_excludes_other_processes(disk, path
         RealDisk().lock(path)
     assert caught.value.filename == path
     code = (
-        "import sys; from kvd.replica.storage.disk import RealDisk; "
-        "RealDisk().lock(sys.argv[1])"
+        "import sys; from kvd.base.disk import RealDisk; RealDisk().lock(sys.argv[1])"
     )
     command = [sys.executable, "-c", code, path]
     done = subprocess.run(command, check=False, capture_output=True, timeout=20)

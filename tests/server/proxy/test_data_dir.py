@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
+from kvd.base.disk import RealDisk
 from kvd.errors import StorageError
-from kvd.replica.storage.disk import RealDisk
 from kvd.server.proxy.data_dir import ProxyDataDir
 from kvd.server.proxy.documents import encode_peer_urls
 from kvd.testing.clock import SimulatedCrash

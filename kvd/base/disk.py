@@ -1,5 +1,5 @@
 """
-The file system interface used by storage, and its real implementation.
+The file system interface for durable files, and its real implementation.
 
 All calls block, so they run on the disk thread. Failures raise ``OSError``.
 """
