@@ -208,6 +208,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--trace", action="store_true", help="with --seed: print everything"
     )
+    parser.add_argument(
+        "--counters", action="store_true", help="print how often each fault occurred"
+    )
     options = parser.parse_args(arguments)
     if options.seed is not None:
         return _run_single_seed(options.seed, options.members, with_trace=options.trace)
@@ -216,7 +219,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         run_seeds(seeds, members=options.members, processes=options.processes),
         len(seeds),
     )
-    print(tally.table())
+    if options.counters:
+        print(tally.table())
     print(
         f"{tally.seeds} seeds, {tally.operations} operations, "
         f"{len(tally.failures)} failed"

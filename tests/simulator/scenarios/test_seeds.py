@@ -57,11 +57,12 @@ def test_different_seeds_produce_different_simulations():
         assert plan_of(plan.seed, plan.members) == plan
 
 
-def test_simulator_command_prints_a_summary_table_and_exits_with_zero(capsys):
-    assert simulator.main(["--seeds", "3", "--start", "40", "--processes", "1"]) == 0
+@pytest.mark.parametrize("flags", [[], ["--counters"]])
+def test_simulator_command_prints_a_summary_and_exits_with_zero(capsys, flags):
+    assert simulator.main(["--seeds=3", "--start=40", "--processes=1", *flags]) == 0
     out, err = capsys.readouterr()
     assert "3 seeds, " in out
-    assert "fault or event" in out
+    assert ("fault or event" in out) == bool(flags)
     assert "3/3 seeds, 0 failed" in err
 
 
