@@ -97,7 +97,7 @@ quick: lint imports ## lint and run the fast unit tests, in under a minute
 
 BASIC := lint unit types imports seeds
 test: $(TESTS) ## run the tests that need no root, system packages or compiler
-	@$(MAKE) --no-print-directory --jobs=2 $(BASIC) cluster
+	@$(BIN)/python tools/checks.py build/test --jobs=2 $(BASIC) cluster
 	@echo "make test passed; make test-all adds etcd, the browser and the native build"
 
 # Run three stages at a time. Tests of real processes mostly wait, so they start first,
@@ -220,6 +220,9 @@ disk-budget: $(TESTS) ## overwrite a nearly full store during backups and restar
 large-queue: $(TESTS) ## fill and drain a queue of 100,000 items, and one of 500 MB
 	@$(PYTEST) -s tests/long/large_queue.py
 
+large-move: $(TESTS) tools ## migrate 100,000 keys from etcd and back, under load
+	@KVD_MOVE_KEYS=100000 $(PYTEST) -s tests/integration/kvctl/test_move.py
+
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python -m bench soak --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
@@ -312,6 +315,22 @@ news: $(TESTS) ## preview the release notes of the next release
 
 deb: compiled ## build a Debian package for this machine's Debian release
 	@bash tools/debian.sh $(BIN)/python $(NATIVE)/wheel/*.whl
+
+VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"$$/\1/p' kvd/__init__.py)
+# The first seed depends on the commit, so that every release runs new ones.
+NEW_SEED = $(shell git log -1 --format=%ct)0000
+RELEASE_CHECKS = test-all 'on-native ON_NATIVE=tests/integration' upgrade s3 bad-network \
+	lock-contention memory-limit disk-budget large-queue large-move 'soak MINUTES=30' \
+	'fuzz MINUTES=30' 'seeds SEEDS=5000 SEED=$(NEW_SEED)' kubernetes release fresh
+# Run as root, with the tools that CONTRIBUTING.rst lists. The results are kept for each
+# version, so a second run continues with the checks that have not passed.
+release-checks: $(TESTS) ## run all checks of a release, or resume them; AGAIN="soak fuzz" repeats some
+	@$(BIN)/python tools/checks.py build/release-checks/$(VERSION) --resume \
+		--again='$(AGAIN)' $(RELEASE_CHECKS)
+	@echo "all checks passed; finish the release with make fixtures"
+
+fixtures: $(TESTS) ## record this release's data directory, backups and archive for the tests
+	@$(BIN)/python -m tests.integration.backup.record_release $(VERSION) $(BIN)
 
 # Run as root. Needs debootstrap, the network, and half an hour on two cores.
 release: $(SERVER) ## build the source archive, wheels and Debian packages in dist

@@ -1,9 +1,8 @@
 """
 Records the data directory, backups and archive that ``test_earlier_data.py`` reads.
 
-Run it with the directory that contains the release's ``kvd`` and ``kvctl``::
-
-    .venv/bin/python -m tests.integration.backup.record_release 26.12.0 .venv/bin
+``make fixtures`` runs it with the version, and the directory that contains the
+release's ``kvd`` and ``kvctl``.
 """
 
 import subprocess
@@ -84,7 +83,16 @@ class Recorder(Server):
         self.pack(f"{version}-archive", "archive")
 
 
+def recorded_versions():
+    """Return the releases that this program has recorded."""
+    return sorted(path.name.partition("-")[0] for path in DATA.glob("*-saved.tar.gz"))
+
+
 def main(version, programs):
+    if version in recorded_versions():
+        sys.exit(
+            f"{version} is already recorded; set the new version in kvd/__init__.py"
+        )
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "key").write_text(BACKUP_KEY)
         options = {

@@ -21,10 +21,10 @@ import pytest
 
 from kvd.cli import restore
 from kvd.testing import MemberProcess
-from tests.integration.backup.record_release import BACKUP_KEY, DATA
+from tests.integration.backup.record_release import BACKUP_KEY, DATA, recorded_versions
 from tests.support.servers import try_v3
 
-RECORDED = ["26.12.0"]
+RECORDED = sorted({"26.12.0", *recorded_versions()})
 
 
 def request_json(member: MemberProcess, path: str, **fields: object) -> dict[str, Any]:

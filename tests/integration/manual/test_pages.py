@@ -159,15 +159,15 @@ def test_list_of_untested_doc_commands_has_no_stale_entries():
 
 
 def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
-    done = subprocess.run(
-        ["make", "test", "--dry-run"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=True,
+    def plan(*targets):
+        command = ["make", "--dry-run", *targets]
+        return subprocess.check_output(command, cwd=ROOT, text=True)
+
+    commands = plan(
+        *re.search(r"checks.py .* --jobs=\d+ (.*)", plan("test"))[1].split()
     )
     for stage in ("ruff", "mypy", "lint-imports", "coverage", "tests/integration"):
-        assert stage in done.stdout
+        assert stage in commands
 
 
 @pytest.mark.parametrize(("document", "chapter"), FOLLOWED)

@@ -1,0 +1,70 @@
+"""Tests for the runner of ``make test`` and ``make release-checks``."""
+
+from pathlib import Path
+
+import pytest
+
+from tools import checks
+
+MAKEFILE = """
+good:
+\t@echo good >> runs; echo noise; echo 'SKIPPED test_it - needs etcd'
+\t@echo '1000 passed, 1 skipped in 1.00s'; echo '$(MORE) passed in 2.00s'
+flaky:
+\t@echo flaky >> runs; echo 'the reason'; test -e fixed
+interrupted:
+\t@echo interrupted >> runs; kill -INT $$PPID
+"""
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch, capsys):
+    """Return the exit status, the output and the targets that have run since."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("MAKEFLAGS", raising=False)
+    Path("Makefile").write_text(MAKEFILE)
+
+    def run(*arguments):
+        Path("runs").write_text("")
+        status = checks.main(["logs", *arguments])
+        return status, capsys.readouterr().out, Path("runs").read_text().split()
+
+    return run
+
+
+def test_passing_check_prints_its_totals_and_skipped_tests_only(run):
+    status, output, _ = run("good MORE=234")
+    row, skipped = output.splitlines()
+    assert status == 0
+    assert row.startswith("good MORE=234  ok")
+    assert row.endswith("1,234 passed, 1 skipped")
+    assert skipped == "  SKIPPED test_it - needs etcd"
+
+
+def test_failing_check_shows_its_output_and_does_not_stop_the_others(run):
+    status, output, runs = run("flaky", "good")
+    assert (status, runs) == (1, ["flaky", "good"])
+    assert "flaky  FAILED" in output
+    assert "the reason" in output
+    assert "noise" not in output
+
+
+def test_resume_repeats_only_checks_that_failed_or_were_interrupted(run):
+    run("good", "flaky", "interrupted", "--resume")
+    Path("fixed").touch()
+    _, output, runs = run("good", "flaky", "interrupted", "--resume")
+    assert runs == ["flaky", "interrupted"]
+    assert [row.split()[1] for row in output.splitlines()[:3]] == ["ok", "ok", "FAILED"]
+
+
+def test_passed_check_is_repeated_on_request_and_without_resume(run):
+    run("good", "--resume")
+    assert run("good", "--resume")[2] == []
+    assert run("good", "--resume", "--again=good")[2] == ["good"]
+    assert run("good")[2] == ["good"]
+
+
+def test_repeating_an_unknown_check_names_the_known_ones(run, capsys):
+    with pytest.raises(SystemExit):
+        run("good", "--again=god")
+    assert "cannot repeat god; choose from good" in capsys.readouterr().err
