@@ -224,14 +224,14 @@ class SimulatedMember:
     :ivar met: the incarnations of the members that it has run with.
     """
 
-    def __init__(self, world, member_id):
-        self.world = world
+    def __init__(self, simulation, member_id):
+        self.simulation = simulation
         self.member_id = member_id
         self.up = False
         self.lose_disk()
 
     def lose_disk(self):
-        self.directory_id = self.world.random.randrange(1, 1 << 64)
+        self.directory_id = self.simulation.random.randrange(1, 1 << 64)
         self.kept = InitialMembers({})
         self.life = None
         self.met = set()
@@ -244,12 +244,12 @@ class SimulatedMember:
             self.image = self.directory_id, self.kept
         is_known = self.kept.directory_ids.get(self.member_id) == self.directory_id
         if not is_known:
-            self.directory_id = self.world.random.randrange(1, 1 << 64)
-        others = {member: str(member) for member in self.world.initial_members}
+            self.directory_id = self.simulation.random.randrange(1, 1 << 64)
+        others = {member: str(member) for member in self.simulation.initial_members}
         del others[self.member_id]
         self.notified = InitialMembers(
             {self.member_id: self.directory_id if is_known else UNKNOWN},
-            self.world.random.randint(1, 3),
+            self.simulation.random.randint(1, 3),
         )
         requesting = BootstrapAgreement(
             bootstrap_list=self.notified,
@@ -258,7 +258,7 @@ class SimulatedMember:
             query=self.query,
             persist=self.persist,
             on_waiting=lambda _: None,
-            clock=self.world.clock,
+            clock=self.simulation.clock,
         )
         self.agreeing = Deferred.fromCoroutine(requesting.agree())
         self.agreeing.addCallbacks(self.bootstrap, self.on_rejected)
@@ -279,7 +279,7 @@ class SimulatedMember:
 
     def query(self, member_id):
         directory_id = self.notified.directory_ids[self.member_id]
-        return self.world.respond(self.member_id, directory_id, member_id)
+        return self.simulation.respond(self.member_id, directory_id, member_id)
 
     def on_rejected(self, failure):
         failure.trap(DataLost, CancelledError)
@@ -287,15 +287,15 @@ class SimulatedMember:
 
     def bootstrap(self, initial_members):
         """Bootstrap, and count the peers that depend on this member's lost data."""
-        self.world.bootstraps += 1
-        self.life = self.world.bootstraps
-        for other in self.world.initial_members.values():
+        self.simulation.bootstraps += 1
+        self.life = self.simulation.bootstraps
+        for other in self.simulation.initial_members.values():
             for member_id, life in other.met:
                 if member_id == self.member_id and life != self.life:
-                    self.world.forgotten += 1
+                    self.simulation.forgotten += 1
 
 
-class World:
+class BootstrapSimulation:
     """Simulates initial members that restart, lose disks, and respond late or never."""
 
     def __init__(self, seed, count):
@@ -371,11 +371,11 @@ class World:
 
 def run_random_scenarios():
     """Run random scenarios, and count all, unsafe and inconsistent bootstraps."""
-    worlds = [World(seed, 2 + seed % 3) for seed in range(120)]
-    for world in worlds:
-        world.run(40)
+    simulations = [BootstrapSimulation(seed, 2 + seed % 3) for seed in range(120)]
+    for simulation in simulations:
+        simulation.run(40)
     return tuple(
-        sum(getattr(item, name) for item in worlds)
+        sum(getattr(item, name) for item in simulations)
         for name in ("bootstraps", "forgotten", "differing")
     )
 

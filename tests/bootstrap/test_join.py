@@ -12,7 +12,7 @@ from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS
 from kvd.store.membership.feature_level import NEWEST, READ_REPLICAS
 from kvd.store.membership.members import MemberRecord
-from tests.replica.transport.network import World
+from tests.replica.transport.network import TransportCluster
 
 ONE = MemberRecord(1, "one", ("http://m1:2380",), ("http://m1:2379",))
 TWO = MemberRecord(2, "two", ("http://m2:2380", "http://b2:2380"), ("http://m2:2379",))
@@ -33,7 +33,7 @@ IDENTITY = Identity(7, 0xC1)
 NAMES = {"m2.example": {"10.0.0.2"}, "b2.example": {"10.0.1.2", "10.0.0.7"}}
 
 
-def run_join(world, config=CONFIG, stored=None, looked_up=None):
+def run_join(cluster, config=CONFIG, stored=None, looked_up=None):
     def lookup(host):
         if looked_up is not None:
             looked_up.append(host)
@@ -41,22 +41,22 @@ def run_join(world, config=CONFIG, stored=None, looked_up=None):
 
     joining = ClusterJoiner(
         config=config,
-        connect=world.network.endpoint,
+        connect=cluster.network.endpoint,
         lookup=lookup,
-        clock=world.clock,
+        clock=cluster.clock,
         stored_identity=stored,
     )
     found = []
     Deferred.fromCoroutine(joining.run()).addBoth(found.append)
-    world.run(QUERY_TIMEOUT_SECONDS + 0.1)
+    cluster.run(QUERY_TIMEOUT_SECONDS + 0.1)
     return getattr(found[0], "value", found[0])
 
 
 def running_cluster(*records):
-    world = World().start()
-    for member in world.members:
+    cluster = TransportCluster().start()
+    for member in cluster.members:
         member.records = records
-    return world
+    return cluster
 
 
 def join_error(*args, **kwargs):
@@ -74,26 +74,26 @@ def test_joining_member_gets_its_id_from_the_cluster():
 
 @pytest.mark.parametrize("behind", [0, 1])
 def test_joining_member_ignores_the_outdated_member_list_of_a_lagging_peer(behind):
-    world = running_cluster(ONE, TWO, NEW)
-    for member in world.members:
+    cluster = running_cluster(ONE, TWO, NEW)
+    for member in cluster.members:
         member.applied = 9
-    world.members[behind].records = (ONE, TWO)
-    world.members[behind].applied = 8
-    assert run_join(world).identity == IDENTITY
+    cluster.members[behind].records = (ONE, TWO)
+    cluster.members[behind].applied = 8
+    assert run_join(cluster).identity == IDENTITY
     # The lagging peer also does not know that this member has run and lost its data.
     started = attrs.evolve(NEW, client_urls=("http://127.0.0.1:2379",))
-    world = running_cluster(ONE, TWO, started)
-    for member in world.members:
+    cluster = running_cluster(ONE, TWO, started)
+    for member in cluster.members:
         member.applied = 9
-    world.members[behind].records = (ONE, TWO, NEW)
-    world.members[behind].applied = 8
-    assert "has already been bootstrapped" in join_error(world)
+    cluster.members[behind].records = (ONE, TWO, NEW)
+    cluster.members[behind].applied = 8
+    assert "has already been bootstrapped" in join_error(cluster)
 
 
 def test_join_works_with_old_peers_that_report_no_applied_index():
-    world = running_cluster(ONE, TWO, NEW)
-    world.members[0].records = (ONE, TWO)
-    assert run_join(world).identity == IDENTITY
+    cluster = running_cluster(ONE, TWO, NEW)
+    cluster.members[0].records = (ONE, TWO)
+    assert run_join(cluster).identity == IDENTITY
 
 
 def test_join_fails_if_the_member_was_not_added():
@@ -143,8 +143,8 @@ def test_host_names_are_resolved_when_peer_urls_do_not_match_textually():
     )
     members = ("http://10.0.1.2:2380", "http://10.0.0.2:2380")
     looked_up = []
-    world = running_cluster(ONE, attrs.evolve(TWO, peer_urls=members), NEW)
-    assert run_join(world, config, looked_up=looked_up).identity == IDENTITY
+    cluster = running_cluster(ONE, attrs.evolve(TWO, peer_urls=members), NEW)
+    assert run_join(cluster, config, looked_up=looked_up).identity == IDENTITY
     assert sorted(set(looked_up)) == sorted(looked_up), "each once"
     # A different port, a different address or an unknown host name does not match.
     for wrong in ("http://10.0.1.2:2381", "http://10.0.1.3:2380", "http://x.y:2380"):
@@ -155,8 +155,8 @@ def test_host_names_are_resolved_when_peer_urls_do_not_match_textually():
         assert "no match found for existing member (2, [" in line
     # Identical URLs match without a DNS lookup.
     looked_up.clear()
-    world = running_cluster(ONE, attrs.evolve(TWO, peer_urls=by_name), NEW)
-    assert run_join(world, config, looked_up=looked_up).identity == IDENTITY
+    cluster = running_cluster(ONE, attrs.evolve(TWO, peer_urls=by_name), NEW)
+    assert run_join(cluster, config, looked_up=looked_up).identity == IDENTITY
     assert set(looked_up) <= {"m1"}
 
 
@@ -167,34 +167,34 @@ def test_join_fails_if_two_existing_members_match_the_same_initial_cluster_entry
 
 
 def test_join_fails_if_no_peer_responds():
-    world = running_cluster(ONE, TWO, NEW)
-    for member in world.members:
-        world.network.unreachable.add(member.url)
-    line = join_error(world)
+    cluster = running_cluster(ONE, TWO, NEW)
+    for member in cluster.members:
+        cluster.network.unreachable.add(member.url)
+    line = join_error(cluster)
     assert line.startswith(
         "initial-cluster: cannot fetch cluster info from peer urls: could not retrieve "
         "cluster information from the given URLs (http://m1:2380: no response within"
     )
     alone = attrs.evolve(CONFIG, initial_cluster=CONFIG.initial_cluster[2:])
-    assert "initial-cluster lists no other member" in join_error(world, alone)
+    assert "initial-cluster lists no other member" in join_error(cluster, alone)
 
 
 def test_invalid_options_are_rejected_before_any_peer_is_queried():
-    world = running_cluster(ONE, TWO, NEW)
-    world.network.attempts.clear()
+    cluster = running_cluster(ONE, TWO, NEW)
+    cluster.network.attempts.clear()
     assert "couldn't find local name" in join_error(
-        world, attrs.evolve(CONFIG, name="who")
+        cluster, attrs.evolve(CONFIG, name="who")
     )
-    assert world.network.attempts == []
+    assert cluster.network.attempts == []
 
 
 def test_join_resumed_after_a_crash_keeps_the_member_id():
     # The member crashed between writing its identity and its first entry.
-    world = running_cluster(ONE, TWO, NEW)
-    assert run_join(world, stored=IDENTITY).identity == IDENTITY
-    for member in world.members:
-        world.network.unreachable.add(member.url)
-    assert run_join(world, stored=IDENTITY) == JoinResult(IDENTITY, ())
+    cluster = running_cluster(ONE, TWO, NEW)
+    assert run_join(cluster, stored=IDENTITY).identity == IDENTITY
+    for member in cluster.members:
+        cluster.network.unreachable.add(member.url)
+    assert run_join(cluster, stored=IDENTITY) == JoinResult(IDENTITY, ())
 
 
 def test_resumed_join_does_not_validate_the_options_again():
@@ -202,9 +202,9 @@ def test_resumed_join_does_not_validate_the_options_again():
     third = MemberRecord(3, "three", ("http://m3:2380",), ())
     moved = attrs.evolve(NEW, peer_urls=("http://m9:2380",))
     for members in ((ONE, TWO, third, NEW), (ONE, NEW), (ONE, TWO, moved), (ONE, TWO)):
-        world = running_cluster(*members)
-        assert run_join(world, stored=IDENTITY) == JoinResult(IDENTITY, members)
-        assert isinstance(run_join(world), ConfigError), (
+        cluster = running_cluster(*members)
+        assert run_join(cluster, stored=IDENTITY) == JoinResult(IDENTITY, members)
+        assert isinstance(run_join(cluster), ConfigError), (
             "the first start validates options"
         )
     other_name = attrs.evolve(CONFIG, name="new-name")
@@ -240,11 +240,11 @@ def test_member_that_lost_its_data_cannot_join_again():
 )
 def test_member_cannot_join_a_cluster_with_a_newer_version(monkeypatch, version, fits):
     monkeypatch.setattr("tests.replica.transport.network.VERSION", version)
-    world = running_cluster(ONE, TWO, NEW)
+    cluster = running_cluster(ONE, TWO, NEW)
     if fits:
-        assert run_join(world).identity == IDENTITY
+        assert run_join(cluster).identity == IDENTITY
     else:
-        line = join_error(world)
+        line = join_error(cluster)
         assert "incompatible with current running cluster" in line
         assert "3.5.0" in line
 
@@ -269,9 +269,9 @@ def test_read_replica_does_not_join_if_it_would_get_a_vote(
     monkeypatch, feature_level, is_learner, message
 ):
     monkeypatch.setattr("tests.replica.transport.network.FEATURE_LEVEL", feature_level)
-    world = running_cluster(ONE, TWO, attrs.evolve(NEW, learner=is_learner))
+    cluster = running_cluster(ONE, TWO, attrs.evolve(NEW, learner=is_learner))
     config = attrs.evolve(CONFIG, read_replica=True)
-    assert join_error(world, config).startswith(message)
+    assert join_error(cluster, config).startswith(message)
 
 
 def test_read_replica_cannot_bootstrap_a_cluster():

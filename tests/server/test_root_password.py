@@ -11,7 +11,7 @@ from kvd.frontend.passwords.hashing import hash_password, password_matches
 from kvd.server.root_password import read_root_password
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.protobuf import messages as pb
-from kvd.testing.memory.world import World
+from kvd.testing.memory.simulation import MemorySimulation
 
 
 @pytest.fixture
@@ -22,8 +22,8 @@ def file(tmp_path):
 
 
 @pytest.fixture
-def world():
-    return World(3, seed=1, iterations_max=100_000)
+def simulation():
+    return MemorySimulation(3, seed=1, iterations_max=100_000)
 
 
 def restart(hosts, file=""):
@@ -33,30 +33,30 @@ def restart(hosts, file=""):
         host.start()
 
 
-def wait_until_serving(world):
+def wait_until_serving(simulation):
     def all_serve():
-        for host in world.hosts:
+        for host in simulation.hosts:
             if host.is_serving and host.options["root_password_file"]:
                 assert host.parts.v3.accounts.enabled
-        return all(host.is_serving for host in world.hosts)
+        return all(host.is_serving for host in simulation.hosts)
 
-    world.run_until("all members to serve", all_serve, 60)
+    simulation.run_until("all members to serve", all_serve, 60)
 
 
-def commit(world, **request):
+def commit(simulation, **request):
     body = encode_internal_request(pb.Request(**request))
-    done = world.leader().parts.node.propose("v3", body)
-    world.run_until("the entry", lambda: done.called, 60)
+    done = simulation.leader().parts.node.propose("v3", body)
+    simulation.run_until("the entry", lambda: done.called, 60)
 
 
-def change_password(world):
+def change_password(simulation):
     hashed = hash_password(b"changed", 4)
-    commit(world, user_change_password={"name": "root", "hashedPassword": hashed})
+    commit(simulation, user_change_password={"name": "root", "hashedPassword": hashed})
 
 
-def assert_password_is(world, password):
-    world.advance_time(3)
-    accounts = [host.parts.v3.accounts for host in world.hosts]
+def assert_password_is(simulation, password):
+    simulation.advance_time(3)
+    accounts = [host.parts.v3.accounts for host in simulation.hosts]
     assert all(item.enabled for item in accounts)
     (hashed,) = {item.users["root"].password_hash for item in accounts}
     assert password_matches(password, hashed.encode())
@@ -87,18 +87,18 @@ def test_password_file_is_read_before_privileges_are_dropped():
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("changes", range(4))
 def test_power_cut_after_any_step_never_leaves_the_cluster_open(file, size, changes):
-    world = World(size, seed=changes, iterations_max=100_000)
-    restart(world.hosts, file)
-    first = world.hosts[0]
-    world.run_until(
+    simulation = MemorySimulation(size, seed=changes, iterations_max=100_000)
+    restart(simulation.hosts, file)
+    first = simulation.hosts[0]
+    simulation.run_until(
         "the step",
-        lambda: world.leader() and first.parts.v3.accounts.revision > changes,
+        lambda: simulation.leader() and first.parts.v3.accounts.revision > changes,
         60,
     )
-    assert not any(host.is_serving for host in world.hosts)
-    restart(world.hosts, file)
-    wait_until_serving(world)
-    assert_password_is(world, b"secret")
+    assert not any(host.is_serving for host in simulation.hosts)
+    restart(simulation.hosts, file)
+    wait_until_serving(simulation)
+    assert_password_is(simulation, b"secret")
 
 
 @pytest.mark.parametrize(
@@ -109,44 +109,44 @@ def test_power_cut_after_any_step_never_leaves_the_cluster_open(file, size, chan
         {"alarm": {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 1}},
     ],
 )
-def test_first_restarted_member_protects_an_open_cluster(world, file, entry):
-    restart(world.hosts)
-    wait_until_serving(world)
-    commit(world, **entry)
-    restart(world.hosts[:1], file)
-    wait_until_serving(world)
-    assert_password_is(world, b"secret")
+def test_first_restarted_member_protects_an_open_cluster(simulation, file, entry):
+    restart(simulation.hosts)
+    wait_until_serving(simulation)
+    commit(simulation, **entry)
+    restart(simulation.hosts[:1], file)
+    wait_until_serving(simulation)
+    assert_password_is(simulation, b"secret")
 
 
-def test_changed_password_survives_a_restart(world, file):
-    restart(world.hosts, file)
-    wait_until_serving(world)
-    change_password(world)
-    restart(world.hosts, file)
-    wait_until_serving(world)
-    assert_password_is(world, b"changed")
+def test_changed_password_survives_a_restart(simulation, file):
+    restart(simulation.hosts, file)
+    wait_until_serving(simulation)
+    change_password(simulation)
+    restart(simulation.hosts, file)
+    wait_until_serving(simulation)
+    assert_password_is(simulation, b"changed")
 
 
-def test_slow_member_does_not_overwrite_a_changed_password(world, file):
-    restart(world.hosts)
-    wait_until_serving(world)
-    slow, fast, _ = world.hosts
+def test_slow_member_does_not_overwrite_a_changed_password(simulation, file):
+    restart(simulation.hosts)
+    wait_until_serving(simulation)
+    slow, fast, _ = simulation.hosts
     restart([slow], file)
-    world.run_until("the components", lambda: slow.parts, 60)
+    simulation.run_until("the components", lambda: slow.parts, 60)
     hashing, hashes = Deferred(), []
     slow.parts.password_threads.run = lambda call: hashes.append(call()) or hashing
-    world.run_until("the hashing", lambda: hashes, 60)
+    simulation.run_until("the hashing", lambda: hashes, 60)
     restart([fast], file)
-    world.run_until("authentication", lambda: fast.is_serving, 60)
-    change_password(world)
+    simulation.run_until("authentication", lambda: fast.is_serving, 60)
+    change_password(simulation)
     hashing.callback(hashes[0])
-    wait_until_serving(world)
-    assert_password_is(world, b"changed")
+    wait_until_serving(simulation)
+    assert_password_is(simulation, b"changed")
 
 
-def test_authentication_that_another_member_disabled_is_enabled_again(world, file):
-    restart(world.hosts, file)
-    wait_until_serving(world)
-    commit(world, auth_disable={})
-    assert not world.leader().parts.v3.accounts.enabled
-    assert_password_is(world, b"secret")
+def test_authentication_that_another_member_disabled_is_enabled_again(simulation, file):
+    restart(simulation.hosts, file)
+    wait_until_serving(simulation)
+    commit(simulation, auth_disable={})
+    assert not simulation.leader().parts.v3.accounts.enabled
+    assert_password_is(simulation, b"secret")

@@ -110,7 +110,9 @@ class FakeMember:
         self.recorded.append(("removed", member_id, reason))
 
 
-class World:
+class MemberPair:
+    """Two members and their peer ports on one simulated network."""
+
     def __init__(self, seed=1):
         self.timeline = Timeline()
         self.network = Network(self.timeline, Random(seed))

@@ -10,7 +10,7 @@ from kvd.testing.worker import SimulatedWorker
 from tests.simulator.disks import FaultyDisk
 
 
-class World:
+class WorkerHarness:
     def __init__(self):
         self.crashes = 0
         self.timeline = Timeline()
@@ -24,122 +24,124 @@ class World:
 
 
 @pytest.fixture
-def world():
-    return World()
+def harness():
+    return WorkerHarness()
 
 
-def test_simulated_disk_jobs_run_in_order_in_later_reactor_iterations(world):
+def test_simulated_disk_jobs_run_in_order_in_later_reactor_iterations(harness):
     results = []
     for number in range(3):
-        world.worker.call(lambda number=number: number).addCallback(results.append)
+        harness.worker.call(lambda number=number: number).addCallback(results.append)
     assert results == []
-    world.timeline.run(1)
+    harness.timeline.run(1)
     assert results == [0, 1, 2]
 
 
-def test_simulated_fsync_latency_delays_the_job_result(world):
-    world.disk.sync_seconds = 1.0
+def test_simulated_fsync_latency_delays_the_job_result(harness):
+    harness.disk.sync_seconds = 1.0
     results = []
-    world.disk.make_directory("/d")
-    world.worker.call(lambda: world.disk.sync_directory("/d")).addCallback(
+    harness.disk.make_directory("/d")
+    harness.worker.call(lambda: harness.disk.sync_directory("/d")).addCallback(
         results.append
     )
-    world.timeline.run(0.4)
+    harness.timeline.run(0.4)
     assert results == []
-    world.timeline.run(1.6)
+    harness.timeline.run(1.6)
     assert results == [None]
 
 
-def test_job_error_fails_its_deferred(world):
+def test_job_error_fails_its_deferred(harness):
     def job():
         raise StorageError("broken")
 
     results = []
-    world.worker.call(job).addErrback(lambda failure: results.append(failure.value))
-    world.timeline.run(1)
+    harness.worker.call(job).addErrback(lambda failure: results.append(failure.value))
+    harness.timeline.run(1)
     assert isinstance(results[0], StorageError)
 
 
-def test_simulated_crash_in_a_job_stops_the_machine_without_delivering_a_result(world):
+def test_simulated_crash_in_a_job_stops_the_machine_without_delivering_a_result(
+    harness,
+):
     def job():
         raise SimulatedCrash
 
     results = []
-    world.worker.call(job).addBoth(results.append)
-    world.timeline.run(1)
+    harness.worker.call(job).addBoth(results.append)
+    harness.timeline.run(1)
     assert results == []
-    assert world.crashes == 1
+    assert harness.crashes == 1
 
 
-def test_stop_finishes_queued_jobs_and_rejects_new_ones(world):
+def test_stop_finishes_queued_jobs_and_rejects_new_ones(harness):
     results = []
-    world.worker.call(lambda: "job").addCallback(results.append)
-    world.worker.stop().addCallback(lambda _: results.append("stopped"))
-    rejected = world.worker.call(lambda: "late")
+    harness.worker.call(lambda: "job").addCallback(results.append)
+    harness.worker.stop().addCallback(lambda _: results.append("stopped"))
+    rejected = harness.worker.call(lambda: "late")
     rejected.addErrback(lambda failure: results.append(failure.type))
-    world.timeline.run(1)
+    harness.timeline.run(1)
     assert results == [StorageError, "job", "stopped"]
-    world.worker.stop().addCallback(lambda _: results.append("again"))
+    harness.worker.stop().addCallback(lambda _: results.append("again"))
     assert results[-1] == "again"
 
 
-def test_idle_worker_can_be_stopped(world):
+def test_idle_worker_can_be_stopped(harness):
     results = []
-    world.worker.stop().addCallback(results.append)
+    harness.worker.stop().addCallback(results.append)
     assert results == []
-    world.timeline.run(1)
+    harness.timeline.run(1)
     assert results == [None]
 
 
-def submit_save(world, *, sync_seconds=1.0):
+def submit_save(harness, *, sync_seconds=1.0):
     """Submit a job that writes and fsyncs two bytes. Return a list for its result."""
-    world.disk.make_directory("/d")
-    file = world.disk.create("/d/f")
-    world.disk.sync_directory("/d")
-    world.disk.sync_seconds = sync_seconds
+    harness.disk.make_directory("/d")
+    file = harness.disk.create("/d/f")
+    harness.disk.sync_directory("/d")
+    harness.disk.sync_seconds = sync_seconds
 
     def job():
         file.append(b"ab")
         file.sync()
 
     results = []
-    world.worker.call(job).addCallback(results.append)
+    harness.worker.call(job).addCallback(results.append)
     return results
 
 
 def test_power_loss_after_fsync_keeps_the_write_but_never_delivers_the_job_result(
-    world,
+    harness,
 ):
-    results = submit_save(world)
-    world.timeline.run(0.76)  # the job runs after 0.25 to 0.75 s
+    results = submit_save(harness)
+    harness.timeline.run(0.76)  # the job runs after 0.25 to 0.75 s
     assert results == []
-    assert world.disk.job is None
-    world.process.end()
-    world.disk.power_cut()
-    assert world.disk.read("/d/f", 0, 9) == b"ab"
+    assert harness.disk.job is None
+    harness.process.end()
+    harness.disk.power_cut()
+    assert harness.disk.read("/d/f", 0, 9) == b"ab"
 
 
 def test_power_loss_can_leave_a_job_partly_executed():
     found = set()
     for seed in range(60):
-        world = World()
-        world.disk = FaultyDisk(Random(seed))
-        world.worker = SimulatedWorker(world.process, world.disk, Random(2))
-        results = submit_save(world)
-        world.timeline.run(0.2)
-        world.process.end()
-        world.disk.power_cut()
+        harness = WorkerHarness()
+        harness.disk = FaultyDisk(Random(seed))
+        harness.worker = SimulatedWorker(harness.process, harness.disk, Random(2))
+        results = submit_save(harness)
+        harness.timeline.run(0.2)
+        harness.process.end()
+        harness.disk.power_cut()
         assert results == []
-        found.add(world.disk.read("/d/f", 0, 9))
+        found.add(harness.disk.read("/d/f", 0, 9))
     assert found >= {b"", b"a", b"ab"}
 
 
-def test_pending_job_is_interrupted_by_process_exit(world):
+def test_pending_job_is_interrupted_by_process_exit(harness):
     """Data that the job has written stays readable from the page cache."""
-    submit_save(world)
-    world.timeline.run(0.2)
-    world.process.end()
-    world.disk.process_exit()
-    assert world.disk.read("/d/f", 0, 9) in {b"", b"a", b"ab"}
-    assert world.disk.job is None
-    world.disk.append_to("/d/f").append(b"c")  # the disk is still usable
+    submit_save(harness)
+    harness.timeline.run(0.2)
+    harness.process.end()
+    harness.disk.process_exit()
+    assert harness.disk.read("/d/f", 0, 9) in {b"", b"a", b"ab"}
+    assert harness.disk.job is None
+    harness.disk.append_to("/d/f").append(b"c")  # the disk is still usable

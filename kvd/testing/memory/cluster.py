@@ -24,11 +24,11 @@ from kvd.testing.memory.errors import LeftoverWarning, WaitTimeout
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.member import Member
 from kvd.testing.memory.net import MemoryReactor
+from kvd.testing.memory.simulation import MemorySimulation
 from kvd.testing.memory.timeline_runner import (
     describe_await_location,
     describe_delayed_calls,
 )
-from kvd.testing.memory.world import World
 
 T = TypeVar("T")
 AnyClient = TypeVar("AnyClient", bound=ClusterClient)
@@ -50,34 +50,36 @@ class InMemory:
     .. versionadded:: 1.0
     """
 
-    _world: World
+    _simulation: MemorySimulation
     members: tuple[Member, ...]
 
-    def _start_members(self, world: World) -> None:
-        self._world = world
+    def _start_members(self, simulation: MemorySimulation) -> None:
+        self._simulation = simulation
         self._clients: list[ClusterClient] = []
         self._closed = False
-        self.members = tuple(Member(world, host) for host in world.hosts)
-        for host in world.hosts:
+        self.members = tuple(Member(simulation, host) for host in simulation.hosts)
+        for host in simulation.hosts:
             host.start()
-        world.run_until(
+        simulation.run_until(
             "the members to start serving",
             lambda: all(member.is_serving for member in self.members),
             SERVING_SECONDS,
         )
-        world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
+        simulation.run_while(
+            simulation.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX
+        )
 
     # -- Reactor and clients -----------------------------------------------------------
 
     @property
     def reactor(self) -> MemoryReactor:
         """The reactor for the application under test, with virtual time and TCP."""
-        return self._world.reactor
+        return self._simulation.reactor
 
     @property
     def clock(self) -> IReactorTime:
         """The reactor as a clock, for code that needs only timers."""
-        return cast(IReactorTime, self._world.reactor)
+        return cast(IReactorTime, self._simulation.reactor)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -107,7 +109,7 @@ class InMemory:
         Use this instead of creating an ``HTTPClient``, which would need Twisted's
         global reactor to send request bodies.
         """
-        agent = Agent(self._world.reactor)
+        agent = Agent(self._simulation.reactor)
         return HTTPClient(agent, data_to_body_producer=BytesProducer)
 
     # -- time -----------------------------------------------------------------------
@@ -115,7 +117,7 @@ class InMemory:
     @property
     def seconds(self) -> float:
         """Return the virtual time since the members were first started."""
-        return self._world.timeline.now
+        return self._simulation.timeline.now
 
     def advance(self, seconds: float) -> None:
         """
@@ -131,7 +133,7 @@ class InMemory:
             raise ValueError(
                 f"cannot advance the clock by a negative time ({seconds} s)"
             )
-        self._world.advance_time(seconds)
+        self._simulation.advance_time(seconds)
 
     def settle(self, seconds: float = 10.0) -> None:
         """
@@ -144,10 +146,10 @@ class InMemory:
         :raises TooManyIterations: the reactor is in an infinite loop.
         """
         self._check_open()
-        world = self._world
-        world.run_until(
+        simulation = self._simulation
+        simulation.run_until(
             "the cluster to become idle",
-            lambda: not world.timeline.has_work_in_flight(),
+            lambda: not simulation.timeline.has_work_in_flight(),
             seconds,
         )
 
@@ -165,14 +167,14 @@ class InMemory:
         self._check_open()
         outcomes: list[T | Failure] = []
         ensureDeferred(awaited).addBoth(outcomes.append)
-        if not self._world.run_while(lambda: not outcomes, seconds):
+        if not self._simulation.run_while(lambda: not outcomes, seconds):
             location = ""
             if not isinstance(awaited, Deferred):
                 location = f", which is waiting at {describe_await_location(awaited)}"
             raise WaitTimeout(
                 f"waited {seconds:g} s of virtual time for the result of "
                 f"{getattr(awaited, '__qualname__', 'a Deferred')}{location}; "
-                f"{self._world.describe_state()}"
+                f"{self._simulation.describe_state()}"
             )
         outcome = outcomes[0]
         if isinstance(outcome, Failure):
@@ -190,27 +192,33 @@ class InMemory:
         """
         if self._closed:
             return
-        world = self._world
+        simulation = self._simulation
         try:
-            world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
-            watches = [str(item) for item in world.pending_requests() if item.is_watch]
+            simulation.run_while(
+                simulation.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX
+            )
+            watches = [
+                str(item) for item in simulation.pending_requests() if item.is_watch
+            ]
             # Close the clients twice, because a request that completes after the first
             # close leaves an idle connection.
             for _ in range(2):
                 for client in self._clients:
                     client.close()
-                world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
+                simulation.run_while(
+                    simulation.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX
+                )
             connections = [
                 f"to {item.getPeer().host}:{item.getPeer().port}"
-                for item in world.reactor.pipes
+                for item in simulation.reactor.pipes
             ]
-            ports = [str(item.getHost().port) for item in world.reactor.ports]
-            timers = describe_delayed_calls(world.reactor)
+            ports = [str(item.getHost().port) for item in simulation.reactor.ports]
+            timers = describe_delayed_calls(simulation.reactor)
         finally:
             self._closed = True
-            for host in world.hosts:
+            for host in simulation.hosts:
                 host.kill()
-        unmet = [str(item) for item in world.plan.planned if not item.triggered]
+        unmet = [str(item) for item in simulation.plan.planned if not item.triggered]
         _warn_about_leaked_resources("injected faults that matched no request", unmet)
         _warn_about_leaked_resources("watches that were not closed", watches)
         _warn_about_leaked_resources(
@@ -234,7 +242,7 @@ class InMemory:
                 f"an in-memory cluster supports at most {CLIENTS_MAX} clients"
             )
         endpoints = [member.url for member in members or self.members]
-        client = kind(self._world.reactor, endpoints, **options)
+        client = kind(self._simulation.reactor, endpoints, **options)
         self._clients.append(client)
         return client
 
@@ -267,9 +275,9 @@ class InMemoryCluster(InMemory, Faults):
     def __init__(
         self, members: int = 3, *, seed: int = 0, iterations_max: int = 100_000
     ) -> None:
-        world = World(members, seed=seed, iterations_max=iterations_max)
-        self._plan = world.plan
-        self._start_members(world)
+        simulation = MemorySimulation(members, seed=seed, iterations_max=iterations_max)
+        self._plan = simulation.plan
+        self._start_members(simulation)
 
     @property
     def leader(self) -> Member | None:
@@ -279,8 +287,10 @@ class InMemoryCluster(InMemory, Faults):
         If two members both consider themselves the leader, this is the one with the
         higher term.
         """
-        host = self._world.leader()
-        return None if host is None else self.members[self._world.hosts.index(host)]
+        host = self._simulation.leader()
+        return (
+            None if host is None else self.members[self._simulation.hosts.index(host)]
+        )
 
     def wait_for_leader(
         self, *, other_than: Member | None = None, seconds: float = 30.0
@@ -296,7 +306,7 @@ class InMemoryCluster(InMemory, Faults):
             leader = self.leader
             return leader is not None and leader is not other_than
 
-        self._world.run_until("a leader", has_leader, seconds)
+        self._simulation.run_until("a leader", has_leader, seconds)
         leader = self.leader
         assert leader is not None  # noqa: S101 -- for the type checker
         return leader
@@ -314,8 +324,8 @@ class InMemoryCluster(InMemory, Faults):
     def split(self, *members: Member) -> None:
         """Partition the given members from the others until :meth:`heal` is called."""
         names = {member.name for member in members}
-        for host in self._world.hosts:
-            for other, link in self._world.peer_links(host).items():
+        for host in self._simulation.hosts:
+            for other, link in self._simulation.peer_links(host).items():
                 if (host.name in names) is not (other.name in names):
                     link.cut = True
 
@@ -354,9 +364,9 @@ class InMemoryMember(InMemory, Member):
     """
 
     def __init__(self, *, seed: int = 0, iterations_max: int = 100_000) -> None:
-        world = World(1, seed=seed, iterations_max=iterations_max)
-        Member.__init__(self, world, world.hosts[0])
-        self._start_members(world)
+        simulation = MemorySimulation(1, seed=seed, iterations_max=iterations_max)
+        Member.__init__(self, simulation, simulation.hosts[0])
+        self._start_members(simulation)
 
 
 def _warn_about_leaked_resources(what: str, leftovers: Sequence[str]) -> None:

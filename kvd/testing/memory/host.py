@@ -76,21 +76,21 @@ class MemoryService(KvdService):
             random=random.random,
             secret=random.randbytes(32),
             threads=_ReactorBackedThreadPool,
-            client_port=partial(MemorySite, self._host.world.plan),
+            client_port=partial(MemorySite, self._host.simulation.plan),
         )
 
     def _on_fatal_error(self, error: BaseException) -> None:
-        self._host.world.problems.append(error)
+        self._host.simulation.problems.append(error)
         super()._on_fatal_error(error)
 
     def _start_failed(self, failure: Failure) -> None:
         if failure.value is not None:
-            self._host.world.problems.append(failure.value)
+            self._host.simulation.problems.append(failure.value)
         super()._start_failed(failure)
 
 
 class SharedState(Protocol):
-    """What the hosts of one in-memory cluster share. ``World`` implements it."""
+    """What the hosts of a cluster share. ``MemorySimulation`` implements it."""
 
     timeline: Timeline
     net: MemoryNetwork
@@ -108,17 +108,17 @@ class Host:
     :ivar options: ``Config`` fields to override at the next start.
     """
 
-    def __init__(self, world: SharedState, number: int, *, seed: int) -> None:
-        self.world = world
+    def __init__(self, simulation: SharedState, number: int, *, seed: int) -> None:
+        self.simulation = simulation
         self.name = f"m{number}"
         self.address = f"10.0.0.{number}"
         self.disk = SimulatedDisk(Random(f"{seed} disk of {number}"))
         self.random = Random(f"{seed} member {number}")
-        self.clock = MachineClock(world.timeline, epoch_ns=EPOCH_NS)
+        self.clock = MachineClock(simulation.timeline, epoch_ns=EPOCH_NS)
         self.service: MemoryService | None = None
         self.is_isolated = False
         self.options: dict[str, Any] = {}  # Each field has its own type.
-        world.net.add_host(self.name, self.address)
+        simulation.net.add_host(self.name, self.address)
 
     @property
     def url(self) -> str:
@@ -158,7 +158,7 @@ class Host:
         """Start the member, unless it is already running."""
         if self.service is not None:
             return
-        world = self.world
+        simulation = self.simulation
         config = Config(
             name=self.name,
             data_dir="/data",
@@ -167,7 +167,7 @@ class Host:
             listen_peer_urls=(self.peer_url,),
             initial_advertise_peer_urls=(self.peer_url,),
             initial_cluster=tuple(
-                (host.name, (host.peer_url,)) for host in world.hosts
+                (host.name, (host.peer_url,)) for host in simulation.hosts
             ),
             heartbeat_interval=_HEARTBEAT_MS,
             segment_bytes=1 << 20,
@@ -176,7 +176,9 @@ class Host:
             ui="off",
         )
         config = attrs.evolve(config, **self.options)
-        process = MemoryReactor(world.timeline, self.clock, world.net, self.address)
+        process = MemoryReactor(
+            simulation.timeline, self.clock, simulation.net, self.address
+        )
         self.service = MemoryService(self, process, config)
         process.after(0, self.service.startService)
 

@@ -7,7 +7,7 @@ from typing import TypeVar
 from kvd.store.v2.history import EventHistory
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.host import Host
-from kvd.testing.memory.world import World
+from kvd.testing.memory.simulation import MemorySimulation
 
 T = TypeVar("T")
 
@@ -24,9 +24,9 @@ class Member(Faults):
     .. versionadded:: 1.0
     """
 
-    def __init__(self, world: World, host: Host) -> None:
-        self._world = world
-        self._plan = world.plan
+    def __init__(self, simulation: MemorySimulation, host: Host) -> None:
+        self._simulation = simulation
+        self._plan = simulation.plan
         self._host = host
         self.name = self._target_member = host.name
         self.url = host.url
@@ -89,12 +89,12 @@ class Member(Faults):
         One virtual millisecond passes, during which its clients are disconnected.
         """
         self._host.kill()
-        self._world.let_clients_notice_exit()
+        self._simulation.let_clients_notice_exit()
 
     def power_cut(self) -> None:
         """Kill the member, and lose some or all writes that were not fsynced."""
         self._host.kill(loses_power=True)
-        self._world.let_clients_notice_exit()
+        self._simulation.let_clients_notice_exit()
 
     def stop(self, seconds: float = 30.0) -> None:
         """
@@ -108,7 +108,7 @@ class Member(Faults):
         if service is None:
             return
         stopping = service.stopService()
-        self._world.run_until(
+        self._simulation.run_until(
             f"{self.name} to stop",
             lambda: stopping.called or not self.is_running,
             seconds,
@@ -131,7 +131,7 @@ class Member(Faults):
 
         :raises WaitTimeout: it is not serving after ``seconds`` of virtual time.
         """
-        self._world.run_until(
+        self._simulation.run_until(
             f"{self.name} to start serving", lambda: self.is_serving, seconds
         )
 
@@ -155,10 +155,10 @@ class Member(Faults):
         """
         if members:
             self._host.is_isolated = True
-            for link in self._world.peer_links(self._host).values():
+            for link in self._simulation.peer_links(self._host).values():
                 link.cut = True
         if clients:
-            self._world.client_link(self._host).cut = True
+            self._simulation.client_link(self._host).cut = True
 
     def heal(self) -> None:
         """
@@ -168,10 +168,10 @@ class Member(Faults):
         isolated.
         """
         self._host.is_isolated = False
-        for other, link in self._world.peer_links(self._host).items():
+        for other, link in self._simulation.peer_links(self._host).items():
             if not other.is_isolated:
                 link.heal()
-        self._world.client_link(self._host).heal()
+        self._simulation.client_link(self._host).heal()
         self._host.disk.heal()
         if self._host.process is not None:
             self._host.process.resume()

@@ -28,7 +28,7 @@ class Work(Service):
         return self.stopped
 
 
-class World:
+class Deployment:
     """Candidates, the services that they started, and the kernel's timer."""
 
     def __init__(self, cluster):
@@ -65,76 +65,76 @@ class World:
 
 
 @pytest.fixture
-def world(monkeypatch):
+def deployment(monkeypatch):
     with InMemoryCluster() as cluster:
-        world = World(cluster)
-        monkeypatch.setattr(signal, "setitimer", world.set_timer)
-        yield world
-        for candidate in world.candidates:
+        deployment = Deployment(cluster)
+        monkeypatch.setattr(signal, "setitimer", deployment.set_timer)
+        yield deployment
+        for candidate in deployment.candidates:
             if candidate.running:
                 cluster.result_of(candidate.stopService())
 
 
-def test_successor_starts_only_after_a_slow_service_has_stopped(world):
-    first = world.candidate("a")
-    world.candidate("b")
-    assert world.running() == ["a"]
-    stopped = world.started[0].stopped = Deferred()
+def test_successor_starts_only_after_a_slow_service_has_stopped(deployment):
+    first = deployment.candidate("a")
+    deployment.candidate("b")
+    assert deployment.running() == ["a"]
+    stopped = deployment.started[0].stopped = Deferred()
     first.stopService()
-    world.cluster.advance(2 * TTL)
-    assert len(world.started) == 1
-    assert world.kill_at > world.cluster.seconds
+    deployment.cluster.advance(2 * TTL)
+    assert len(deployment.started) == 1
+    assert deployment.kill_at > deployment.cluster.seconds
     stopped.callback(None)
-    world.cluster.advance(1)
-    assert world.running() == ["b"]
+    deployment.cluster.advance(1)
+    assert deployment.running() == ["b"]
 
 
-def test_stopped_candidate_does_not_delay_the_next_one(world):
-    first, second = world.candidate("a"), world.candidate("b")
-    world.candidate("c")
-    world.cluster.result_of(second.stopService())
-    world.cluster.result_of(first.stopService())
-    world.cluster.advance(1)
-    assert world.running() == ["c"]
+def test_stopped_candidate_does_not_delay_the_next_one(deployment):
+    first, second = deployment.candidate("a"), deployment.candidate("b")
+    deployment.candidate("c")
+    deployment.cluster.result_of(second.stopService())
+    deployment.cluster.result_of(first.stopService())
+    deployment.cluster.advance(1)
+    assert deployment.running() == ["c"]
 
 
-def test_leader_that_cannot_renew_stops_its_service_and_campaigns_again(world):
-    world.candidate("a")
-    world.kill_members()
-    world.cluster.advance(TTL - MARGIN)
-    assert (world.running(), world.kill_at) == ([], None)
-    for member in world.cluster.members:
+def test_leader_that_cannot_renew_stops_its_service_and_campaigns_again(deployment):
+    deployment.candidate("a")
+    deployment.kill_members()
+    deployment.cluster.advance(TTL - MARGIN)
+    assert (deployment.running(), deployment.kill_at) == ([], None)
+    for member in deployment.cluster.members:
         member.start()
-    world.cluster.advance(2 * TTL)
-    assert world.running() == ["a"]
+    deployment.cluster.advance(2 * TTL)
+    assert deployment.running() == ["a"]
 
 
-def test_service_that_does_not_stop_is_killed_before_leadership_expires(world):
-    expires_at = world.cluster.seconds + TTL
-    world.candidate("a")
-    world.started[0].stopped = Deferred()
-    world.kill_members()
-    world.cluster.advance(TTL)
-    assert world.kill_at < expires_at
-    world.started[0].stopped.callback(None)
+def test_service_that_does_not_stop_is_killed_before_leadership_expires(deployment):
+    expires_at = deployment.cluster.seconds + TTL
+    deployment.candidate("a")
+    deployment.started[0].stopped = Deferred()
+    deployment.kill_members()
+    deployment.cluster.advance(TTL)
+    assert deployment.kill_at < expires_at
+    deployment.started[0].stopped.callback(None)
 
 
-def test_service_that_fails_to_start_gives_way(world, logged_failures):
+def test_service_that_fails_to_start_gives_way(deployment, logged_failures):
     class Broken(Work):
         def startService(self):
             raise OSError("address already in use")
 
-    world.candidate("a", Broken)
-    world.candidate("b")
-    assert world.running() == ["b"]
+    deployment.candidate("a", Broken)
+    deployment.candidate("b")
+    assert deployment.running() == ["b"]
     assert len(logged_failures) == 1
     logged_failures.clear()
 
 
 @pytest.mark.parametrize("name", ["leader", "standby"])
-def test_candidate_stops_in_time_while_the_cluster_is_unreachable(world, name):
-    candidates = {name: world.candidate(name) for name in ("leader", "standby")}
-    world.kill_members()
-    start = world.cluster.seconds
-    world.cluster.result_of(candidates[name].stopService())
-    assert world.cluster.seconds - start < Limits().release_seconds + 0.1
+def test_candidate_stops_in_time_while_the_cluster_is_unreachable(deployment, name):
+    candidates = {name: deployment.candidate(name) for name in ("leader", "standby")}
+    deployment.kill_members()
+    start = deployment.cluster.seconds
+    deployment.cluster.result_of(candidates[name].stopService())
+    assert deployment.cluster.seconds - start < Limits().release_seconds + 0.1

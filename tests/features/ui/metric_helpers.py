@@ -11,7 +11,7 @@ from kvd.features.ui.service import WebUi
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.replica.node.fakes import World
+from tests.replica.node.fakes import FakeCluster
 from tests.support.admission import admission_control
 
 START_SECONDS = 1_700_000_000
@@ -29,16 +29,16 @@ class UiCluster:
     def __init__(self, count=3, *, older=(), ahead_seconds=None, **settings):
         self.ahead_seconds = ahead_seconds or {}
         self.more_metrics = {}
-        self.world = World(count, **settings).start()
+        self.cluster = FakeCluster(count, **settings).start()
         self.pages, self.syncs, self.lags, self.web_uis = {}, {}, {}, {}
-        for one in self.world.all():
+        for one in self.cluster.all():
             if one.member_id not in older:
                 self.open(one.member_id)
-        self.world.run(3)
+        self.cluster.run(3)
 
     def open(self, member_id):
         """Start the web UI on a running member."""
-        one = self.world[member_id]
+        one = self.cluster[member_id]
         self.syncs[member_id], self.lags[member_id] = Peak(), Peak()
         member = MemberContext(
             config=Config(),
@@ -49,8 +49,8 @@ class UiCluster:
             auth=None,
             cluster=one.cluster,
             diagnostics=None,
-            admission=admission_control(self.world.clock),
-            clock=self.world.clock,
+            admission=admission_control(self.cluster.clock),
+            clock=self.cluster.clock,
             wall_time_ns=lambda: self.now_ns(member_id),
         )
         self.web_uis[member_id] = web_ui = WebUi(
@@ -65,18 +65,18 @@ class UiCluster:
 
     def now_ns(self, member_id=0):
         ahead = self.ahead_seconds.get(member_id, 0)
-        return int((START_SECONDS + ahead + self.world.clock.seconds()) * 1e9)
+        return int((START_SECONDS + ahead + self.cluster.clock.seconds()) * 1e9)
 
     def stop(self, member_id):
-        self.world[member_id].stop()
+        self.cluster[member_id].stop()
         self.web_uis[member_id].stop()
 
     def restart(self, member_id):
-        self.world[member_id].start()
+        self.cluster[member_id].start()
         self.open(member_id)
 
     def write(self, count=1):
-        leader = self.world.leader.node
+        leader = self.cluster.leader.node
         for number in range(count):
             command = Command(Op.SET, f"/{number}", value="x")
             leader.propose("v2", encode_command(command)).addErrback(lambda _: None)
@@ -88,7 +88,7 @@ class UiCluster:
         }
         page = self.pages[member_id]
         requested = page.describe_cluster(Query(texts))
-        return self.world.result(Deferred.fromCoroutine(requested))
+        return self.cluster.result(Deferred.fromCoroutine(requested))
 
 
 def metrics(node):

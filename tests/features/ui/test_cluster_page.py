@@ -42,10 +42,10 @@ def texts(result):
 
 def test_every_member_reports_a_healthy_cluster_as_healthy():
     pages = UiCluster()
-    leader = pages.world.leader.member_id
+    leader = pages.cluster.leader.member_id
     pages.syncs[2].observe(0.0034)
     pages.write(30)
-    pages.world.run(2)
+    pages.cluster.run(2)
     for member_id in pages.pages:
         result = pages.get_cluster_page(member_id)
         json.dumps(result, allow_nan=False)
@@ -67,10 +67,10 @@ def test_every_member_reports_a_healthy_cluster_as_healthy():
 
 def test_member_outage_and_recovery_appear_in_timeline_and_events():
     pages = UiCluster()
-    gone, one = (item.member_id for item in pages.world.followers)
+    gone, one = (item.member_id for item in pages.cluster.followers)
     pages.stop(gone)
     pages.write(50)
-    pages.world.run(10)
+    pages.cluster.run(10)
     result = pages.get_cluster_page(one)
     assert verdict(result) == f"watch: m{gone} is unreachable."
     assert states(result)[f"m{gone}"] == "silent"
@@ -79,7 +79,7 @@ def test_member_outage_and_recovery_appear_in_timeline_and_events():
         "2 of 3 voting members are healthy; another failure would lose the quorum"
     ]
     pages.restart(gone)
-    pages.world.run(5)
+    pages.cluster.run(5)
     result = pages.get_cluster_page(gone)
     assert result["verdict"]["state"] == "well"
     assert timeline_states(result, f"m{gone}")[-3:] == ["follows", "silent", "follows"]
@@ -89,12 +89,12 @@ def test_member_outage_and_recovery_appear_in_timeline_and_events():
 
 def test_lost_quorum_is_reported_with_recovery_advice():
     pages = UiCluster()
-    leader = pages.world.leader.member_id
-    other, one = (follower.member_id for follower in pages.world.followers)
+    leader = pages.cluster.leader.member_id
+    other, one = (follower.member_id for follower in pages.cluster.followers)
     before = pages.get_cluster_page(one)
     pages.stop(other)
     pages.stop(leader)
-    pages.world.run(10)
+    pages.cluster.run(10)
     result = pages.get_cluster_page(one)
     assert verdict(result) == "broken: Quorum lost: 2 of 3 members are unreachable."
     assert result["leader"] is None
@@ -136,22 +136,22 @@ def test_member_that_declines_status_requests_is_shown_with_incomplete_status():
 
 def test_hanging_member_delays_the_cluster_page_by_two_seconds_at_most():
     pages = UiCluster()
-    hanging, one = (follower.member_id for follower in pages.world.followers)
-    pages.world[hanging].node.register_peer_rpc("page-report", lambda _: Deferred())
-    started = pages.world.clock.seconds()
+    hanging, one = (follower.member_id for follower in pages.cluster.followers)
+    pages.cluster[hanging].node.register_peer_rpc("page-report", lambda _: Deferred())
+    started = pages.cluster.clock.seconds()
     assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "silent"
-    assert pages.world.clock.seconds() - started < 2.1
-    pages.world.run(2)
-    started = pages.world.clock.seconds()
+    assert pages.cluster.clock.seconds() - started < 2.1
+    pages.cluster.run(2)
+    started = pages.cluster.clock.seconds()
     assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "silent"
-    assert pages.world.clock.seconds() - started < 0.1
+    assert pages.cluster.clock.seconds() - started < 0.1
 
 
 def test_full_disk_appears_in_health_summary_and_events():
     pages = UiCluster(1, disk_reserve_bytes=64_000_000, disk_check_seconds=1)
-    pages.world[1].disk.free = 61_000_000
+    pages.cluster[1].disk.free = 61_000_000
     pages.more_metrics[1] = {("kvd_disk_reserve_bytes", ()): 64e6}
-    pages.world.run(5)
+    pages.cluster.run(5)
     result = pages.get_cluster_page(1)
     assert result["verdict"]["title"].startswith(
         "Out of disk space, rejecting writes: 61 MB free, 64 MB needed"
@@ -162,7 +162,7 @@ def test_full_disk_appears_in_health_summary_and_events():
 def test_peer_timestamps_are_corrected_for_clock_skew():
     pages = UiCluster(ahead_seconds={2: 7200})
     pages.syncs[2].observe(0.5)
-    pages.world.run(2)
+    pages.cluster.run(2)
     result = pages.get_cluster_page(1)
     peak = result["series"]["peaks"]["sync_ms"]
     assert (peak["member"], peak["value"]) == ("m2", 500)
@@ -185,17 +185,17 @@ def test_wider_time_ranges_use_coarser_metric_samples(minutes, step):
 
 def test_status_summary_polls_peers_only_every_five_seconds():
     pages = UiCluster()
-    leader = pages.world.leader
-    one = pages.world.followers[0].member_id
+    leader = pages.cluster.leader
+    one = pages.cluster.followers[0].member_id
     requested = []
-    send_request = pages.world[one].link.call_member
-    pages.world[one].link.call_member = lambda *item: (
+    send_request = pages.cluster[one].link.call_member
+    pages.cluster[one].link.call_member = lambda *item: (
         requested.append(item) or send_request(*item)
     )
     page = pages.pages[one]
     for _ in range(12):
         brief = page.status_summary()
-        pages.world.run(1)
+        pages.cluster.run(1)
     assert len(requested) == 2 * 2  # two peers, polled twice
     assert brief["leader"] == f"m{leader.member_id}"
     assert (brief["members"], brief["well"]) == (3, 3)
@@ -208,13 +208,13 @@ def test_status_summary_polls_peers_only_every_five_seconds():
 
 def test_unstarted_learner_does_not_count_toward_fault_tolerance():
     pages = UiCluster(2)
-    world = pages.world
+    cluster = pages.cluster
     change = ConfigChange(
         ConfigChangeKind.ADD_LEARNER,
         9,
         encode_record(MemberRecord(9, "", ("http://p9:1",), ())),
     )
-    world.result(world.leader.node.reconfigure(change))
+    cluster.result(cluster.leader.node.reconfigure(change))
     result = pages.get_cluster_page(1)
     assert verdict(result) == "watch: p9:1 has never been started."
     assert states(result)["p9:1"] == "silent"
@@ -279,7 +279,7 @@ def test_disk_space_warning_on_one_member_appears_in_the_health_summary():
     del pages.more_metrics[2]
     for _ in range(8):
         brief = pages.pages[1].status_summary()
-        pages.world.run(1)
+        pages.cluster.run(1)
     assert brief["verdict"]["state"] == "well"
 
 

@@ -14,23 +14,23 @@ from kvd.features.ui.metric_rings import (
     SampledMetric,
 )
 from tests.features.ui.reports import NOW, report
-from tests.replica.node.fakes import World
+from tests.replica.node.fakes import FakeCluster
 
 
 class Surveys:
     """Three members that poll each other. Every sample holds the member's ID."""
 
     def __init__(self):
-        self.world = World(3).start()
+        self.cluster = FakeCluster(3).start()
         self.surveys = {}
-        for one in self.world.all():
+        for one in self.cluster.all():
             rings = MetricRingBuffers()
             for second in range(600):
                 rings.add(second, [one.member_id] * len(SampledMetric))
             member = SimpleNamespace(
                 node=one.node,
                 cluster=one.cluster,
-                clock=self.world.clock,
+                clock=self.cluster.clock,
                 now_ms=NOW,
             )
             survey = ClusterSurvey(member, report, rings)
@@ -39,7 +39,7 @@ class Surveys:
 
     def poll_members(self, window):
         polling = Deferred.fromCoroutine(self.surveys[1].poll_members(window))
-        return self.world.result(polling)
+        return self.cluster.result(polling)
 
 
 def test_long_ranges_of_metric_samples_are_fetched_from_peers_in_chunks():
@@ -56,11 +56,11 @@ def test_concurrent_polls_share_one_round_of_peer_queries():
         Deferred.fromCoroutine(surveys.surveys[1].poll_members(window))
         for _ in range(2)
     )
-    responses = surveys.world.result(first)
-    assert surveys.world.result(second) is responses
+    responses = surveys.cluster.result(first)
+    assert surveys.cluster.result(second) is responses
     assert surveys.poll_members(SampleWindow()) is responses  # needs no samples
     assert surveys.poll_members(SampleWindow(1, 5, 10)) is not responses
-    surveys.world.run(2)
+    surveys.cluster.run(2)
     assert surveys.poll_members(SampleWindow(1, 5, 10)) is not responses
 
 
@@ -90,13 +90,13 @@ def test_invalid_request_for_metric_samples_fails_with_peer_error(request_body):
         if isinstance(request_body, bytes)
         else json.dumps(request_body).encode()
     )
-    response = surveys.world[1].node.call_peer(2, SAMPLES, body)
-    assert isinstance(surveys.world.result(response), PeerError)
+    response = surveys.cluster[1].node.call_peer(2, SAMPLES, body)
+    assert isinstance(surveys.cluster.result(response), PeerError)
 
 
 def test_malformed_status_report_from_one_peer_does_not_affect_the_others():
     surveys = Surveys()
-    surveys.world[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
+    surveys.cluster[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
     responses = surveys.poll_members(SampleWindow())
     assert responses[2].declined
     assert responses[3].report is not None

@@ -37,9 +37,9 @@ _steps = st.one_of(
 class Client(Recorder):
     """A protocol that writes numbered bytes, and writes more whenever it is resumed."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, connections: PolledConnections) -> None:
         super().__init__()
-        self.world = world
+        self.connections = connections
         self.written = b""
         self.ended = self.aborted = False
         self.is_there = True
@@ -57,7 +57,7 @@ class Client(Recorder):
     def dataReceived(self, data: bytes) -> None:
         for _ in data:
             for step in self.requests.pop(0):
-                self.world.take(*step)
+                self.connections.take(*step)
 
     def pauseProducing(self) -> None: ...
 
@@ -69,7 +69,7 @@ class Client(Recorder):
     def stopProducing(self) -> None: ...
 
 
-class World:
+class PolledConnections:
     def __init__(self) -> None:
         self.talk = PollSetHarness()
         self.clients = [Client(self) for _ in range(_CONNECTIONS)]
@@ -111,18 +111,20 @@ class World:
 
 @given(st.lists(_steps, max_size=25))
 def test_each_client_receives_all_its_bytes_in_order(steps) -> None:
-    world = World()
+    connections = PolledConnections()
     for step in steps:
-        world.take(*step)
-        for client, socket in zip(world.clients, world.sockets, strict=True):
+        connections.take(*step)
+        for client, socket in zip(
+            connections.clients, connections.sockets, strict=True
+        ):
             assert client.written.startswith(socket.taken)
-    for socket in world.sockets:
+    for socket in connections.sockets:
         socket.capacity = 1 << 30
     for _ in range(40):
-        world.talk.reactor.readable()
-        world.talk.reactor.writable()
-    for client, socket in zip(world.clients, world.sockets, strict=True):
+        connections.talk.reactor.readable()
+        connections.talk.reactor.writable()
+    for client, socket in zip(connections.clients, connections.sockets, strict=True):
         assert client.written.startswith(socket.taken)
         if client.is_there and not client.aborted:
             assert socket.taken == client.written
-    assert world.talk.reactor.writers == []
+    assert connections.talk.reactor.writers == []

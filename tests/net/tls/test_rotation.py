@@ -16,7 +16,7 @@ from tests.net.tls.helpers import NOW, Certificates
 DAY = 86_400
 
 
-class World:
+class ReloaderHarness:
     """A fake clock, a TLS port and its certificate reloader."""
 
     def __init__(self):
@@ -39,8 +39,8 @@ class World:
 
 
 @pytest.fixture
-def world():
-    made = World()
+def harness():
+    made = ReloaderHarness()
 
     def observe(event):
         if event.get("log_namespace") == "kvd.net.tls.rotation.CertificateReloader":
@@ -54,85 +54,86 @@ def world():
     assert not made.clock.getDelayedCalls()
 
 
-def test_changed_tls_files_are_reloaded_within_the_polling_interval(world):
-    world.rotation.start()
-    world.lines.clear()
-    world.renew("renewed")
-    world.clock.advance(9)
-    assert world.port.material.expiry_dates()[0][0] == "server"
-    world.clock.advance(1)
-    assert world.port.material.expiry_dates()[0][0] == "renewed"
-    assert world.lines[0] == (
+def test_changed_tls_files_are_reloaded_within_the_polling_interval(harness):
+    harness.rotation.start()
+    harness.lines.clear()
+    harness.renew("renewed")
+    harness.clock.advance(9)
+    assert harness.port.material.expiry_dates()[0][0] == "server"
+    harness.clock.advance(1)
+    assert harness.port.material.expiry_dates()[0][0] == "renewed"
+    assert harness.lines[0] == (
         "info: client TLS: reloaded the certificate files; new connections will use "
         "them"
     )
 
 
-def test_explicit_reload_takes_effect_immediately(world):
-    world.rotation.start()
-    world.renew("renewed")
-    world.rotation.reload()
-    assert world.port.material.expiry_dates()[0][0] == "renewed"
+def test_explicit_reload_takes_effect_immediately(harness):
+    harness.rotation.start()
+    harness.renew("renewed")
+    harness.rotation.reload()
+    assert harness.port.material.expiry_dates()[0][0] == "renewed"
 
 
-def test_invalid_files_are_logged_once_and_not_used(world):
-    world.rotation.start()
-    world.lines.clear()
-    world.certificates.put("server.key", b"rubbish")
+def test_invalid_files_are_logged_once_and_not_used(harness):
+    harness.rotation.start()
+    harness.lines.clear()
+    harness.certificates.put("server.key", b"rubbish")
     for _ in range(3):
-        world.clock.advance(10)
-    assert world.lines == [
+        harness.clock.advance(10)
+    assert harness.lines == [
         (
             "error: client TLS: key-file: server.key contains no PEM private key; "
             "still using the previously loaded files"
         )
     ]
-    assert world.port.material.expiry_dates()[0][0] == "server"
-    world.renew("renewed")
-    world.clock.advance(10)
-    world.certificates.put("server.key", b"rubbish")
-    world.clock.advance(10)
-    assert sum(line.startswith("error") for line in world.lines) == 2
+    assert harness.port.material.expiry_dates()[0][0] == "server"
+    harness.renew("renewed")
+    harness.clock.advance(10)
+    harness.certificates.put("server.key", b"rubbish")
+    harness.clock.advance(10)
+    assert sum(line.startswith("error") for line in harness.lines) == 2
 
 
-def test_expiry_within_30_days_is_warned_about_daily(world):
-    world.certificates.put("ca.pem", world.certificates.ca.certificate_pem)
-    world.renew("renewed", days=30.9)
-    world.rotation.start()
-    about = [line for line in world.lines if "renewed" in line]
+def test_expiry_within_30_days_is_warned_about_daily(harness):
+    harness.certificates.put("ca.pem", harness.certificates.ca.certificate_pem)
+    harness.renew("renewed", days=30.9)
+    harness.rotation.start()
+    about = [line for line in harness.lines if "renewed" in line]
     assert about == []
-    world.lines.clear()
-    world.clock.pump([DAY] * 2)
-    assert [line for line in world.lines if "renewed" in line] == [
+    harness.lines.clear()
+    harness.clock.pump([DAY] * 2)
+    assert [line for line in harness.lines if "renewed" in line] == [
         f"warn: client TLS: the certificate of renewed expires in {days} days"
         for days in (29, 28)
     ]
 
 
-def test_expired_certificate_is_logged(world):
-    world.renew("renewed", days=-2)
-    world.rotation.start()
+def test_expired_certificate_is_logged(harness):
+    harness.renew("renewed", days=-2)
+    harness.rotation.start()
     assert (
-        "warn: client TLS: the certificate of renewed expired 2 days ago" in world.lines
+        "warn: client TLS: the certificate of renewed expired 2 days ago"
+        in harness.lines
     )
 
 
-def test_expiring_crl_is_logged(world):
-    world.certificates.put("crl.pem", revoke(world.certificates.ca, [], now=NOW))
-    port = world.certificates.port(TlsSettings(crl_file="crl.pem"), world.clock)
-    world.rotation = CertificateReloader(
+def test_expiring_crl_is_logged(harness):
+    harness.certificates.put("crl.pem", revoke(harness.certificates.ca, [], now=NOW))
+    port = harness.certificates.port(TlsSettings(crl_file="crl.pem"), harness.clock)
+    harness.rotation = CertificateReloader(
         {"client": port},
-        clock=world.clock,
+        clock=harness.clock,
         now=lambda: NOW + timedelta(days=1),
         interval_seconds=10,
     )
-    world.rotation.start()
-    assert world.lines == ["warn: client TLS: the revocation list expires in 28 days"]
-    assert world.rotation.days_left() == ()
+    harness.rotation.start()
+    assert harness.lines == ["warn: client TLS: the revocation list expires in 28 days"]
+    assert harness.rotation.days_left() == ()
 
 
-def test_days_until_expiry_uses_the_earliest_expiry_date_in_each_file(world):
-    (own, days), (trusted, more) = world.rotation.days_left()
+def test_days_until_expiry_uses_the_earliest_expiry_date_in_each_file(harness):
+    (own, days), (trusted, more) = harness.rotation.days_left()
     assert (own, trusted) == ("cert-file", "trusted-ca-file")
     assert 4.9 < days < 5.1
     assert 9.9 < more < 10.1

@@ -278,9 +278,9 @@ class FakeTransport:
 class FakeMember:
     """A member that can be stopped and restarted on the same in-memory disk."""
 
-    def __init__(self, world: World, member_id: int, **settings) -> None:
-        self.world, self.member_id = world, member_id
-        self.disk = MemoryDisk(world.clock)
+    def __init__(self, cluster: FakeCluster, member_id: int, **settings) -> None:
+        self.owner, self.member_id = cluster, member_id
+        self.disk = MemoryDisk(cluster.clock)
         self.settings = settings
         self.feature_level_max = 1
         self.more_machines = []
@@ -290,7 +290,7 @@ class FakeMember:
         self.removed: list[str] = []
 
     def start(self) -> FakeMember:
-        world, disk = self.world, self.disk
+        cluster, disk = self.owner, self.disk
         self.v2 = V2()
         self.cluster = ClusterMachine(feature_level_max=self.feature_level_max)
         self.applier = Applier(
@@ -303,10 +303,10 @@ class FakeMember:
             hard_state=disk.hard_state,
             snapshot=snapshot,
             entries=[disk.entries[i] for i in sorted(disk.entries) if i >= first],
-            randbelow=lambda n: (self.member_id * 3 + world.draw()) % n,
+            randbelow=lambda n: (self.member_id * 3 + cluster.draw()) % n,
         )
-        self.link = FakeTransport(world.network, self.member_id)
-        after_reading = AfterReading(world.clock)
+        self.link = FakeTransport(cluster.network, self.member_id)
+        after_reading = AfterReading(cluster.clock)
         self.disk.reserve_bytes = self.settings.get("disk_reserve_bytes", 64 << 20)
         context = NodeContext(
             settings=NodeSettings(
@@ -324,16 +324,16 @@ class FakeMember:
             cluster=self.cluster,
             persistence=disk,
             transport=self.link,
-            clock=world.clock,
+            clock=cluster.clock,
             after_reading=after_reading,
-            admission=AdmissionControl(world.clock, after_reading, Config()),
-            wall_time_ns=lambda: int((1_700_000_000 + world.clock.seconds()) * 1e9),
+            admission=AdmissionControl(cluster.clock, after_reading, Config()),
+            wall_time_ns=lambda: int((1_700_000_000 + cluster.clock.seconds()) * 1e9),
         )
         self.node = Node(
             context,
             snapshot=snapshot,
             remotes=self.remotes,
-            sequence_start=int(world.clock.seconds() * 1e9),
+            sequence_start=int(cluster.clock.seconds() * 1e9),
             on_fatal=self.fatal.append,
             on_removed=self.removed.append,
         )
@@ -346,7 +346,7 @@ class FakeMember:
         self.node.stop()
 
 
-class World:
+class FakeCluster:
     """A cluster of in-memory members that share one fake clock."""
 
     def __init__(self, count: int, *, founded_level: int = FIRST, **settings) -> None:
@@ -376,7 +376,7 @@ class World:
     def all(self) -> list[FakeMember]:
         return list(self.network.members.values())
 
-    def start(self) -> World:
+    def start(self) -> FakeCluster:
         for one in self.all():
             one.start()
         self.run_until(lambda: all(o.node.status().ready_to_serve for o in self.all()))

@@ -35,7 +35,7 @@ from kvd.store.v2.auth_codec import (
 from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from tests.replica.node.node_helpers import learner_9, put
 
-from .fakes import FakeMember, World, report_free_space
+from .fakes import FakeCluster, FakeMember, report_free_space
 
 RESERVE = 64 << 20
 PUT = pb.RequestOp(request_put=pb.PutRequest(key=b"k"))
@@ -238,10 +238,10 @@ def test_essential_requests_need_little_free_space_even_with_a_huge_disk_reserve
 # -- Whole clusters --------------------------------------------------------------------
 
 
-def set_free_space(world: World, free: int = RESERVE - 1) -> None:
-    for one in world.all():
+def set_free_space(cluster: FakeCluster, free: int = RESERVE - 1) -> None:
+    for one in cluster.all():
         one.disk.free = free
-    world.run(1.5)
+    cluster.run(1.5)
 
 
 def delete(one: FakeMember):
@@ -250,131 +250,133 @@ def delete(one: FakeMember):
 
 @pytest.mark.parametrize("free", [RESERVE - 1, 1000])
 def test_restarted_members_serve_reads_although_all_disks_are_full(free):
-    world = World(3).start()
-    world.result(put(world.leader, "/a", "1"))
-    set_free_space(world, free)
-    for one in world.all():
+    cluster = FakeCluster(3).start()
+    cluster.result(put(cluster.leader, "/a", "1"))
+    set_free_space(cluster, free)
+    for one in cluster.all():
         one.stop()
-    world.start()  # Waits until all members are ready.
-    for one in world.all():
+    cluster.start()  # Waits until all members are ready.
+    for one in cluster.all():
         assert one.node.status().out_of_space
-        assert isinstance(world.result(one.node.read_index()), int)
+        assert isinstance(cluster.result(one.node.read_index()), int)
 
 
 def test_new_member_with_free_space_takes_over_from_a_leader_with_a_full_disk():
-    world = World(1).start()
-    world.result(put(world[1], "/a", "1"))
-    set_free_space(world)
+    cluster = FakeCluster(1).start()
+    cluster.result(put(cluster[1], "/a", "1"))
+    set_free_space(cluster)
     record, change = learner_9()
-    assert world.result(world[1].node.reconfigure(change)).value == record
-    spacious = world.network.members[9] = FakeMember(world, 9)
-    spacious.remotes = world[1].cluster.members()
+    assert cluster.result(cluster[1].node.reconfigure(change)).value == record
+    spacious = cluster.network.members[9] = FakeMember(cluster, 9)
+    spacious.remotes = cluster[1].cluster.members()
     spacious.start()
-    world.run_until(lambda: world.leader is spacious)
-    assert isinstance(world.result(put(spacious, "/a", "2")), AppliedResult)
+    cluster.run_until(lambda: cluster.leader is spacious)
+    assert isinstance(cluster.result(put(spacious, "/a", "2")), AppliedResult)
 
 
 def test_deletes_succeed_on_every_member_when_disk_space_is_low():
-    world = World(3).start()
-    for one in world.all():
-        world.result(put(world.leader, "/a", "1"))
-        set_free_space(world)
-        assert world.result(put(one, "/b", "1")).reason is UnavailableReason.NO_SPACE
-        assert world.result(delete(one)).value.action == "delete"
-        set_free_space(world, 1 << 40)
+    cluster = FakeCluster(3).start()
+    for one in cluster.all():
+        cluster.result(put(cluster.leader, "/a", "1"))
+        set_free_space(cluster)
+        assert cluster.result(put(one, "/b", "1")).reason is UnavailableReason.NO_SPACE
+        assert cluster.result(delete(one)).value.action == "delete"
+        set_free_space(cluster, 1 << 40)
 
 
 def test_below_half_the_disk_reserve_deletes_fail_but_a_member_can_be_removed():
-    world = World(3).start()
-    set_free_space(world, RESERVE // 2 - 1)
-    for one in world.all():
-        assert world.result(delete(one)).reason is UnavailableReason.DISK_FULL
-    change = ConfigChange(ConfigChangeKind.REMOVE, world.followers[0].member_id)
+    cluster = FakeCluster(3).start()
+    set_free_space(cluster, RESERVE // 2 - 1)
+    for one in cluster.all():
+        assert cluster.result(delete(one)).reason is UnavailableReason.DISK_FULL
+    change = ConfigChange(ConfigChangeKind.REMOVE, cluster.followers[0].member_id)
     assert isinstance(
-        world.result(world.followers[1].node.reconfigure(change)), AppliedResult
+        cluster.result(cluster.followers[1].node.reconfigure(change)), AppliedResult
     )
 
 
 def test_leader_with_a_full_disk_rejects_a_forwarded_membership_change():
-    world = World(3).start()
-    leader, follower = world.leader, world.followers[0]
+    cluster = FakeCluster(3).start()
+    leader, follower = cluster.leader, cluster.followers[0]
     report_free_space(leader.node.disk_space, 0)
-    rejected = world.result(follower.node.reconfigure(learner_9()[1]))
+    rejected = cluster.result(follower.node.reconfigure(learner_9()[1]))
     assert str(rejected) == "the leader is low on disk space"
 
 
 def test_follower_with_a_full_disk_stops_appending_and_resumes_by_itself():
-    world = World(3).start()
-    leader, full = world.leader, world.followers[0]
+    cluster = FakeCluster(3).start()
+    leader, full = cluster.leader, cluster.followers[0]
     full.disk.free = RESERVE // 2 - 1
-    world.run(1.5)
-    world.result(delete(leader))
-    world.run(0.5)
+    cluster.run(1.5)
+    cluster.result(delete(leader))
+    cluster.run(0.5)
     last = leader.node.last_index
     assert full.node.saved_index == last, "a deletion still fits"
-    assert isinstance(world.result(put(leader, "/a", "1")), AppliedResult)
-    world.run(5.0)
-    assert (full.node.last_index, full.fatal, world.leader) == (last, [], leader)
-    assert world.result(full.node.read_index()).reason is UnavailableReason.DISK_STALLED
-    set_free_space(world, 1 << 40)
-    assert isinstance(world.result(put(full, "/a", "2")), AppliedResult)
+    assert isinstance(cluster.result(put(leader, "/a", "1")), AppliedResult)
+    cluster.run(5.0)
+    assert (full.node.last_index, full.fatal, cluster.leader) == (last, [], leader)
+    assert (
+        cluster.result(full.node.read_index()).reason is UnavailableReason.DISK_STALLED
+    )
+    set_free_space(cluster, 1 << 40)
+    assert isinstance(cluster.result(put(full, "/a", "2")), AppliedResult)
 
 
 def test_leader_accepts_only_deletions_while_its_quorum_needs_a_nearly_full_disk():
     """A put that no quorum stores would block the deletions behind it."""
-    world = World(3).start()
-    leader = world.leader
-    for one in world.followers:
-        assert isinstance(world.result(put(leader, "/a", "1")), AppliedResult)
+    cluster = FakeCluster(3).start()
+    leader = cluster.leader
+    for one in cluster.followers:
+        assert isinstance(cluster.result(put(leader, "/a", "1")), AppliedResult)
         one.disk.free = RESERVE // 2 - 1
-        world.run(1.5)
-    assert world.result(put(leader, "/b", "1")).reason is UnavailableReason.NO_SPACE
-    assert world.result(delete(leader)).value.action == "delete"
-    set_free_space(world, 1 << 40)
-    assert isinstance(world.result(put(leader, "/b", "1")), AppliedResult)
+        cluster.run(1.5)
+    assert cluster.result(put(leader, "/b", "1")).reason is UnavailableReason.NO_SPACE
+    assert cluster.result(delete(leader)).value.action == "delete"
+    set_free_space(cluster, 1 << 40)
+    assert isinstance(cluster.result(put(leader, "/b", "1")), AppliedResult)
 
 
 @pytest.mark.parametrize("has_successor", [False, True])
 def test_put_that_reaches_a_low_leader_is_rejected_or_passed_to_the_next(has_successor):
-    world = World(3)
-    for one in world.all():
+    cluster = FakeCluster(3)
+    for one in cluster.all():
         one.feature_level_max = NEWEST
-    world.start().run(2.0)
-    leader, follower = world.leader, world.followers[0]
-    set_free_space(world)
+    cluster.start().run(2.0)
+    leader, follower = cluster.leader, cluster.followers[0]
+    set_free_space(cluster)
     if has_successor:
-        world.followers[1].disk.free = 1 << 40
-        report_free_space(world.followers[1].node.disk_space, 1 << 40)
-        leader.node._disk_health._next_transfer = world.clock.seconds() + 1.0
-        world.run(0.3)
+        cluster.followers[1].disk.free = 1 << 40
+        report_free_space(cluster.followers[1].node.disk_space, 1 << 40)
+        leader.node._disk_health._next_transfer = cluster.clock.seconds() + 1.0
+        cluster.run(0.3)
     index = leader.v2.index
     # The follower has not noticed yet that its own disk is low.
     report_free_space(follower.node.disk_space, RESERVE)
     result = put(follower, "/a", "1")
     report_free_space(follower.node.disk_space, RESERVE - 1)
-    result = world.result(result)
+    result = cluster.result(result)
     if has_successor:
         assert isinstance(result, AppliedResult)
     else:
         assert result.reason is UnavailableReason.NO_SPACE
         assert not result.may_take_effect
-    set_free_space(world, 1 << 40)
+    set_free_space(cluster, 1 << 40)
     assert leader.v2.index == index + has_successor
 
 
 def test_rejection_from_an_earlier_term_does_not_fail_a_proposal():
-    world = World(3).start()
-    node = world.followers[0].node
-    result = put(world.followers[0], "/a", "1")
+    cluster = FakeCluster(3).start()
+    node = cluster.followers[0].node
+    result = put(cluster.followers[0], "/a", "1")
     sequence = node.proposals.next_request_id().sequence - 1
     node.rpc_received(b"no-space", struct.pack(">QQ?", node.term - 1, sequence, False))
-    assert isinstance(world.result(result), AppliedResult)
+    assert isinstance(cluster.result(result), AppliedResult)
 
 
 def test_leader_only_proposals_such_as_lease_checkpoints_also_need_free_disk_space():
-    world = World(1).start()
-    one = world[1]
-    set_free_space(world)
+    cluster = FakeCluster(1).start()
+    one = cluster[1]
+    set_free_space(cluster)
     assert not one.node.propose_if_leader("v3", [checkpoint(MARKED)])
     assert one.node.propose_if_leader("v3", [request_of("lease_revoke")])
 

@@ -13,7 +13,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.watchers import CALLBACKS_MAX
 from kvd.store.protobuf import messages as pb
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.replica.node.fakes import SYNC_SECONDS, World
+from tests.replica.node.fakes import SYNC_SECONDS, FakeCluster
 
 MANY = CALLBACKS_MAX + 1
 
@@ -23,11 +23,11 @@ class FanOut:
 
     def __init__(self, watchers):
         v3 = V3()
-        self.world = World(1, founded_level=NEWEST)
-        self.member = self.world[1]
+        self.cluster = FakeCluster(1, founded_level=NEWEST)
+        self.member = self.cluster[1]
         self.member.feature_level_max = NEWEST
         self.member.more_machines = [v3]
-        self.world.start().run(1.0)
+        self.cluster.start().run(1.0)
         self.responses = []  # the number of events in each
         self.delays = []  # the time from each write's result to its event
         self._applied_at = []
@@ -37,7 +37,7 @@ class FanOut:
 
     def _record(self, changes, _revision):
         self.responses.append(len(changes))
-        now = self.world.clock.seconds()
+        now = self.cluster.clock.seconds()
         self.delays += [now - self._applied_at.pop(0) for _ in changes]
         return True
 
@@ -47,19 +47,19 @@ class FanOut:
         for _ in range(count):
             written = self.member.node.propose("v3", body)
             written.addCallback(
-                lambda _: self._applied_at.append(self.world.clock.seconds())
+                lambda _: self._applied_at.append(self.cluster.clock.seconds())
             )
         while not written.called:
-            self.world.step()
+            self.cluster.step()
 
 
 def test_rapid_writes_to_a_key_with_many_watchers_are_merged_with_bounded_delay():
     fan_out = FanOut(MANY)
-    started_at = fan_out.world.clock.seconds()
+    started_at = fan_out.cluster.clock.seconds()
     for _ in range(200):
         fan_out.put()
-    assert fan_out.world.clock.seconds() - started_at < 201 * SYNC_SECONDS
-    fan_out.world.run(FAN_OUT_SECONDS_MAX)
+    assert fan_out.cluster.clock.seconds() - started_at < 201 * SYNC_SECONDS
+    fan_out.cluster.run(FAN_OUT_SECONDS_MAX)
     assert sum(fan_out.responses) == 200
     assert len(fan_out.responses) < 20
     assert max(fan_out.delays) <= FAN_OUT_SECONDS_MAX + 1e-9
@@ -74,7 +74,7 @@ def test_watch_events_are_not_delayed_with_few_watchers_or_infrequent_writes(
     fan_out = FanOut(watchers)
     for _ in range(20):
         fan_out.put()
-        fan_out.world.run(gap)
+        fan_out.cluster.run(gap)
     assert fan_out.delays == [0] * 20
 
 
@@ -83,7 +83,7 @@ def test_watch_events_are_delivered_promptly_again_after_a_burst_of_writes():
     fan_out.put(40)
     for _ in range(20):
         fan_out.put()
-        fan_out.world.run(0.005)
+        fan_out.cluster.run(0.005)
     assert fan_out.delays[-10:] == [0] * 10
 
 
@@ -111,4 +111,4 @@ def test_stopping_a_member_cancels_the_pause_after_a_large_watch_fan_out():
     fan_out.put(20)
     fan_out.put()
     fan_out.member.stop()
-    assert fan_out.world.clock.getDelayedCalls() == []
+    assert fan_out.cluster.clock.getDelayedCalls() == []

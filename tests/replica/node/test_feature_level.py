@@ -10,33 +10,33 @@ from kvd.store.membership.feature_level import FIRST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 
-from .fakes import World
+from .fakes import FakeCluster
 
 
 def releases(*levels, founded_level=FIRST):
-    world = World(len(levels), founded_level=founded_level)
-    for one, level in zip(world.all(), levels, strict=True):
+    cluster = FakeCluster(len(levels), founded_level=founded_level)
+    for one, level in zip(cluster.all(), levels, strict=True):
         one.feature_level_max = level
-    return world
+    return cluster
 
 
-def levels(world):
-    return {one.cluster.feature_level for one in world.all() if one.running}
+def levels(cluster):
+    return {one.cluster.feature_level for one in cluster.all() if one.running}
 
 
 def test_cluster_starts_at_the_highest_feature_level_that_all_members_support():
-    world = releases(3, 2, 3).start()
-    assert levels(world) == {2}
-    assert [item.feature_level for item in world[1].cluster.members()] == [3, 2, 3]
+    cluster = releases(3, 2, 3).start()
+    assert levels(cluster) == {2}
+    assert [item.feature_level for item in cluster[1].cluster.members()] == [3, 2, 3]
 
 
 def test_new_cluster_reaches_its_initial_feature_level_although_a_member_is_down():
-    world = releases(2, 2, 2, founded_level=2)
-    here = world.all()[:2]
+    cluster = releases(2, 2, 2, founded_level=2)
+    here = cluster.all()[:2]
     for one in here:
         one.start()
-    world.run_until(lambda: all(item.node.status().ready_to_serve for item in here))
-    assert levels(world) == {2}
+    cluster.run_until(lambda: all(item.node.status().ready_to_serve for item in here))
+    assert levels(cluster) == {2}
 
 
 def raises(one):
@@ -45,23 +45,23 @@ def raises(one):
 
 
 def test_proposal_to_raise_the_feature_level_is_retried_one_at_a_time():
-    world = releases(2, 2, 1).start()
-    assert levels(world) == {1}
-    leader, last = world.leader, world[3]
+    cluster = releases(2, 2, 1).start()
+    assert levels(cluster) == {1}
+    leader, last = cluster.leader, cluster[3]
     last.stop()
     last.feature_level_max = 2
     last.start()
-    world.run_until(lambda: world.leader.cluster.supported_feature_level == 2)
-    leader = world.leader
+    cluster.run_until(lambda: cluster.leader.cluster.supported_feature_level == 2)
+    leader = cluster.leader
     others = {1, 2, 3} - {leader.member_id}
-    world.network.cut = {(leader.member_id, other) for other in others}
-    world.run(0.9)
-    assert levels(world) == {1}
+    cluster.network.cut = {(leader.member_id, other) for other in others}
+    cluster.run(0.9)
+    assert levels(cluster) == {1}
     assert raises(leader) == 1
-    world.run(10.0)
-    world.network.cut.clear()
-    world.run_until(lambda: levels(world) == {2})
-    assert max(map(raises, world.all())) <= 2
+    cluster.run(10.0)
+    cluster.network.cut.clear()
+    cluster.run_until(lambda: levels(cluster) == {2})
+    assert max(map(raises, cluster.all())) <= 2
 
 
 def test_learner_below_the_cluster_feature_level_is_not_promoted():

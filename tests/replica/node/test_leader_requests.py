@@ -9,36 +9,36 @@ from twisted.internet.task import Clock
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.replica.node.leader_requests import PENDING_MAX, LeaderRequests
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.replica.node.fakes import World
+from tests.replica.node.fakes import FakeCluster
 from tests.replica.node.node_helpers import value_or_none
 
 
 def with_leader_rpc(
-    world, response=lambda one, body: succeed(b"%d " % one.member_id + body)
+    cluster, response=lambda one, body: succeed(b"%d " % one.member_id + body)
 ):
-    for one in world.all():
+    for one in cluster.all():
         one.node.register_leader_rpc("who", lambda body, one=one: response(one, body))
-    return world
+    return cluster
 
 
 def test_leader_rpc_from_any_member_reaches_the_leader():
-    world = with_leader_rpc(World(3).start())
-    leader = world.leader.member_id
-    for one in world.all():
-        response = world.result(one.node.call_leader("who", b"leads"))
+    cluster = with_leader_rpc(FakeCluster(3).start())
+    leader = cluster.leader.member_id
+    for one in cluster.all():
+        response = cluster.result(one.node.call_leader("who", b"leads"))
         assert response == b"%d leads" % leader
 
 
 def test_leader_rpc_waits_until_there_is_a_leader():
-    world = with_leader_rpc(World(3).start())
-    leader, (one, other) = world.leader, world.followers
+    cluster = with_leader_rpc(FakeCluster(3).start())
+    leader, (one, other) = cluster.leader, cluster.followers
     for member in (leader, other):
         member.stop()
-    world.run_until(lambda: one.node.status().leader == 0)
+    cluster.run_until(lambda: one.node.status().leader == 0)
     response = one.node.call_leader("who", b"")
     other.start()
     other.node.register_leader_rpc("who", lambda _: succeed(b"%d " % other.member_id))
-    assert world.result(response) == b"%d " % world.leader.member_id
+    assert cluster.result(response) == b"%d " % cluster.leader.member_id
 
 
 def test_leader_rpc_is_resent_to_the_new_leader_after_a_failover():
@@ -48,12 +48,12 @@ def test_leader_rpc_is_resent_to_the_new_leader_after_a_failover():
         responses.append(one.member_id)
         return Deferred() if len(responses) == 1 else succeed(b"done")
 
-    world = with_leader_rpc(World(3).start(), never)
-    one, leader = world.followers[0], world.leader
+    cluster = with_leader_rpc(FakeCluster(3).start(), never)
+    one, leader = cluster.followers[0], cluster.leader
     response = one.node.call_leader("who", b"")
-    world.run(0.01)
+    cluster.run(0.01)
     leader.stop()
-    assert world.result(response) == b"done"
+    assert cluster.result(response) == b"done"
     assert responses[0] == leader.member_id != responses[1]
 
 
@@ -61,21 +61,21 @@ def test_failed_leader_rpc_is_retried_after_a_delay():
     times = []
 
     def second_time(_, body):
-        times.append(world.clock.seconds())
+        times.append(cluster.clock.seconds())
         return succeed(body) if len(times) == 2 else fail(PeerError("not yet"))
 
-    world = with_leader_rpc(World(3).start(), second_time)
-    assert world.result(world.followers[0].node.call_leader("who", b"x")) == b"x"
+    cluster = with_leader_rpc(FakeCluster(3).start(), second_time)
+    assert cluster.result(cluster.followers[0].node.call_leader("who", b"x")) == b"x"
     assert 0.5 <= times[1] - times[0] < 0.7
 
 
 def test_leader_rpc_without_a_response_times_out_and_is_no_longer_pending():
-    world = with_leader_rpc(World(3).start(), lambda *_: Deferred())
-    one = world.followers[0]
-    started = world.clock.seconds()
-    error = world.result(one.node.call_leader("who", b""))
+    cluster = with_leader_rpc(FakeCluster(3).start(), lambda *_: Deferred())
+    one = cluster.followers[0]
+    started = cluster.clock.seconds()
+    error = cluster.result(one.node.call_leader("who", b""))
     assert isinstance(error, Unavailable)
-    assert 7.0 <= world.clock.seconds() - started < 7.3
+    assert 7.0 <= cluster.clock.seconds() - started < 7.3
     assert len(one.node._leader_requests) == 0
 
 
@@ -83,30 +83,35 @@ def test_exception_in_a_leader_rpc_handler_is_logged(logged_failures):
     def broken(*_):
         raise ZeroDivisionError
 
-    world = with_leader_rpc(World(1, request_timeout_seconds=0.4).start(), broken)
-    error = world.result(world[1].node.call_leader("who", b""))
+    cluster = with_leader_rpc(
+        FakeCluster(1, request_timeout_seconds=0.4).start(), broken
+    )
+    error = cluster.result(cluster[1].node.call_leader("who", b""))
     assert error.reason is UnavailableReason.TIMED_OUT
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
     logged_failures.clear()
 
 
 def test_rpc_fails_if_its_kind_is_unknown_or_a_follower_gets_one_meant_for_a_leader():
-    world = World(3).start()
-    for one, why in ((world.leader, "does not support"), (world.followers[0], "lead")):
-        assert why in str(world.result(one.node.rpc_received(b"what", b"")))
+    cluster = FakeCluster(3).start()
+    for one, why in (
+        (cluster.leader, "does not support"),
+        (cluster.followers[0], "lead"),
+    ):
+        assert why in str(cluster.result(one.node.rpc_received(b"what", b"")))
 
 
 def test_rpc_addressed_to_a_specific_peer_is_served_by_leaders_and_followers_alike():
-    world = World(3).start()
-    leader, (one, other) = world.leader, world.followers
-    for member in world.all():
+    cluster = FakeCluster(3).start()
+    leader, (one, other) = cluster.leader, cluster.followers
+    for member in cluster.all():
         member.node.register_peer_rpc(
             "how", lambda body, member=member: succeed(b"well " + body)
         )
     for requesting, requested in ((leader, one), (one, other), (other, leader)):
         response = requesting.node.call_peer(requested.member_id, "how", b"now")
-        assert world.result(response) == b"well now"
-    old = world.result(one.node.call_peer(other.member_id, "why", b""))
+        assert cluster.result(response) == b"well now"
+    old = cluster.result(one.node.call_peer(other.member_id, "why", b""))
     assert isinstance(old, PeerError)
 
 
@@ -156,14 +161,14 @@ def test_errback_of_a_failed_rpc_may_cancel_other_rpcs(requests, end):
 
 
 def test_leader_only_proposals_are_dropped_on_a_follower_instead_of_being_forwarded():
-    world = World(3).start()
-    leader, follower = world.leader, world.followers[0]
+    cluster = FakeCluster(3).start()
+    leader, follower = cluster.leader, cluster.followers[0]
     commands = [encode_command(Command(Op.SET, f"/{n}", value="x")) for n in (1, 2)]
     assert not follower.node.propose_if_leader("v2", commands)
-    world.run(1)
+    cluster.run(1)
     assert value_or_none(leader, "/1") is None
     assert leader.node.propose_if_leader("v2", commands)
-    world.run(1)
+    cluster.run(1)
     assert value_or_none(follower, "/1") == value_or_none(follower, "/2") == "x"
     leader.node.transfer_leadership(follower.member_id)
     assert not leader.node.propose_if_leader("v2", commands)

@@ -14,7 +14,7 @@ from kvd.replica.node.leadership_transfer import (
 )
 from kvd.store.v2.commands import Command, Op, encode_command
 
-from .fakes import World
+from .fakes import FakeCluster
 
 FULL = 0
 PLENTY = 1 << 40
@@ -93,10 +93,10 @@ def test_leader_resigns_only_if_a_quorum_can_save_its_votes(others, can_save, ex
     assert choose_writable_successor(status, can_save=can_save) == expected
 
 
-def record_leader_changes(world):
+def record_leader_changes(cluster):
     """Return a list that collects the leader changes that member 1 sees."""
     leaders = []
-    world[1].node.on_leader_changed(leaders.append)
+    cluster[1].node.on_leader_changed(leaders.append)
     return leaders
 
 
@@ -105,70 +105,70 @@ def put(one, path="/k"):
 
 
 def test_leader_keeps_leadership_and_warns_once_when_all_disks_are_full(log_lines):
-    world = World(3).start()
-    leader, changes = world.leader, record_leader_changes(world)
+    cluster = FakeCluster(3).start()
+    leader, changes = cluster.leader, record_leader_changes(cluster)
     stays = "warn cannot transfer leadership, because too few other members"
 
     def output():
         return sum(line.startswith(stays) for line in log_lines)
 
     for times in (1, 2):
-        for one in world.all():
+        for one in cluster.all():
             one.disk.free = FULL
-        world.run(60.0)
-        assert world.leader is leader
+        cluster.run(60.0)
+        assert cluster.leader is leader
         assert changes == []
         assert output() == times, "one warning each time the disks fill up"
-        for one in world.all():
+        for one in cluster.all():
             one.disk.free = PLENTY
-        world.run(3.0)
-    assert isinstance(world.result(put(leader)), AppliedResult)
+        cluster.run(3.0)
+    assert isinstance(cluster.result(put(leader)), AppliedResult)
 
 
 def test_leader_with_a_full_disk_transfers_leadership_once_a_follower_has_space():
-    world = World(3).start()
-    leader, roomy = world.leader, world.followers[0]
-    for one in world.all():
+    cluster = FakeCluster(3).start()
+    leader, roomy = cluster.leader, cluster.followers[0]
+    for one in cluster.all():
         one.disk.free = one.disk.reserve_bytes - 1
-    world.run(20.0)
-    assert world.leader is leader
+    cluster.run(20.0)
+    assert cluster.leader is leader
     roomy.disk.free = PLENTY
-    world.run(3.0)
-    assert world.leader is roomy
-    assert isinstance(world.result(put(roomy)), AppliedResult)
+    cluster.run(3.0)
+    assert cluster.leader is roomy
+    assert isinstance(cluster.result(put(roomy)), AppliedResult)
 
 
 def test_leader_keeps_leadership_when_the_disks_of_all_members_hang(log_lines):
-    world = World(3).start()
-    leader, changes = world.leader, record_leader_changes(world)
-    for one in world.all():
+    cluster = FakeCluster(3).start()
+    leader, changes = cluster.leader, record_leader_changes(cluster)
+    for one in cluster.all():
         one.disk.sync_seconds = 10_000.0
     result = put(leader)
-    world.run(60.0)
-    assert world.result(result).may_take_effect
-    assert world.leader is leader
+    cluster.run(60.0)
+    assert cluster.result(result).may_take_effect
+    assert cluster.leader is leader
     assert changes == []
     stuck = [line for line in log_lines if "has been in progress for" in line]
     assert len(stuck) == 3, "each member warns once"
 
 
 def test_requested_leadership_transfer_succeeds_even_if_the_targets_disk_is_full():
-    world = World(3).start()
-    leader, target = world.leader, world.followers[0]
-    for one in world.all():
+    cluster = FakeCluster(3).start()
+    leader, target = cluster.leader, cluster.followers[0]
+    for one in cluster.all():
         one.disk.free = FULL
-    world.run(3.0)
-    assert world.result(leader.node.transfer_leadership(target.member_id)) is True
-    world.run(20.0)
-    assert world.leader is target
+    cluster.run(3.0)
+    assert cluster.result(leader.node.transfer_leadership(target.member_id)) is True
+    cluster.run(20.0)
+    assert cluster.leader is target
 
 
 def test_full_disk_does_not_change_the_target_of_a_leadership_transfer_in_progress():
-    world = World(3).start()
-    leader, (target, roomy) = world.leader, world.followers
+    cluster = FakeCluster(3).start()
+    leader, (target, roomy) = cluster.leader, cluster.followers
     leader.disk.free = target.disk.free = FULL
     target.disk.sync_seconds = 0.5  # Delays the completion of the transfer.
-    world.run_until(lambda: leader.node.status().out_of_space)
+    cluster.run_until(lambda: leader.node.status().out_of_space)
     # Start the transfer just before the leader checks its disk.
     leader.node.transfer_leadership(target.member_id)
     leader.node._disk_health._next_transfer = 0.0
@@ -178,89 +178,89 @@ def test_full_disk_does_not_change_the_target_of_a_leadership_transfer_in_progre
 
 
 def test_reelected_leader_with_a_full_disk_transfers_leadership_again_after_a_delay():
-    world = World(3).start()
-    leader, changes = world.leader, record_leader_changes(world)
+    cluster = FakeCluster(3).start()
+    leader, changes = cluster.leader, record_leader_changes(cluster)
     leader.disk.free = FULL
-    world.run(3.0)
-    roomy = world.leader
+    cluster.run(3.0)
+    roomy = cluster.leader
     assert roomy is not leader
     pause = TRANSFER_PAUSE_ELECTIONS * 1.0
-    world.result(roomy.node.transfer_leadership(leader.member_id))
-    world.run(pause / 2)
-    assert world.leader is leader
-    world.run(pause)
-    assert world.leader is not leader
-    world.run(60.0)
+    cluster.result(roomy.node.transfer_leadership(leader.member_id))
+    cluster.run(pause / 2)
+    assert cluster.leader is leader
+    cluster.run(pause)
+    assert cluster.leader is not leader
+    cluster.run(60.0)
     assert len([one for one in changes if one]) == 3
 
 
-def strand_follower(world, *, without_space):
+def strand_follower(cluster, *, without_space):
     """Restart a follower that needs a snapshot, which some members cannot save."""
-    late = world.followers[0]
+    late = cluster.followers[0]
     late.stop()
-    world.run(3.0)
-    for member in (world.leader, *world.followers):
+    cluster.run(3.0)
+    for member in (cluster.leader, *cluster.followers):
         member.disk.is_wal_corrupt = True
     for one in without_space:
         one.disk.quota = True
     for n in range(200):
-        world.result(put(world.leader, f"/k{n}"))
+        cluster.result(put(cluster.leader, f"/k{n}"))
     late.start()
     return late
 
 
 @pytest.mark.parametrize("has_space", [False, True])
 def test_leader_resigns_only_if_it_cannot_save_the_snapshot_for_a_follower(has_space):
-    world = World(3, memory_log_bytes=2000).start()
-    leader = world.leader
-    late = strand_follower(world, without_space=[] if has_space else [leader])
-    world.run(10.0)
+    cluster = FakeCluster(3, memory_log_bytes=2000).start()
+    leader = cluster.leader
+    late = strand_follower(cluster, without_space=[] if has_space else [leader])
+    cluster.run(10.0)
     assert late.v2.index == leader.v2.index
-    assert (world.leader is leader) is has_space
+    assert (cluster.leader is leader) is has_space
 
 
 def test_leader_without_space_for_a_snapshot_stays_if_no_follower_needs_one():
-    world = World(3, snapshot_count=20, memory_log_bytes=2000).start()
-    leader = world.leader
+    cluster = FakeCluster(3, snapshot_count=20, memory_log_bytes=2000).start()
+    leader = cluster.leader
     leader.disk.quota = True
     for n in range(200):
-        world.result(put(leader, f"/k{n}"))
-    world.run(30.0)
+        cluster.result(put(leader, f"/k{n}"))
+    cluster.run(30.0)
     assert leader.node.snapshots.is_out_of_space
-    assert world.leader is leader
+    assert cluster.leader is leader
 
 
 def test_leadership_rarely_moves_if_no_member_can_save_the_snapshot_for_a_follower():
-    world = World(3, memory_log_bytes=2000).start()
-    leader, peer = world.leader, world.followers[1]
+    cluster = FakeCluster(3, memory_log_bytes=2000).start()
+    leader, peer = cluster.leader, cluster.followers[1]
     term = leader.node.status().raft.term
-    late = strand_follower(world, without_space=[leader, peer])
-    world.run(120.0)
+    late = strand_follower(cluster, without_space=[leader, peer])
+    cluster.run(120.0)
     assert leader.node.status().raft.term == term + 2, "there and back"
     peer.disk.quota = False
-    world.run(600.0)
+    cluster.run(600.0)
     assert late.v2.index == leader.v2.index
 
 
 def test_leader_does_not_resign_in_favor_of_the_follower_that_needs_the_snapshot():
-    world = World(3, memory_log_bytes=2000).start()
-    leader, peer = world.leader, world.followers[1]
+    cluster = FakeCluster(3, memory_log_bytes=2000).start()
+    leader, peer = cluster.leader, cluster.followers[1]
     peer.disk.free = FULL
-    strand_follower(world, without_space=[leader])
+    strand_follower(cluster, without_space=[leader])
     for _ in range(100):
-        world.run(0.1)
+        cluster.run(0.1)
         assert not leader.node.status().raft.transferring_to
 
 
 def test_failed_transfer_for_a_followers_snapshot_is_retried_soon(log_lines):
-    world = World(3, memory_log_bytes=2000).start()
-    leader = world.leader
+    cluster = FakeCluster(3, memory_log_bytes=2000).start()
+    leader = cluster.leader
     health = leader.node._disk_health
     transfer, health._transfer = health._transfer, lambda _: succeed(False)
-    late = strand_follower(world, without_space=[leader])
-    world.run(5.0)
-    assert world.leader is leader
+    late = strand_follower(cluster, without_space=[leader])
+    cluster.run(5.0)
+    assert cluster.leader is leader
     health._transfer = transfer
-    world.run(20.0)
+    cluster.run(20.0)
     assert late.v2.index == leader.v2.index
     assert sum("a follower cannot catch up" in line for line in log_lines) == 1

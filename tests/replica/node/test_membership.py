@@ -15,13 +15,13 @@ from kvd.replica.node.membership import (
 from kvd.store.membership.codec import encode_record
 from tests.replica.node.node_helpers import put
 
-from .fakes import FakeMember, World
+from .fakes import FakeCluster, FakeMember
 
 TICK_SECONDS = 0.1
 
 
-def remove(world: World, one: FakeMember):
-    return world.leader.node.reconfigure(
+def remove(cluster: FakeCluster, one: FakeMember):
+    return cluster.leader.node.reconfigure(
         ConfigChange(ConfigChangeKind.REMOVE, one.member_id)
     )
 
@@ -35,10 +35,10 @@ def report_removal(one: FakeMember, *others: FakeMember, times: int = 1) -> list
     return [formatEvent(event) for event in events]
 
 
-def isolate(world: World, one: FakeMember) -> None:
-    for other in world.all():
+def isolate(cluster: FakeCluster, one: FakeMember) -> None:
+    for other in cluster.all():
         if other is not one:
-            world.network.cut |= {
+            cluster.network.cut |= {
                 (one.member_id, other.member_id),
                 (other.member_id, one.member_id),
             }
@@ -46,9 +46,9 @@ def isolate(world: World, one: FakeMember) -> None:
 
 def test_healthy_member_does_not_stop_when_one_peer_says_it_was_removed():
     # This happens when the third member is started with force-new-cluster.
-    world = World(3).start()
-    leader, follower = world.leader, world.followers[0]
-    forced = next(one for one in world.followers if one is not follower)
+    cluster = FakeCluster(3).start()
+    leader, follower = cluster.leader, cluster.followers[0]
+    forced = next(one for one in cluster.followers if one is not follower)
     forced.stop()
     for one in (leader, follower):
         lines = report_removal(one, forced, times=3 * REPORTS_BEFORE_LOG)
@@ -56,14 +56,14 @@ def test_healthy_member_does_not_stop_when_one_peer_says_it_was_removed():
         assert len(lines) == 1
         assert "Two clusters share one ID" in lines[0]
         assert f"Stop {forced.member_id:x}, move its data directory aside" in lines[0]
-    assert isinstance(world.result(put(follower, "/a", "1")), AppliedResult)
+    assert isinstance(cluster.result(put(follower, "/a", "1")), AppliedResult)
 
 
 def test_leaderless_member_stops_only_when_several_peers_say_it_was_removed():
-    world = World(3).start()
-    one, *others = world.all()
-    isolate(world, one)
-    world.run(3.0)
+    cluster = FakeCluster(3).start()
+    one, *others = cluster.all()
+    isolate(cluster, one)
+    cluster.run(3.0)
     lines = report_removal(one, others[0], times=2 * REPORTS_BEFORE_LOG)
     assert one.removed == []
     assert len(lines) == 1
@@ -73,32 +73,32 @@ def test_leaderless_member_stops_only_when_several_peers_say_it_was_removed():
 
 
 def test_reconnecting_to_a_peer_discards_its_claim_that_this_member_was_removed():
-    world = World(3).start()
-    one, *others = world.all()
-    isolate(world, one)
+    cluster = FakeCluster(3).start()
+    one, *others = cluster.all()
+    isolate(cluster, one)
     report_removal(one, others[0])
-    world.network.cut.clear()
+    cluster.network.cut.clear()
     report_removal(one, others[1])
     assert one.removed == []
 
 
 def test_new_member_that_knows_no_voters_stops_when_one_peer_says_it_was_removed():
-    world = World(1)
-    newcomer = world.network.members[2] = FakeMember(world, 2).start()
-    report_removal(newcomer, world[1])
+    cluster = FakeCluster(1)
+    newcomer = cluster.network.members[2] = FakeMember(cluster, 2).start()
+    report_removal(newcomer, cluster[1])
     assert newcomer.removed == ["it is gone"]
 
 
 def test_joining_member_stops_when_a_majority_reports_its_removal():
     # Its log is still empty, and one peer was started with force-new-cluster.
-    world = World(3).start()
-    newcomer = world.network.members[4] = FakeMember(world, 4)
-    newcomer.remotes = world.leader.cluster.members()
+    cluster = FakeCluster(3).start()
+    newcomer = cluster.network.members[4] = FakeMember(cluster, 4)
+    newcomer.remotes = cluster.leader.cluster.members()
     newcomer.start()
-    isolate(world, newcomer)
-    report_removal(newcomer, world[1], times=3)
+    isolate(cluster, newcomer)
+    report_removal(newcomer, cluster[1], times=3)
     assert newcomer.removed == []
-    report_removal(newcomer, world[2])
+    report_removal(newcomer, cluster[2])
     assert newcomer.removed == ["it is gone"]
 
 
@@ -109,79 +109,79 @@ def test_joining_member_of_three_stops_only_when_both_peers_say_it_was_removed(
     has_member_list,
 ):
     # With the joining member there are three voters, so one report is not enough.
-    world = World(2).start()
-    newcomer = world.network.members[3] = FakeMember(world, 3)
-    members = world.leader.cluster.members()
+    cluster = FakeCluster(2).start()
+    newcomer = cluster.network.members[3] = FakeMember(cluster, 3)
+    members = cluster.leader.cluster.members()
     if has_member_list:
         newcomer.remotes = (*members, attrs.evolve(members[0], member_id=3))
     newcomer.start()
-    isolate(world, newcomer)
+    isolate(cluster, newcomer)
     newcomer.node.driver.raft.configuration = (
-        world.leader.node.driver.raft.configuration
+        cluster.leader.node.driver.raft.configuration
     )
-    report_removal(newcomer, world[1], times=3)
+    report_removal(newcomer, cluster[1], times=3)
     assert newcomer.removed == []
-    report_removal(newcomer, world[2])
+    report_removal(newcomer, cluster[2])
     assert newcomer.removed == ["it is gone"]
 
 
 def test_joining_member_counts_learners_as_voters_when_peers_say_it_was_removed():
     # The learners may have been promoted. Without them, one report would be enough.
-    world = World(2).start()
-    newcomer = world.network.members[3] = FakeMember(world, 3)
-    members = world.leader.cluster.members()
+    cluster = FakeCluster(2).start()
+    newcomer = cluster.network.members[3] = FakeMember(cluster, 3)
+    members = cluster.leader.cluster.members()
     learners = [attrs.evolve(members[0], member_id=n, learner=True) for n in (3, 4)]
     newcomer.remotes = (*members, *learners)
     newcomer.start()
-    isolate(world, newcomer)
-    report_removal(newcomer, world[1], times=3)
+    isolate(cluster, newcomer)
+    report_removal(newcomer, cluster[1], times=3)
     assert newcomer.removed == []
-    report_removal(newcomer, world[2])
+    report_removal(newcomer, cluster[2])
     assert newcomer.removed == ["it is gone"]
 
 
 def test_joining_member_does_not_stop_when_a_single_peer_says_it_was_removed():
-    world = World(2).start()
-    newcomer = world.network.members[3] = FakeMember(world, 3)
-    newcomer.remotes = world.leader.cluster.members()
-    isolate(world, newcomer.start())
-    report_removal(newcomer, world[1], times=3)
+    cluster = FakeCluster(2).start()
+    newcomer = cluster.network.members[3] = FakeMember(cluster, 3)
+    newcomer.remotes = cluster.leader.cluster.members()
+    isolate(cluster, newcomer.start())
+    report_removal(newcomer, cluster[1], times=3)
     assert newcomer.removed == []
 
 
 def test_learner_stops_only_when_both_voters_say_it_was_removed():
-    world = World(2).start()
+    cluster = FakeCluster(2).start()
     record = attrs.evolve(
-        world.leader.cluster.members()[0],
+        cluster.leader.cluster.members()[0],
         member_id=3,
         peer_urls=("http://peer-3:2380",),
         learner=True,
         stays_learner=True,
     )
     change = ConfigChange(ConfigChangeKind.ADD_LEARNER, 3, encode_record(record))
-    world.result(world.leader.node.reconfigure(change))
-    learner = world.network.members[3] = FakeMember(world, 3)
-    learner.remotes = world.leader.cluster.members()
+    cluster.result(cluster.leader.node.reconfigure(change))
+    learner = cluster.network.members[3] = FakeMember(cluster, 3)
+    learner.remotes = cluster.leader.cluster.members()
     learner.start()
-    world.run(1.0)
+    cluster.run(1.0)
     assert learner.cluster.member(3).learner
-    isolate(world, learner)
-    report_removal(learner, world[1], times=3)
+    isolate(cluster, learner)
+    report_removal(learner, cluster[1], times=3)
     assert learner.removed == []
-    report_removal(learner, world[2])
+    report_removal(learner, cluster[2])
     assert learner.removed == ["it is gone"]
 
 
 def test_joining_member_connects_to_all_members_in_the_list_it_joined_with():
     # Its log ends at a point at which the cluster had one member.
-    world = World(3).start()
-    newcomer = world.network.members[4] = FakeMember(world, 4)
-    newcomer.remotes = world.leader.cluster.members()
-    newcomer.disk.entries = {1: world[1].disk.entries[1]}
+    cluster = FakeCluster(3).start()
+    newcomer = cluster.network.members[4] = FakeMember(cluster, 4)
+    newcomer.remotes = cluster.leader.cluster.members()
+    newcomer.disk.entries = {1: cluster[1].disk.entries[1]}
     newcomer.disk.hard_state = HardState(term=1, commit=1)
-    isolate(world, newcomer.start())
+    isolate(cluster, newcomer.start())
     newcomer.node.driver.raft.established = 1  # Former members are no longer dialed.
-    world.run(1.0)
+    cluster.run(1.0)
     assert [item.member_id for item in newcomer.cluster.members()] == [1]
     assert set(newcomer.link.peers) == {1, 2, 3}
 
@@ -192,7 +192,7 @@ LOST = "member 2 has already been bootstrapped"
 def test_a_member_that_joined_again_with_an_empty_disk_stops():
     # It joined through peers that did not know its old directory ID. The others reject
     # it.
-    newcomer = FakeMember(World(1).start(), 2).start()
+    newcomer = FakeMember(FakeCluster(1).start(), 2).start()
     newcomer.node.data_loss_reported(LOST)
     (error,) = newcomer.fatal
     assert str(error).startswith(
@@ -202,140 +202,140 @@ def test_a_member_that_joined_again_with_an_empty_disk_stops():
 
 def test_member_with_a_replaced_disk_stops_when_peers_keep_saying_it_lost_its_data():
     # Only the received entries reveal the directory ID that it published before.
-    world = World(3, directory_id=7).start()
-    one = world.followers[0]
+    cluster = FakeCluster(3, directory_id=7).start()
+    one = cluster.followers[0]
     one.stop()
     one.settings = {"directory_id": 8}
-    isolate(world, one)
+    isolate(cluster, one)
     one.start()
     one.node.data_loss_reported(LOST)
-    world.run(1.0)
+    cluster.run(1.0)
     one.node.data_loss_reported(LOST)
     assert one.fatal == []  # The ID that it published may be about to be applied.
-    world.run(1.0)
+    cluster.run(1.0)
     one.node.data_loss_reported(LOST)
     assert [str(error).partition(",")[0] for error in one.fatal] == [LOST]
 
 
 def test_member_with_its_original_data_dir_ignores_a_claim_that_it_lost_its_data():
-    world = World(3, directory_id=7).start()
-    world[2].node.data_loss_reported(LOST)
-    assert world[2].fatal == []
-    assert isinstance(world.result(put(world[2], "/a", "1")), AppliedResult)
+    cluster = FakeCluster(3, directory_id=7).start()
+    cluster[2].node.data_loss_reported(LOST)
+    assert cluster[2].fatal == []
+    assert isinstance(cluster.result(put(cluster[2], "/a", "1")), AppliedResult)
 
 
 def test_removed_member_rejects_requests_but_runs_until_peers_confirm_its_removal():
-    world = World(3).start()
-    victim = world.followers[0]
+    cluster = FakeCluster(3).start()
+    victim = cluster.followers[0]
     with capturedLogs() as events:
-        assert isinstance(world.result(remove(world, victim)), AppliedResult)
-        world.run(1.0)
+        assert isinstance(cluster.result(remove(cluster, victim)), AppliedResult)
+        cluster.run(1.0)
     (line,) = [
         formatEvent(event)
         for event in events
         if "have a quorum without" in event.get("log_format", "")
     ]
-    rest = ", ".join(f"{one.member_id:x}" for one in world.all() if one is not victim)
+    rest = ", ".join(f"{one.member_id:x}" for one in cluster.all() if one is not victim)
     assert f"it will exit once the remaining members ({rest}) confirm" in line
     assert victim.removed == []
     for requested in (put(victim, "/a", "1"), victim.node.read_index()):
-        error = world.result(requested)
+        error = cluster.result(requested)
         assert isinstance(error, Unavailable)
         assert not error.may_take_effect
-    report_removal(victim, world.leader)
+    report_removal(victim, cluster.leader)
     assert victim.removed == ["it is gone"]
 
 
 def test_member_responds_to_the_request_that_removes_it_before_it_stops():
-    world = World(3).start()
-    victim = world.followers[0]
+    cluster = FakeCluster(3).start()
+    victim = cluster.followers[0]
     change = ConfigChange(ConfigChangeKind.REMOVE, victim.member_id)
     result = victim.node.reconfigure(change)
-    world.run(1.0)
+    cluster.run(1.0)
     assert not result.called, "the removal is not confirmed yet"
-    report_removal(victim, world.leader)
-    assert isinstance(world.result(result), AppliedResult)
+    report_removal(victim, cluster.leader)
+    assert isinstance(cluster.result(result), AppliedResult)
 
 
 def test_member_removal_is_acknowledged_once_the_other_members_have_persisted_it():
-    world = World(3).start()
-    victim, slow = world.followers
+    cluster = FakeCluster(3).start()
+    victim, slow = cluster.followers
     slow.disk.sync_seconds = 0.4
-    result = remove(world, victim)
-    world.run(0.6)
-    leader = world.leader
+    result = remove(cluster, victim)
+    cluster.run(0.6)
+    leader = cluster.leader
     assert leader.node.status().raft.configuration.voters == {
         leader.member_id,
         slow.member_id,
     }
     assert not result.called, "a restarted member would still need its vote"
-    assert isinstance(world.result(result, seconds=1.0), AppliedResult)
+    assert isinstance(cluster.result(result, seconds=1.0), AppliedResult)
 
 
 def test_removed_leader_steps_down_only_once_its_removal_is_durable_on_a_quorum():
-    world = World(3).start()
-    leader, followers = world.leader, world.followers
+    cluster = FakeCluster(3).start()
+    leader, followers = cluster.leader, cluster.followers
     for follower in followers:
         follower.disk.sync_seconds = 0.1
-    result = remove(world, leader)
-    world.run_until(lambda: leader.node.driver.raft.is_being_removed)
+    result = remove(cluster, leader)
+    cluster.run_until(lambda: leader.node.driver.raft.is_being_removed)
     handed = leader.node.transfer_leadership(leader.node.best_leadership_successor())
-    world.run(0.1)
+    cluster.run(0.1)
     assert not handed.called
-    assert world.result(handed) is True
-    assert isinstance(world.result(result), AppliedResult)
+    assert cluster.result(handed) is True
+    assert isinstance(cluster.result(result), AppliedResult)
     leader.stop()
-    world.run_until(lambda: any(one.node.is_leader for one in followers), seconds=0.9)
+    cluster.run_until(lambda: any(one.node.is_leader for one in followers), seconds=0.9)
 
 
 def test_write_at_a_follower_survives_the_removal_of_the_leader():
-    world = World(3).start()
-    leader, follower = world.leader, world.followers[0]
-    for one in world.followers:
+    cluster = FakeCluster(3).start()
+    leader, follower = cluster.leader, cluster.followers[0]
+    for one in cluster.followers:
         one.disk.sync_seconds = 0.02
-    remove(world, leader)
-    world.run(0.03)
+    remove(cluster, leader)
+    cluster.run(0.03)
     writes = []
     for number in range(5):
         writes.append(put(follower, f"/{number}", "1"))
-        world.run(0.02)
+        cluster.run(0.02)
     for write in writes:
-        assert isinstance(world.result(write, seconds=30.0), AppliedResult)
+        assert isinstance(cluster.result(write, seconds=30.0), AppliedResult)
 
 
-def no_quorum_warnings(world: World, ticks: int) -> list[str]:
+def no_quorum_warnings(cluster: FakeCluster, ticks: int) -> list[str]:
     """Run for ``ticks`` ticks, and return the "no quorum" log lines."""
     with capturedLogs() as events:
-        world.run(ticks * TICK_SECONDS)
+        cluster.run(ticks * TICK_SECONDS)
     lines = map(formatEvent, events)
     return [line for line in lines if line.startswith("no quorum")]
 
 
 def test_lost_quorum_is_logged_with_recovery_advice():
-    world = World(3).start()
-    _, second, third = world.all()
+    cluster = FakeCluster(3).start()
+    _, second, third = cluster.all()
     second.stop()
     third.stop()
-    (line,) = no_quorum_warnings(world, LEADERLESS_TICKS + 50)
+    (line,) = no_quorum_warnings(cluster, LEADERLESS_TICKS + 50)
     assert "1 of 3 voting members are reachable, but 2 are needed" in line
     assert "Start m2 at http://peer-2:2380, m3 at http://peer-3:2380." in line
     assert line.endswith(
         "restart the most up-to-date member on its own data directory with "
         "--force-new-cluster (docs/operations/disaster-recovery.rst, Majority failure)"
     )
-    assert len(no_quorum_warnings(world, REPEAT_TICKS)) == 1
+    assert len(no_quorum_warnings(cluster, REPEAT_TICKS)) == 1
     second.start()
-    assert no_quorum_warnings(world, 2 * REPEAT_TICKS) == []
+    assert no_quorum_warnings(cluster, 2 * REPEAT_TICKS) == []
 
 
 def test_new_member_without_a_log_does_not_warn_about_quorum():
-    world = World(1)
-    world.network.members[2] = FakeMember(world, 2).start()
-    assert no_quorum_warnings(world, 2 * LEADERLESS_TICKS) == []
+    cluster = FakeCluster(1)
+    cluster.network.members[2] = FakeMember(cluster, 2).start()
+    assert no_quorum_warnings(cluster, 2 * LEADERLESS_TICKS) == []
 
 
 def test_slow_election_is_not_logged_as_a_lost_quorum():
-    world = World(3).start()
-    world.network.lost = lambda message: isinstance(message, RequestVote)
-    world.leader.stop()
-    assert no_quorum_warnings(world, 2 * LEADERLESS_TICKS) == []
+    cluster = FakeCluster(3).start()
+    cluster.network.lost = lambda message: isinstance(message, RequestVote)
+    cluster.leader.stop()
+    assert no_quorum_warnings(cluster, 2 * LEADERLESS_TICKS) == []

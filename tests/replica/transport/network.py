@@ -407,7 +407,7 @@ class Member:
         return self.events.messages
 
 
-class World:
+class TransportCluster:
     """A set of members on an in-memory network with one fake clock."""
 
     def __init__(self, count=2, settings=None):

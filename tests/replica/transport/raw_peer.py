@@ -9,13 +9,13 @@ from kvd.replica.transport.settings import PROTOCOL_VERSION
 class RawPeerClient:
     """A client that writes arbitrary bytes to a member's peer port."""
 
-    def __init__(self, world, member):
-        self.world = world
+    def __init__(self, cluster, member):
+        self.cluster = cluster
         self.url = member.url
         self.received = bytearray()
         self.closed = False
-        world.network.connect(self, member.url)
-        self.stream = world.network.connections[-1][1]
+        cluster.network.connect(self, member.url)
+        self.stream = cluster.network.connections[-1][1]
 
     def buildProtocol(self, addr):
         return self
@@ -32,9 +32,9 @@ class RawPeerClient:
     def write(self, data):
         self.stream.write(data)
         # Keep the member that this client impersonates from reconnecting meanwhile.
-        listening = self.world.network.listening
+        listening = self.cluster.network.listening
         factory = listening.pop(self.url)
-        self.world.run(0.01)
+        self.cluster.run(0.01)
         listening[self.url] = factory
         return self
 

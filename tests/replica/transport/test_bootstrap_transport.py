@@ -13,7 +13,11 @@ from kvd.replica.transport.member_query import query_members
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PeerIdentity
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
-from tests.replica.transport.network import FEATURE_LEVEL, World, directory_id_of
+from tests.replica.transport.network import (
+    FEATURE_LEVEL,
+    TransportCluster,
+    directory_id_of,
+)
 from tests.replica.transport.raw_peer import RawPeerClient
 
 INITIAL_MEMBERS = {1: directory_id_of(1), 2: directory_id_of(2)}
@@ -32,12 +36,12 @@ def state_without_peers(member_id, level=4):
 
 
 def bootstrapping_member(
-    world, member_id, *, directory_id=None, cluster_id=0xC1, urls=()
+    cluster, member_id, *, directory_id=None, cluster_id=0xC1, urls=()
 ):
     """Start the bootstrap transport of a member without data."""
     new_connection = BootstrapTransport(
-        connect=world.network.endpoint,
-        clock=world.clock,
+        connect=cluster.network.endpoint,
+        clock=cluster.clock,
         identity=PeerIdentity(
             member_id, cluster_id, directory_id or directory_id_of(member_id)
         ),
@@ -46,56 +50,56 @@ def bootstrapping_member(
         persistence=None,  # Only needed for receiving snapshots.
     )
     new_connection.start()
-    world.network.listening[url_of(member_id)] = new_connection.factory
+    cluster.network.listening[url_of(member_id)] = new_connection.factory
     return new_connection
 
 
-def result_of(world, query, seconds=0.01):
+def result_of(cluster, query, seconds=0.01):
     """
     Run briefly, and return a Deferred's result or error, or None if it is pending.
     """
     found = []
     query.addBoth(lambda result: found.append(getattr(result, "value", result)))
-    world.run(seconds)
+    cluster.run(seconds)
     return found[0] if found else None
 
 
 def bootstrapped_cluster(**changes):
     """Return a cluster in which member 2 has bootstrapped and member 1 is stopped."""
-    world = World().start()
-    first, second = world.members
+    cluster = TransportCluster().start()
+    first, second = cluster.members
     first.transport.stop()
-    world.run(1)
+    cluster.run(1)
     second.initial_members.update(INITIAL_MEMBERS | changes.pop("founders", {}))
-    return world, second
+    return cluster, second
 
 
 def test_two_bootstrapping_members_can_query_each_others_bootstrap_progress():
-    world = World(0)
-    one, two = bootstrapping_member(world, 1), bootstrapping_member(world, 2)
-    assert result_of(world, one.query_state(2)) == state_without_peers(2)
-    assert result_of(world, two.query_state(1)) == state_without_peers(1)
+    cluster = TransportCluster(0)
+    one, two = bootstrapping_member(cluster, 1), bootstrapping_member(cluster, 2)
+    assert result_of(cluster, one.query_state(2)) == state_without_peers(2)
+    assert result_of(cluster, two.query_state(1)) == state_without_peers(1)
     known = InitialMembers({1: 0xF7, 2: UNKNOWN}, 3)
     one.announce_initial_members(known)
-    assert result_of(world, two.query_state(1)) == BootstrapState(
+    assert result_of(cluster, two.query_state(1)) == BootstrapState(
         known, has_started=False
     )
 
 
 def test_bootstrap_query_presents_the_members_updated_data_directory_id():
-    world, _ = bootstrapped_cluster(founders={1: 0xF7})
-    one = bootstrapping_member(world, 1)
-    assert isinstance(result_of(world, one.query_state(2)), DataLost)
+    cluster, _ = bootstrapped_cluster(founders={1: 0xF7})
+    one = bootstrapping_member(cluster, 1)
+    assert isinstance(result_of(cluster, one.query_state(2)), DataLost)
     one.announce_initial_members(InitialMembers({1: 0xF7, 2: directory_id_of(2)}, 4))
-    assert result_of(world, one.query_state(2)).has_started
+    assert result_of(cluster, one.query_state(2)).has_started
 
 
 def test_bootstrapped_member_answers_a_bootstrap_query_with_the_initial_members():
-    world, _ = bootstrapped_cluster()
+    cluster, _ = bootstrapped_cluster()
     state = BootstrapState(
         InitialMembers(INITIAL_MEMBERS, FEATURE_LEVEL), has_started=True
     )
-    assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
+    assert result_of(cluster, bootstrapping_member(cluster, 1).query_state(2)) == state
 
 
 def simulate_older_release(monkeypatch):
@@ -110,10 +114,10 @@ def simulate_older_release(monkeypatch):
 
 def test_bootstrap_query_rejects_a_peer_older_than_kvd_1_0(monkeypatch):
     simulate_older_release(monkeypatch)
-    starting = World(0)
+    starting = TransportCluster(0)
     bootstrapping_member(starting, 2)
-    for world in (starting, bootstrapped_cluster()[0]):
-        error = result_of(world, bootstrapping_member(world, 1).query_state(2))
+    for cluster in (starting, bootstrapped_cluster()[0]):
+        error = result_of(cluster, bootstrapping_member(cluster, 1).query_state(2))
         assert isinstance(error, PeerError)
         assert "older than kvd 1.0.0" in str(error)
 
@@ -121,9 +125,9 @@ def test_bootstrap_query_rejects_a_peer_older_than_kvd_1_0(monkeypatch):
 def test_initial_member_with_a_new_data_directory_id_is_treated_as_having_lost_data(
     log_lines,
 ):
-    world, _ = bootstrapped_cluster()
+    cluster, _ = bootstrapped_cluster()
     response = result_of(
-        world, bootstrapping_member(world, 1, directory_id=7).query_state(2)
+        cluster, bootstrapping_member(cluster, 1, directory_id=7).query_state(2)
     )
     assert isinstance(response, DataLost)
     assert "member 1 has already been bootstrapped" in str(response)
@@ -142,46 +146,46 @@ def test_planted_bug_accepting_every_bootstrap_handshake_is_caught(monkeypatch):
 
 
 def test_member_that_has_published_its_attributes_cannot_bootstrap_again():
-    world, second = bootstrapped_cluster()
+    cluster, second = bootstrapped_cluster()
     second.apply_publish(1, directory_id_of(1))
     assert isinstance(
-        result_of(world, bootstrapping_member(world, 1).query_state(2)), DataLost
+        result_of(cluster, bootstrapping_member(cluster, 1).query_state(2)), DataLost
     )
 
 
 def test_removed_member_cannot_bootstrap_again():
-    world, second = bootstrapped_cluster()
+    cluster, second = bootstrapped_cluster()
     second.removed_ids.add(1)
-    response = result_of(world, bootstrapping_member(world, 1).query_state(2))
+    response = result_of(cluster, bootstrapping_member(cluster, 1).query_state(2))
     assert isinstance(response, DataLost)
     assert "was removed from the cluster; add the member again" in str(response)
     assert "initial-cluster-state: existing" in str(response)
 
 
 def test_member_ignores_a_different_clusters_claim_that_it_was_removed():
-    world, second = bootstrapped_cluster()
+    cluster, second = bootstrapped_cluster()
     second.removed_ids.add(1)
     response = result_of(
-        world, bootstrapping_member(world, 1, cluster_id=0xC2).query_state(2)
+        cluster, bootstrapping_member(cluster, 1, cluster_id=0xC2).query_state(2)
     )
     assert isinstance(response, PeerError)
     assert "tried to connect to cluster c1" in str(response)
 
 
 def test_failed_bootstrap_query_reports_the_error_of_each_url():
-    world = World(0)
-    world.network.unreachable.add("http://silent:2380")
+    cluster = TransportCluster(0)
+    cluster.network.unreachable.add("http://silent:2380")
     urls = ("http://nowhere:2380", "no url", "http://silent:2380")
     response = result_of(
-        world, bootstrapping_member(world, 1, urls=urls).query_state(2), seconds=5
+        cluster, bootstrapping_member(cluster, 1, urls=urls).query_state(2), seconds=5
     )
     assert isinstance(response, PeerError)
     assert "refused" in str(response)
     assert "not a URL" in str(response)
     assert "no response within 3 seconds" in str(response)
-    bootstrapping_member(world, 2)
-    two = bootstrapping_member(world, 1, urls=(*urls, url_of(2)))
-    assert result_of(world, two.query_state(2), seconds=5) == state_without_peers(2)
+    bootstrapping_member(cluster, 2)
+    two = bootstrapping_member(cluster, 1, urls=(*urls, url_of(2)))
+    assert result_of(cluster, two.query_state(2), seconds=5) == state_without_peers(2)
 
 
 def test_malformed_initial_member_list_is_a_peer_error(monkeypatch):
@@ -189,35 +193,35 @@ def test_malformed_initial_member_list_is_a_peer_error(monkeypatch):
         "kvd.replica.transport.inbound_connection.encode_initial_members",
         lambda _: b"x" * 17,
     )
-    world, _ = bootstrapped_cluster()
-    response = result_of(world, bootstrapping_member(world, 1).query_state(2))
+    cluster, _ = bootstrapped_cluster()
+    response = result_of(cluster, bootstrapping_member(cluster, 1).query_state(2))
     assert isinstance(response, PeerError)
     assert "invalid length: 17 bytes" in str(response)
 
 
 def test_canceled_bootstrap_query_leaves_no_timers():
-    world = World(0)
-    world.network.unreachable.add(url_of(2))
-    one = bootstrapping_member(world, 1)
+    cluster = TransportCluster(0)
+    cluster.network.unreachable.add(url_of(2))
+    one = bootstrapping_member(cluster, 1)
     query = one.query_state(2)
     query.cancel()
-    assert isinstance(result_of(world, query), CancelledError)
+    assert isinstance(result_of(cluster, query), CancelledError)
     one.stop()
-    world.run(1)
-    assert world.clock.getDelayedCalls() == []
+    cluster.run(1)
+    assert cluster.clock.getDelayedCalls() == []
 
 
 def test_bootstrapping_member_rejects_raft_connections_and_lists_no_members():
-    world = World(0)
-    one = bootstrapping_member(world, 1)
+    cluster = TransportCluster(0)
+    one = bootstrapping_member(cluster, 1)
     for purpose in (b"messages", b"snapshot"):
         assert (
-            RawPeerClient(world, MemberAt(1))
+            RawPeerClient(cluster, MemberAt(1))
             .hello(purpose=purpose)
             .hello_response()["refusal"]
         )
-    requesting = query_members(world.network.endpoint, world.clock, [url_of(1)])
-    response = result_of(world, Deferred.fromCoroutine(requesting))
+    requesting = query_members(cluster.network.endpoint, cluster.clock, [url_of(1)])
+    response = result_of(cluster, Deferred.fromCoroutine(requesting))
     assert "empty member list" in str(response)
     one.stop()
 
@@ -230,12 +234,12 @@ class MemberAt:
 
 
 def test_bootstrap_connection_carries_no_raft_messages():
-    world = World().start()
-    one, two = world.members
+    cluster = TransportCluster().start()
+    one, two = cluster.members
     one.initial_members[2] = directory_id_of(2)
     vote = RequestVote(1, 2, 9, 5, 5, False, True)
     box = encode_batch_box(frame_message(encode_message(vote)))
-    requested = RawPeerClient(world, one).hello(
+    requested = RawPeerClient(cluster, one).hello(
         purpose=b"founding", folder=directory_id_of(2)
     )
     assert requested.hello_response()["refusal"] == b""

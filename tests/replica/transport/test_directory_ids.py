@@ -6,83 +6,83 @@ from hypothesis import strategies as st
 from kvd.raft.messages import Heartbeat
 from kvd.replica.transport.commands import ConnectionPurpose
 from kvd.replica.transport.inbound_connection import HelloFields
-from tests.replica.transport.network import World, directory_id_of
+from tests.replica.transport.network import TransportCluster, directory_id_of
 from tests.replica.transport.raw_peer import RawPeerClient
 
 
 def published_cluster():
     """Return two started members that know each other's directory IDs."""
-    world = World()
-    for member in world.members:
-        for other in world.members:
+    cluster = TransportCluster()
+    for member in cluster.members:
+        for other in cluster.members:
             member.apply_publish(other.member_id, directory_id_of(other.member_id))
-    return world.start()
+    return cluster.start()
 
 
 def test_members_with_known_data_directory_ids_can_connect():
-    world = published_cluster()
-    one, two = world.members
+    cluster = published_cluster()
+    one, two = cluster.members
     assert one.transport.connected_peers() == {2}
     assert two.transport.connected_peers() == {1}
 
 
 def test_handshake_with_a_wrong_data_directory_id_is_rejected():
-    world = published_cluster()
-    one = world.members[0]
+    cluster = published_cluster()
+    one = cluster.members[0]
     for directory in (None, 0, directory_id_of(3)):
-        raw = RawPeerClient(world, one).hello(folder=directory)
+        raw = RawPeerClient(cluster, one).hello(folder=directory)
         response = raw.hello_response()
         assert response["refusal"] == b"bootstrapped"
         assert response["folder"] is None, "the directory ID must not be revealed"
-    assert not RawPeerClient(world, one).hello(folder=directory_id_of(2)).closed
+    assert not RawPeerClient(cluster, one).hello(folder=directory_id_of(2)).closed
 
 
 def test_unlisted_peer_is_accepted_only_if_it_knows_this_members_data_directory_id():
-    world = published_cluster()
-    one = world.members[0]
+    cluster = published_cluster()
+    one = cluster.members[0]
     # Without a leader, members that are not in the member list may connect.
     one.leader = 0
     assert (
-        RawPeerClient(world, one).hello(member=7).hello_response()["refusal"]
+        RawPeerClient(cluster, one).hello(member=7).hello_response()["refusal"]
         == b"stranger"
     )
     assert (
-        not RawPeerClient(world, one)
+        not RawPeerClient(cluster, one)
         .hello(member=7, expected_folder=directory_id_of(1))
         .closed
     )
 
 
 def test_data_directory_id_is_not_checked_before_its_member_has_published_it():
-    world = World().start()
-    assert not RawPeerClient(world, world.members[0]).hello().closed
+    cluster = TransportCluster().start()
+    assert not RawPeerClient(cluster, cluster.members[0]).hello().closed
 
 
 def test_member_connects_back_to_a_peer_whose_data_directory_id_it_cannot_verify():
-    world = World()
-    one, two = world.members
+    cluster = TransportCluster()
+    one, two = cluster.members
     one.set_known_peers(two).transport.start()
-    factory = world.network.listening.pop(two.url)
-    world.run(60)
+    factory = cluster.network.listening.pop(two.url)
+    cluster.run(60)
     one.apply_publish(1, directory_id_of(1))
-    world.network.listening[two.url] = factory
+    cluster.network.listening[two.url] = factory
     two.set_known_peers(one).transport.start()
-    world.run(0.01)
+    cluster.run(0.01)
     assert one.transport.connected_peers() == {2}
     # Both members use the one connection that could be established.
     two.transport.send([Heartbeat(1, 2, 5, 0, 1)])
-    world.run(0.01)
+    cluster.run(0.01)
     assert one.messages == [Heartbeat(1, 2, 5, 0, 1)]
 
 
 def test_peer_is_disconnected_when_its_data_directory_id_turns_out_wrong():
     # It rejoined with an empty disk, through a member that was lagging.
-    world = World().start()
-    one, two = world.members
+    cluster = TransportCluster().start()
+    one, two = cluster.members
     assert one.transport.connected_peers() == {2}
     one.apply_publish(2, directory_id_of(9))
     one.set_known_peers(two)
-    world.run(3)
+    cluster.run(3)
     assert one.transport.connected_peers() == frozenset()
     assert two.transport.connected_peers() == frozenset()
     assert one.transport._listener.inbound_send_queue(2) is None
@@ -93,12 +93,12 @@ def test_peer_is_disconnected_when_its_data_directory_id_turns_out_wrong():
 
 def test_member_detects_data_loss_when_a_peer_expects_another_data_directory_id():
     # It rejoined while no peer was reachable, so it has no peer that could reject it.
-    world = World()
-    one, two = world.members
+    cluster = TransportCluster()
+    one, two = cluster.members
     one.apply_publish(2, directory_id_of(9))
     one.set_known_peers(two).transport.start()
     two.transport.start()
-    world.run(3)
+    cluster.run(3)
     assert (
         two.events.bootstrapped_reports[0] == "member 2 has already been bootstrapped"
     )
@@ -126,8 +126,8 @@ def test_data_directory_id_checks_always_let_two_members_connect_in_one_directio
 ):
     # The log gives the order in which members published; each has applied a prefix of
     # it.
-    world = World()
-    one, two = world.members
+    cluster = TransportCluster()
+    one, two = cluster.members
     for member, applied in ((one, one_applied), (two, two_applied)):
         member.set_known_peers(one, two)
         for item in log[:applied]:

@@ -27,7 +27,7 @@ from kvd.replica.transport.message_stream import (
 )
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.garbage_helpers import box
-from tests.replica.transport.network import World
+from tests.replica.transport.network import TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
 
 
@@ -93,25 +93,25 @@ def test_malformed_amp_input_closes_the_connection_without_an_error_log(
     boxes.append(bytes(range(256)) * 300)
     boxes.append(b"\xff" * 70_000)
     assert len(boxes) >= 69
-    world = World().start()
-    one, two = world.members
+    cluster = TransportCluster().start()
+    one, two = cluster.members
     for item in boxes:
-        strange = RawPeerClient(world, one).write(item)
-        world.run(6)
+        strange = RawPeerClient(cluster, one).write(item)
+        cluster.run(6)
         assert strange.closed, item[:80]
         # Repeat after an accepted Hello, which replaces member 2's connection.
-        welcome = RawPeerClient(world, one).hello()
+        welcome = RawPeerClient(cluster, one).hello()
         assert not welcome.closed
         welcome.write(item)
-        world.run(6)
+        cluster.run(6)
         assert welcome.closed, item[:80]
     assert one.messages == []
     assert logged_failures == []
     assert not [line for line in log_lines if line.startswith(("error", "critical"))]
-    world.run(5)
+    cluster.run(5)
     assert one.transport.connected_peers() == {2}
     two.transport.send([Heartbeat(1, 2, 1, 0, 3)])
-    world.run(1)
+    cluster.run(1)
     assert one.messages == [Heartbeat(1, 2, 1, 0, 3)]
 
 
@@ -138,8 +138,8 @@ def test_malformed_amp_input_closes_the_connection_without_an_error_log(
 def test_http_tls_or_oversized_input_on_the_peer_port_is_logged_with_an_explanation(
     log_lines, sent, why
 ):
-    world = World().start()
-    assert RawPeerClient(world, world.members[0]).write(sent).closed
+    cluster = TransportCluster().start()
+    assert RawPeerClient(cluster, cluster.members[0]).write(sent).closed
     assert [
         line
         for line in log_lines
@@ -149,8 +149,8 @@ def test_http_tls_or_oversized_input_on_the_peer_port_is_logged_with_an_explanat
 
 def test_connecting_member_survives_a_malformed_handshake_response(logged_failures):
     for item in garbage_boxes():
-        world = World()
-        one, two = world.members
+        cluster = TransportCluster()
+        one, two = cluster.members
 
         class Babbler:
             transport = None
@@ -170,13 +170,13 @@ def test_connecting_member_survives_a_malformed_handshake_response(logged_failur
             def connectionLost(self, reason):
                 pass
 
-        world.network.listening[two.url] = Babbler(item)
+        cluster.network.listening[two.url] = Babbler(item)
         one.set_known_peers(two).transport.start()
-        world.run(4)
+        cluster.run(4)
         assert one.transport.connected_peers() == frozenset()
         one.transport.stop()
-        world.run(4)
-        assert world.clock.getDelayedCalls() == []
+        cluster.run(4)
+        assert cluster.clock.getDelayedCalls() == []
     assert logged_failures == []
 
 
@@ -215,10 +215,10 @@ def test_a_pickle_on_the_wire_is_never_loaded():
 
     with pytest.raises(PeerError):
         decode_message(pickle.dumps(Bomb()))
-    world = World().start()
-    one = world.members[0]
+    cluster = TransportCluster().start()
+    one = cluster.members[0]
     assert (
-        RawPeerClient(world, one)
+        RawPeerClient(cluster, one)
         .hello()
         .write(encode_batch_box(frame_message(pickle.dumps(Bomb()))))
         .closed
@@ -227,14 +227,14 @@ def test_a_pickle_on_the_wire_is_never_loaded():
 
 def test_exception_in_the_node_is_not_swallowed_as_a_protocol_error():
     # The node handles such errors (T03). The transport only has to propagate them.
-    world = World().start()
-    one = world.members[0]
+    cluster = TransportCluster().start()
+    one = cluster.members[0]
 
     def received(message):
         raise ZeroDivisionError
 
     one.events.message_received = received
-    raw = RawPeerClient(world, one).hello()
+    raw = RawPeerClient(cluster, one).hello()
     server = raw.stream.other
     with pytest.raises(ZeroDivisionError):
         server.protocol.dataReceived(
@@ -243,14 +243,14 @@ def test_exception_in_the_node_is_not_swallowed_as_a_protocol_error():
 
 
 def test_peer_that_does_not_read_its_responses_is_dropped():
-    world = World().start()
-    one = world.members[0]
-    raw = RawPeerClient(world, one).hello()
+    cluster = TransportCluster().start()
+    one = cluster.members[0]
+    raw = RawPeerClient(cluster, one).hello()
     raw.stream.reading = False
     ping = box(_command=b"Ping", _ask=b"1")
     for _ in range(100):
         raw.stream.write(ping * 200)
-        world.run(0.001)
+        cluster.run(0.001)
         assert len(raw.stream.other.buffer) < 100_000
     assert raw.stream.other.lost
 
@@ -258,15 +258,15 @@ def test_peer_that_does_not_read_its_responses_is_dropped():
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.binary(max_size=200), max_size=20))
 def test_random_bytes_on_an_inbound_peer_connection_never_raise(pieces):
-    world = World().start()
-    raw = RawPeerClient(world, world.members[0])
+    cluster = TransportCluster().start()
+    raw = RawPeerClient(cluster, cluster.members[0])
     for chunk in pieces:
         raw.write(chunk)
-    welcome = RawPeerClient(world, world.members[0]).hello()
+    welcome = RawPeerClient(cluster, cluster.members[0]).hello()
     for chunk in pieces:
         welcome.write(chunk)
-    world.run(1)
-    assert world.members[0].messages == []
+    cluster.run(1)
+    assert cluster.members[0].messages == []
 
 
 KEYS = st.sampled_from(
@@ -315,20 +315,20 @@ VALUES = st.one_of(
 def test_random_amp_boxes_on_inbound_and_outbound_connections_never_raise(
     boxes, purpose, to_dialler
 ):
-    world = World().start()
-    one, two = world.members
+    cluster = TransportCluster().start()
+    one, two = cluster.members
     if to_dialler:
-        server = world.streams(one, two)[0][1]
+        server = cluster.streams(one, two)[0][1]
         for item in boxes:
             server.write(amp.AmpBox(item).serialize())
-            world.run(0.01)
+            cluster.run(0.01)
     else:
-        raw = RawPeerClient(world, one)
+        raw = RawPeerClient(cluster, one)
         if purpose is not None:
             raw.hello(purpose=purpose)
         for item in boxes:
             raw.write(amp.AmpBox(item).serialize())
-    world.run(1)
+    cluster.run(1)
     assert one.messages == []
 
 
@@ -417,8 +417,8 @@ def test_message_reassembly_buffer_stays_bounded_on_random_input():
 
 
 def test_amp_box_that_never_ends_closes_the_connection():
-    world = World().start()
-    raw = RawPeerClient(world, world.members[0])
+    cluster = TransportCluster().start()
+    raw = RawPeerClient(cluster, cluster.members[0])
     for item in range(100):
         raw.write(struct.pack(">H", 3) + b"%03d" % item + b"\xff\xff" + bytes(65535))
     assert raw.closed

@@ -11,7 +11,7 @@ from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.listener import REJECTION_LOG_SECONDS, PeerListener
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
-from tests.replica.transport.network import META, Member, Network, World
+from tests.replica.transport.network import META, Member, Network, TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
 
 
@@ -21,17 +21,17 @@ def vote(**changes):
 
 def test_unauthenticated_peer_cannot_change_the_raft_term():
     # P02: no Raft data is decoded before the Hello is accepted.
-    world = World().start()
-    one, _two = world.members
+    cluster = TransportCluster().start()
+    one, _two = cluster.members
     box = encode_batch_box(frame_message(encode_message(vote())))
-    assert RawPeerClient(world, one).write(box).closed
-    assert RawPeerClient(world, one).hello(cluster=0xC2).write(box).closed
-    assert RawPeerClient(world, one).hello(member=77).write(box).closed
-    assert RawPeerClient(world, one).hello(expected=3).write(box).closed
-    assert RawPeerClient(world, one).hello(newest=9, oldest=9).write(box).closed
+    assert RawPeerClient(cluster, one).write(box).closed
+    assert RawPeerClient(cluster, one).hello(cluster=0xC2).write(box).closed
+    assert RawPeerClient(cluster, one).hello(member=77).write(box).closed
+    assert RawPeerClient(cluster, one).hello(expected=3).write(box).closed
+    assert RawPeerClient(cluster, one).hello(newest=9, oldest=9).write(box).closed
     assert one.messages == []
     # As a control, the same bytes are delivered after a valid Hello.
-    good = RawPeerClient(world, one).hello().write(box)
+    good = RawPeerClient(cluster, one).hello().write(box)
     assert not good.closed
     assert one.messages == [vote()]
 
@@ -56,19 +56,19 @@ def test_planted_bug_skipping_the_handshake_is_caught(monkeypatch):
 
 def test_misaddressed_raft_message_closes_the_connection():
     for message in (vote(sender=3), vote(to=3)):
-        world = World(3).start()
-        one = world.members[0]
-        raw = RawPeerClient(world, one).hello()
+        cluster = TransportCluster(3).start()
+        one = cluster.members[0]
+        raw = RawPeerClient(cluster, one).hello()
         raw.write(encode_batch_box(frame_message(encode_message(message))))
         assert raw.closed
         assert one.messages == []
 
 
 def test_snapshot_sent_on_a_connection_for_raft_messages_is_rejected():
-    world = World().start()
-    one = world.members[0]
+    cluster = TransportCluster().start()
+    one = cluster.members[0]
     message = InstallSnapshot(1, 2, 8, META)
-    raw = RawPeerClient(world, one).hello()
+    raw = RawPeerClient(cluster, one).hello()
     assert raw.write(encode_batch_box(frame_message(encode_message(message)))).closed
     assert one.messages == []
 
@@ -76,19 +76,19 @@ def test_snapshot_sent_on_a_connection_for_raft_messages_is_rejected():
 def test_cluster_id_mismatch_is_rejected_and_logged_once(log_lines):
     # M17: two clusters whose URLs are mixed up never merge.
     network = Network(Clock())
-    world = World.__new__(World)
-    world.clock, world.network = network.clock, network
+    cluster = TransportCluster.__new__(TransportCluster)
+    cluster.clock, cluster.network = network.clock, network
     ours, theirs = Member(network, 1, 0xC1), Member(network, 2, 0xC2)
-    world.members = [ours, theirs]
-    world.start()
-    world.run(30)
+    cluster.members = [ours, theirs]
+    cluster.start()
+    cluster.run(30)
     assert (
         ours.transport.connected_peers()
         == theirs.transport.connected_peers()
         == frozenset()
     )
     ours.transport.send([Heartbeat(2, 1, 9, 0, 0)])
-    world.run(1)
+    cluster.run(1)
     assert ours.messages == theirs.messages == []
     accepting = [line for line in log_lines if "rejected a peer connection" in line]
     dialing = [
@@ -101,51 +101,51 @@ def test_cluster_id_mismatch_is_rejected_and_logged_once(log_lines):
 
 
 def test_connection_that_reaches_the_wrong_member_of_the_cluster_is_rejected(log_lines):
-    world = World(3)
-    one, two, three = world.members
+    cluster = TransportCluster(3)
+    one, two, three = cluster.members
     one.transport.set_peers({2: (three.url,), 3: (two.url,)})
     two.set_known_peers(one), three.set_known_peers(one)
-    for item in world.members:
+    for item in cluster.members:
         item.transport.start()
-    world.run(1)
+    cluster.run(1)
     assert one.transport.connected_peers() == frozenset()
     assert any("expected member 2 but reached 3" in line for line in log_lines)
     one.transport.set_peers({2: (two.url,), 3: (three.url,)})
-    world.run(5)
+    cluster.run(5)
     assert one.transport.connected_peers() == {2, 3}
 
 
 def test_member_that_dials_itself_is_rejected():
-    world = World()
-    one, _two = world.members
+    cluster = TransportCluster()
+    one, _two = cluster.members
     one.transport.set_peers({2: (one.url,)})
     one.transport.start()
-    world.run(1)
+    cluster.run(1)
     assert one.transport.connected_peers() == frozenset()
 
 
 def test_joining_member_is_rejected_until_it_is_in_the_member_list(log_lines):
-    world = World(2)
-    one, joining = world.members
+    cluster = TransportCluster(2)
+    one, joining = cluster.members
     one.set_known_peers().transport.start()
     joining.set_known_peers(one).transport.start()
-    world.run(3)
+    cluster.run(3)
     assert joining.transport.connected_peers() == frozenset()
     rejections = [line for line in log_lines if "is not yet known to member 1" in line]
     assert len(rejections) == 2  # one on each side
     assert joining.events.removals == []
     one.set_known_peers(joining)
-    world.run(3)
+    cluster.run(3)
     assert joining.transport.connected_peers() == {1}
     assert one.transport.connected_peers() == {2}
 
 
 def test_removed_member_learns_of_its_removal_from_the_rejected_handshake(log_lines):
-    world = World().start()
-    one, two = world.members
+    cluster = TransportCluster().start()
+    one, two = cluster.members
     one.removed_ids.add(2)
     one.transport.set_peers({})
-    world.run(1)
+    cluster.run(1)
     assert two.transport.connected_peers() == frozenset()
     who, why = two.events.removals[0]
     assert (who, why) == (1, "member 2 was removed from the cluster")
@@ -154,8 +154,8 @@ def test_removed_member_learns_of_its_removal_from_the_rejected_handshake(log_li
 
 def test_removal_notice_from_the_wrong_cluster_or_member_is_ignored():
     for lie in ({"cluster": 0xC2, "member": 2}, {"cluster": 0xC1, "member": 3}):
-        world = World()
-        one, two = world.members
+        cluster = TransportCluster()
+        one, two = cluster.members
 
         class Liar:
             @staticmethod
@@ -185,17 +185,17 @@ def test_removal_notice_from_the_wrong_cluster_or_member_is_ignored():
 
                 return Protocol()
 
-        world.network.listening[two.url] = Liar
+        cluster.network.listening[two.url] = Liar
         one.set_known_peers(two).transport.start()
-        world.run(1)
+        cluster.run(1)
         assert one.transport.connected_peers() == frozenset()
         assert one.events.removals == []
 
 
 def test_connecting_member_checks_the_identity_of_the_accepting_member(log_lines):
     for wrong in ({"cluster": 0xC2}, {"member": 3}, {"version": 99}):
-        world = World()
-        one, two = world.members
+        cluster = TransportCluster()
+        one, two = cluster.members
 
         class Impostor(InboundConnection):
             def _hello_response(self, *arguments, wrong=wrong):
@@ -204,7 +204,7 @@ def test_connecting_member_checks_the_identity_of_the_accepting_member(log_lines
         def accept(transport=two.transport, kind=Impostor):
             reception = transport._listener
             return kind(
-                clock=world.clock,
+                clock=cluster.clock,
                 settings=PeerSettings(),
                 identity=reception.identity,
                 listener=reception,
@@ -213,10 +213,10 @@ def test_connecting_member_checks_the_identity_of_the_accepting_member(log_lines
         two.set_known_peers(one).transport._listener.start()
         two.transport._listener.factory._accept = accept
         one.set_known_peers(two).transport.start()
-        world.run(1)
+        cluster.run(1)
         assert one.transport.connected_peers() == frozenset()
         one.transport.send([Heartbeat(2, 1, 9, 0, 0)])
-        world.run(1)
+        cluster.run(1)
         assert two.messages == []
     output = "\n".join(log_lines)
     assert "the peer belongs to a different cluster, c2" in output
@@ -225,15 +225,15 @@ def test_connecting_member_checks_the_identity_of_the_accepting_member(log_lines
 
 
 def test_handshake_negotiates_a_protocol_version_or_reports_both_supported_ranges():
-    world = World().start()
-    one = world.members[0]
-    newer = RawPeerClient(world, one).hello(newest=7, oldest=1, later_fields=40)
+    cluster = TransportCluster().start()
+    one = cluster.members[0]
+    newer = RawPeerClient(cluster, one).hello(newest=7, oldest=1, later_fields=40)
     assert newer.hello_response()["version"] == PROTOCOL_VERSION
     assert newer.hello_response()["refusal"] == b""
-    future = RawPeerClient(world, one).hello(newest=9, oldest=8)
+    future = RawPeerClient(cluster, one).hello(newest=9, oldest=8)
     assert future.hello_response()["refusal"] == RejectionCode.VERSION.value
     assert "8 to 9" in future.hello_response()["reason"]
-    older = RawPeerClient(world, one).hello(newest=2, oldest=2)
+    older = RawPeerClient(cluster, one).hello(newest=2, oldest=2)
     assert older.hello_response()["refusal"] == RejectionCode.VERSION.value
     assert "2 to 2 offered" in older.hello_response()["reason"]
     # A future Hello may have different fields after its versions.
@@ -241,55 +241,55 @@ def test_handshake_negotiates_a_protocol_version_or_reports_both_supported_range
         newest=(9).to_bytes(8, "big"), oldest=(9).to_bytes(8, "big"), more=b"?"
     )
     box[b"_command"], box[b"_ask"] = b"Hello", b"1"
-    other = RawPeerClient(world, one).write(box.serialize())
+    other = RawPeerClient(cluster, one).write(box.serialize())
     assert other.hello_response()["refusal"] == RejectionCode.VERSION.value
 
 
 def test_connection_without_a_handshake_times_out():
-    world = World().start()
-    one = world.members[0]
-    raw = RawPeerClient(world, one)
-    world.run(4.9)
+    cluster = TransportCluster().start()
+    one = cluster.members[0]
+    raw = RawPeerClient(cluster, one)
+    cluster.run(4.9)
     assert not raw.closed
-    world.run(0.2)
+    cluster.run(0.2)
     assert raw.closed
 
 
 def test_pending_handshakes_are_limited_by_closing_the_oldest():
-    world = World(settings=PeerSettings(pending_handshakes_max=5)).start()
-    one = world.members[0]
-    raws = [RawPeerClient(world, one) for _ in range(12)]
-    world.run(0.01)
+    cluster = TransportCluster(settings=PeerSettings(pending_handshakes_max=5)).start()
+    one = cluster.members[0]
+    raws = [RawPeerClient(cluster, one) for _ in range(12)]
+    cluster.run(0.01)
     assert [raw.closed for raw in raws] == [True] * 7 + [False] * 5
     assert raws[-1].hello().hello_response()["refusal"] == b""
 
 
 def test_handshake_with_an_unknown_connection_type_closes_the_connection():
-    world = World().start()
-    raw = RawPeerClient(world, world.members[0]).hello(purpose=b"tea")
+    cluster = TransportCluster().start()
+    raw = RawPeerClient(cluster, cluster.members[0]).hello(purpose=b"tea")
     assert raw.closed
     assert b"tea" not in {item.value for item in ConnectionPurpose}
 
 
 def test_memory_used_to_rate_limit_logging_of_rejected_handshakes_is_bounded():
-    world = World().start()
-    one = world.members[0]
+    cluster = TransportCluster().start()
+    one = cluster.members[0]
     for member in range(100, 500):
-        RawPeerClient(world, one).hello(member=member)
+        RawPeerClient(cluster, one).hello(member=member)
     assert len(one.transport._listener._rejections_logged) <= 256
 
 
 def test_no_peer_connection_is_accepted_before_start_or_after_stop():
-    world = World()
-    one, two = world.members
+    cluster = TransportCluster()
+    one, two = cluster.members
     two.set_known_peers(one).transport.start()
-    world.run(1)
+    cluster.run(1)
     assert two.transport.connected_peers() == frozenset()
     one.set_known_peers(two).transport.start()
-    world.run(3)
+    cluster.run(3)
     assert two.transport.connected_peers() == {1}
     one.transport.stop()
-    world.run(3)
+    cluster.run(3)
     assert two.transport.connected_peers() == frozenset()
 
 
@@ -297,16 +297,16 @@ def test_rejecting_a_peer_that_joins_the_member_list_moments_later_logs_no_warni
     log_lines,
 ):
     """The members of a new cluster start one after another."""
-    world = World().start()
-    one, two = world.members
+    cluster = TransportCluster().start()
+    one, two = cluster.members
     one.transport.set_peers({})
-    world.run(0.3)
+    cluster.run(0.3)
     one.transport.set_peers({2: (two.url,)})
-    world.run(3)
+    cluster.run(3)
     assert one.transport.connected_peers() == {2}
     assert not any("warn rejected" in line or "cannot" in line for line in log_lines)
     one.transport.set_peers({})
-    world.run(2 * REJECTION_LOG_SECONDS)
+    cluster.run(2 * REJECTION_LOG_SECONDS)
     assert any(
         "warn rejected" in line and "not yet known" in line for line in log_lines
     )
@@ -316,13 +316,13 @@ def test_rejecting_a_peer_that_joins_the_member_list_moments_later_logs_no_warni
 def test_two_processes_running_as_one_member_are_detected_but_a_restart_is_not(
     log_lines,
 ):
-    world = World()
-    one = world.members[0]
-    one.set_known_peers(*world.members).transport.start()
+    cluster = TransportCluster()
+    one = cluster.members[0]
+    one.set_known_peers(*cluster.members).transport.start()
 
     def connect(*processes):
         for process in processes:
-            assert not RawPeerClient(world, one).hello(process=process).closed
+            assert not RawPeerClient(cluster, one).hello(process=process).closed
         return [line for line in log_lines if "is running twice" in line]
 
     assert connect(None, 5, 5, 6, 7, 7) == []
@@ -335,13 +335,13 @@ def test_two_processes_running_as_one_member_are_detected_but_a_restart_is_not(
 
 
 def test_listener_forgets_the_process_ids_of_an_unlisted_peer_when_it_disconnects():
-    world = World()
-    one = world.members[0]
+    cluster = TransportCluster()
+    one = cluster.members[0]
     one.leader = 0
     one.transport.start()
-    RawPeerClient(world, one).hello(member=7, process=5)
-    last = RawPeerClient(world, one).hello(member=7, process=6)
+    RawPeerClient(cluster, one).hello(member=7, process=5)
+    last = RawPeerClient(cluster, one).hello(member=7, process=6)
     assert 7 in one.transport._listener._processes
     last.transport.loseConnection()
-    world.run(0.01)
+    cluster.run(0.01)
     assert not one.transport._listener._processes

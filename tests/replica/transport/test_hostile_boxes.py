@@ -22,7 +22,7 @@ from kvd.replica.node.proposals import BATCH_BYTES_MAX
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION
-from tests.replica.transport.network import Stream, World
+from tests.replica.transport.network import Stream, TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
 from tests.support.reactor_timing import (
     ITERATION_MAX_MS,
@@ -39,8 +39,8 @@ def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") ->
     """Send data to a peer port, and return the longest reactor iteration in ms."""
 
     def run(iteration: IterationRunner) -> None:
-        world = World().start()
-        raw = RawPeerClient(world, world.members[0])
+        cluster = TransportCluster().start()
+        raw = RawPeerClient(cluster, cluster.members[0])
         if hello:
             raw.hello(purpose=purpose)
             assert not raw.closed
@@ -48,7 +48,7 @@ def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") ->
         for at in range(0, len(data), READ):
             if not stream.lost:
                 iteration(lambda: stream.protocol.dataReceived(data[at : at + READ]))
-                iteration(lambda: world.clock.advance(0))
+                iteration(lambda: cluster.clock.advance(0))
 
     return longest_iteration_ms(run)
 
@@ -133,11 +133,11 @@ def empty_proposals(count: int) -> bytes:
 def test_number_of_entries_in_one_raft_message_is_limited(make, count):
     data = as_batch_boxes(make(count))
     assert longest(data) < ITERATION_MAX_MS
-    world = World().start()
-    raw = RawPeerClient(world, world.members[0]).hello()
+    cluster = TransportCluster().start()
+    raw = RawPeerClient(cluster, cluster.members[0]).hello()
     raw.write(data)
     assert raw.closed == (count > ENTRIES_MAX)
-    assert len(world.members[0].messages) == (count <= ENTRIES_MAX)
+    assert len(cluster.members[0].messages) == (count <= ENTRIES_MAX)
 
 
 def test_largest_proposal_batch_stays_within_the_entry_limit_of_a_raft_message():

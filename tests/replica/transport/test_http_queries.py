@@ -9,7 +9,7 @@ from twisted.logger import capturedLogs
 from kvd.replica.transport.http_queries import HEADER_BYTES_MAX, respond_to_get
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.members import MemberRecord
-from tests.replica.transport.network import World
+from tests.replica.transport.network import TransportCluster
 from tests.support.client_port import parse_responses
 
 MEMBERS = (
@@ -62,7 +62,7 @@ class Transport(StringTransport):
 
 def send_bytewise(request):
     """Return the response, and the reasons that were logged for the connection."""
-    member = World(1).start().members[0]
+    member = TransportCluster(1).start().members[0]
     protocol, transport = member.transport.factory.buildProtocol(None), Transport()
     protocol.makeConnection(transport)
     with capturedLogs() as events:

@@ -18,7 +18,7 @@ from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.members import MemberRecord
-from tests.replica.transport.network import World
+from tests.replica.transport.network import TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
 
 RECORDS = (
@@ -30,20 +30,20 @@ RECORDS = (
 class MemberQuery:
     """Runs a member list query against peer URLs, and records its result."""
 
-    def __init__(self, world, *urls):
+    def __init__(self, cluster, *urls):
         self.result = None
-        started = world.clock.seconds()
+        started = cluster.clock.seconds()
         self.after_seconds = None
         self.deferred = Deferred.fromCoroutine(
-            query_members(world.network.endpoint, world.clock, urls)
+            query_members(cluster.network.endpoint, cluster.clock, urls)
         )
 
         def ended(result):
             self.result = getattr(result, "value", result)
-            self.after_seconds = world.clock.seconds() - started
+            self.after_seconds = cluster.clock.seconds() - started
 
         self.deferred.addBoth(ended)
-        world.run(0.01)
+        cluster.run(0.01)
 
     @property
     def problem(self):
@@ -52,10 +52,10 @@ class MemberQuery:
 
 
 def cluster_with_records(records=RECORDS):
-    world = World().start()
-    for member in world.members:
+    cluster = TransportCluster().start()
+    for member in cluster.members:
         member.records = records
-    return world
+    return cluster
 
 
 def members_request(start=0, newest=PROTOCOL_VERSION, oldest=PROTOCOL_VERSION):
@@ -66,22 +66,22 @@ def members_request(start=0, newest=PROTOCOL_VERSION, oldest=PROTOCOL_VERSION):
 
 
 def test_any_process_can_query_the_member_list(log_lines):
-    world = cluster_with_records()
+    cluster = cluster_with_records()
     log_lines.clear()
-    query = MemberQuery(world, "http://m1:2380")
+    query = MemberQuery(cluster, "http://m1:2380")
     assert query.result == ClusterInfo(0xC1, "3.4.0", RECORDS)
-    world.run(10)
+    cluster.run(10)
     assert log_lines == []
-    _, client, server = world.network.connections[-1]
+    _, client, server = cluster.network.connections[-1]
     assert client.lost and server.lost
 
 
 def test_long_member_list_is_sent_in_chunks_that_all_come_from_one_version_of_it():
     urls = tuple(f"http://host-{number}.example:2380" for number in range(5000))
     records = (MemberRecord(1, "one", urls, ()),)
-    world = cluster_with_records(records)
-    one = world.members[0]
-    raw = RawPeerClient(world, one).write(members_request())
+    cluster = cluster_with_records(records)
+    one = cluster.members[0]
+    raw = RawPeerClient(cluster, one).write(members_request())
     one.records = RECORDS
     first = MemberListRequest.parseResponse(
         amp.parseString(bytes(raw.received))[0], None
@@ -93,52 +93,52 @@ def test_long_member_list_is_sent_in_chunks_that_all_come_from_one_version_of_it
         amp.parseString(bytes(raw.received))[0], None
     )
     assert second["size"] == first["size"]
-    assert MemberQuery(world, "http://m2:2380").result.members == records
+    assert MemberQuery(cluster, "http://m2:2380").result.members == records
 
 
 def test_member_list_query_tries_each_url_with_its_own_timeout():
-    world = cluster_with_records()
-    world.network.unreachable.add("http://dark:2380")
-    query = MemberQuery(world, "no url", "http://dark:2380", "http://m2:2380")
+    cluster = cluster_with_records()
+    cluster.network.unreachable.add("http://dark:2380")
+    query = MemberQuery(cluster, "no url", "http://dark:2380", "http://m2:2380")
     assert query.result is None
-    world.run(QUERY_TIMEOUT_SECONDS)
+    cluster.run(QUERY_TIMEOUT_SECONDS)
     assert query.result.members == RECORDS
     assert query.after_seconds == QUERY_TIMEOUT_SECONDS
 
 
 def test_failed_member_query_reports_the_error_of_each_url():
-    world = cluster_with_records(records=())
-    world.members[1].transport.stop()
-    world.run(1)
-    query = MemberQuery(world, "http://m1:2380", "http://m2:2380", "http://none:2380")
+    cluster = cluster_with_records(records=())
+    cluster.members[1].transport.stop()
+    cluster.run(1)
+    query = MemberQuery(cluster, "http://m1:2380", "http://m2:2380", "http://none:2380")
     assert (
         "http://m1:2380: the peer returned an empty member list; it may still be "
         "starting"
     ) in query.problem
     assert "http://m2:2380: " in query.problem
     assert "http://none:2380: " in query.problem
-    assert "no peer URL is known" in MemberQuery(world).problem
+    assert "no peer URL is known" in MemberQuery(cluster).problem
 
 
 def test_a_canceled_query_closes_its_connection():
-    world = cluster_with_records()
-    world.network.unreachable.add("http://dark:2380")
-    query = MemberQuery(world, "http://dark:2380", "http://m1:2380")
+    cluster = cluster_with_records()
+    cluster.network.unreachable.add("http://dark:2380")
+    query = MemberQuery(cluster, "http://dark:2380", "http://m1:2380")
     query.deferred.cancel()
     assert isinstance(query.result, CancelledError)
-    world.network.attempts.clear()
-    world.run(QUERY_TIMEOUT_SECONDS + 1)
-    assert [url for _, url in world.network.attempts if "m1" in url] == []
+    cluster.network.attempts.clear()
+    cluster.run(QUERY_TIMEOUT_SECONDS + 1)
+    assert [url for _, url in cluster.network.attempts if "m1" in url] == []
 
 
 def test_query_canceled_during_the_response_closes_its_connection():
-    world = cluster_with_records()
+    cluster = cluster_with_records()
     slow = Deferred.fromCoroutine(
-        query_members(world.network.endpoint, world.clock, ["http://m1:2380"])
+        query_members(cluster.network.endpoint, cluster.clock, ["http://m1:2380"])
     )
-    _, client, _ = world.network.connections[-1]
+    _, client, _ = cluster.network.connections[-1]
     slow.cancel()
-    world.run(0.01)
+    cluster.run(0.01)
     assert client.lost
     found = []
     slow.addErrback(found.append)
@@ -152,12 +152,12 @@ def vote_box():
 
 def test_member_query_connection_cannot_deliver_raft_messages():
     # P02: a connection that queried the member list never carries Raft data.
-    world = cluster_with_records()
-    one = world.members[0]
-    assert not RawPeerClient(world, one).write(members_request()).closed
-    assert RawPeerClient(world, one).write(members_request()).write(vote_box()).closed
-    assert RawPeerClient(world, one).write(members_request()).hello().closed
-    assert RawPeerClient(world, one).write(vote_box()).closed
+    cluster = cluster_with_records()
+    one = cluster.members[0]
+    assert not RawPeerClient(cluster, one).write(members_request()).closed
+    assert RawPeerClient(cluster, one).write(members_request()).write(vote_box()).closed
+    assert RawPeerClient(cluster, one).write(members_request()).hello().closed
+    assert RawPeerClient(cluster, one).write(vote_box()).closed
     assert one.messages == []
 
 
@@ -176,34 +176,34 @@ def test_planted_bug_treating_a_member_list_query_as_a_peer_connection_is_caught
 
 
 def test_member_query_connection_times_out():
-    world = cluster_with_records()
-    raw = RawPeerClient(world, world.members[0]).write(members_request())
-    world.run(PeerSettings().hello_seconds - 0.1)
+    cluster = cluster_with_records()
+    raw = RawPeerClient(cluster, cluster.members[0]).write(members_request())
+    cluster.run(PeerSettings().hello_seconds - 0.1)
     assert not raw.closed
-    world.run(0.1)
+    cluster.run(0.1)
     assert raw.closed
 
 
 def test_number_of_member_list_query_connections_is_limited():
-    world = cluster_with_records()
-    one = world.members[0]
-    first = RawPeerClient(world, one).write(members_request())
+    cluster = cluster_with_records()
+    one = cluster.members[0]
+    first = RawPeerClient(cluster, one).write(members_request())
     for _ in range(PeerSettings().pending_handshakes_max):
-        RawPeerClient(world, one).write(members_request())
+        RawPeerClient(cluster, one).write(members_request())
     assert first.closed
     assert one.transport.connected_peers() == {2}
 
 
 def test_malformed_member_query_closes_the_connection():
-    world = cluster_with_records()
-    one = world.members[0]
-    assert RawPeerClient(world, one).write(members_request(start=1 << 63)).closed
-    assert RawPeerClient(world, one).write(b"\0\x08_command\0\x07Members\0\0").closed
+    cluster = cluster_with_records()
+    one = cluster.members[0]
+    assert RawPeerClient(cluster, one).write(members_request(start=1 << 63)).closed
+    assert RawPeerClient(cluster, one).write(b"\0\x08_command\0\x07Members\0\0").closed
 
 
 def test_member_list_query_with_no_common_protocol_version_gets_an_empty_response():
-    world = cluster_with_records()
-    raw = RawPeerClient(world, world.members[0]).write(
+    cluster = cluster_with_records()
+    raw = RawPeerClient(cluster, cluster.members[0]).write(
         members_request(newest=9, oldest=9)
     )
     values = MemberListRequest.parseResponse(
@@ -228,18 +228,18 @@ def test_member_list_query_with_no_common_protocol_version_gets_an_empty_respons
     ],
 )
 def test_malformed_member_list_response_is_a_peer_error(monkeypatch, changes, problem):
-    world = cluster_with_records()
+    cluster = cluster_with_records()
     was = MemberListRequest.makeResponse
     monkeypatch.setattr(
         MemberListRequest,
         "makeResponse",
         lambda values, amp: was(values | changes, amp),
     )
-    assert problem in MemberQuery(world, "http://m1:2380").problem
+    assert problem in MemberQuery(cluster, "http://m1:2380").problem
 
 
 def test_amp_command_sent_in_place_of_a_member_list_response_is_rejected(monkeypatch):
-    world = cluster_with_records()
+    cluster = cluster_with_records()
 
     def dispatch(self, box):
         self.transport.write(members_request())
@@ -247,5 +247,5 @@ def test_amp_command_sent_in_place_of_a_member_list_response_is_rejected(monkeyp
     monkeypatch.setattr(InboundConnection, "dispatch", dispatch)
     assert (
         "unexpected command during a member list request"
-        in MemberQuery(world, "http://m1:2380").problem
+        in MemberQuery(cluster, "http://m1:2380").problem
     )

@@ -7,81 +7,81 @@ from kvd.errors import PeerError
 from kvd.replica.transport.commands import RPC_BYTES_MAX, RPCS_IN_FLIGHT_MAX
 from kvd.replica.transport.message_connection import UNREAD_MAX
 from tests.replica.transport.garbage_helpers import box
-from tests.replica.transport.network import World
+from tests.replica.transport.network import TransportCluster
 
 
 def connected(count=2):
-    world = World(count).start()
-    return world, *world.members
+    cluster = TransportCluster(count).start()
+    return cluster, *cluster.members
 
 
-def outcome(world, response, seconds=0.01):
+def outcome(cluster, response, seconds=0.01):
     got = []
     response.addErrback(lambda failure: failure.value).addCallback(got.append)
-    world.run(seconds)
+    cluster.run(seconds)
     return got[0] if got else None
 
 
 def test_rpcs_work_in_both_directions():
-    world, one, two = connected()
+    cluster, one, two = connected()
     two.events.rpc_received = lambda kind, body: succeed(kind + b" " + body)
     one.events.rpc_received = lambda kind, body: succeed(body * 2)
-    assert outcome(world, one.transport.call_member(2, b"echo", b"x")) == b"echo x"
-    assert outcome(world, two.transport.call_member(1, b"twice", b"y")) == b"yy"
+    assert outcome(cluster, one.transport.call_member(2, b"echo", b"x")) == b"echo x"
+    assert outcome(cluster, two.transport.call_member(1, b"twice", b"y")) == b"yy"
 
 
 def test_rpc_response_at_the_size_limit_succeeds_and_a_larger_one_fails():
-    world, one, two = connected()
+    cluster, one, two = connected()
     two.events.rpc_received = lambda _, body: succeed(body)
     longest = bytes(RPC_BYTES_MAX)
-    assert outcome(world, one.transport.call_member(2, b"echo", longest)) == longest
+    assert outcome(cluster, one.transport.call_member(2, b"echo", longest)) == longest
     two.events.rpc_received = lambda _, body: succeed(body + b"!")
-    error = outcome(world, one.transport.call_member(2, b"echo", longest))
+    error = outcome(cluster, one.transport.call_member(2, b"echo", longest))
     assert "too large" in str(error)
     assert one.transport.connected_peers() == {2}
 
 
 def test_declined_rpc_keeps_the_connection_open():
-    world, one, two = connected()
+    cluster, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError("this member does not lead"))
-    error = outcome(world, one.transport.call_member(2, b"lease", b""))
+    error = outcome(cluster, one.transport.call_member(2, b"lease", b""))
     assert isinstance(error, PeerError)
     assert "does not lead" in str(error)
     assert one.transport.connected_peers() == {2}
 
 
 def test_rpc_uses_the_inbound_connection_if_there_is_no_outbound_connection():
-    world = World()
-    one, two = world.members
-    world.network.unreachable.add(two.url)
-    world.start()
+    cluster = TransportCluster()
+    one, two = cluster.members
+    cluster.network.unreachable.add(two.url)
+    cluster.start()
     two.events.rpc_received = lambda _, body: succeed(body)
     assert one.transport.connected_peers() == frozenset()
-    assert outcome(world, one.transport.call_member(2, b"echo", b"back")) == b"back"
+    assert outcome(cluster, one.transport.call_member(2, b"echo", b"back")) == b"back"
 
 
 def test_rpc_without_a_connection_fails_asynchronously():
-    world, one, _ = connected()
+    cluster, one, _ = connected()
     response = one.transport.call_member(9, b"echo", b"")
     assert not response.called
-    assert "no connection" in str(outcome(world, response))
+    assert "no connection" in str(outcome(cluster, response))
 
 
 def test_lost_connection_fails_its_pending_rpcs():
-    world, one, two = connected()
+    cluster, one, two = connected()
     two.events.rpc_received = lambda *_: Deferred()
     response = one.transport.call_member(2, b"echo", b"")
-    world.streams(one, two)[0][0].protocol.drop("a cut")
-    assert isinstance(outcome(world, response), PeerError)
+    cluster.streams(one, two)[0][0].protocol.drop("a cut")
+    assert isinstance(outcome(cluster, response), PeerError)
 
 
 def test_malformed_rpc_response_fails_the_rpc_and_the_connection():
-    world, one, two = connected()
+    cluster, one, two = connected()
     two.events.rpc_received = lambda *_: succeed(b"")
-    server = world.streams(one, two)[0][1].protocol
+    server = cluster.streams(one, two)[0][1].protocol
     server.sendBox = lambda sent: server.transport.write(box(_answer=sent[b"_answer"]))
     response = one.transport.call_member(2, b"echo", b"")
-    assert "malformed AMP message" in str(outcome(world, response))
+    assert "malformed AMP message" in str(outcome(cluster, response))
     assert server.closed
 
 
@@ -89,15 +89,15 @@ def test_malformed_rpc_response_fails_the_rpc_and_the_connection():
 def test_rpc_error_with_an_overlong_or_unprintable_message_still_reaches_the_caller(
     reason,
 ):
-    world, one, two = connected()
+    cluster, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError(reason))
-    error = outcome(world, one.transport.call_member(2, b"echo", b""))
+    error = outcome(cluster, one.transport.call_member(2, b"echo", b""))
     assert str(error)[0] == reason[0].replace("\udcff", "?")
     assert one.transport.connected_peers() == {2}
 
 
 def test_number_of_rpcs_in_flight_is_limited_by_both_sender_and_receiver():
-    world, one, two = connected()
+    cluster, one, two = connected()
     waiting = []
 
     def later(*_):
@@ -110,53 +110,53 @@ def test_number_of_rpcs_in_flight_is_limited_by_both_sender_and_receiver():
     ]
     # A canceled RPC still counts toward the limit.
     requested[0].addErrback(lambda _: None).cancel()
-    assert "too many" in str(outcome(world, one.transport.call_member(2, b"", b"")))
+    assert "too many" in str(outcome(cluster, one.transport.call_member(2, b"", b"")))
     assert len(waiting) == RPCS_IN_FLIGHT_MAX
     waiting[0].callback(b"")
-    world.run(0.01)
+    cluster.run(0.01)
     last = one.transport.call_member(2, b"", b"")
-    world.run(0.01)
+    cluster.run(0.01)
     assert len(waiting) == RPCS_IN_FLIGHT_MAX + 1
     # Exceeding the limit anyway is a protocol violation.
-    connection = world.streams(one, two)[0][0].protocol
+    connection = cluster.streams(one, two)[0][0].protocol
     connection._outbound_rpcs = 0
-    world.run(0)
+    cluster.run(0)
     rejected = one.transport.call_member(2, b"", b"")
-    assert "connection" in str(outcome(world, rejected))
+    assert "connection" in str(outcome(cluster, rejected))
     for item in (*requested[1:], last):
         item.addErrback(lambda _: None)
 
 
 def test_peer_that_reads_no_rpc_responses_is_disconnected():
-    world, one, two = connected()
+    cluster, one, two = connected()
     two.events.rpc_received = lambda *_: succeed(bytes(RPC_BYTES_MAX))
-    (client, server) = world.streams(one, two)[0]
+    (client, server) = cluster.streams(one, two)[0]
     client.reading = False
     for _ in range(UNREAD_MAX + 10):
         client.protocol._outbound_rpcs = 0
         one.transport.call_member(2, b"", b"").addErrback(lambda _: None)
-        world.run(0)
-    world.run(0.01)
+        cluster.run(0)
+    cluster.run(0.01)
     assert server.lost
     assert server.buffer_max_seen < (UNREAD_MAX + 5) * 65_536
 
 
 @pytest.mark.parametrize("purpose", ["snapshot", "founding"])
 def test_rpc_on_a_snapshot_or_bootstrap_connection_fails(purpose):
-    world, one, two = connected()
-    server = world.streams(one, two)[0][1].protocol
+    cluster, one, two = connected()
+    server = cluster.streams(one, two)[0][1].protocol
     server.purpose = purpose
     response = one.transport.call_member(2, b"", b"")
-    assert isinstance(outcome(world, response), PeerError)
+    assert isinstance(outcome(cluster, response), PeerError)
 
 
 def test_rpc_fails_if_the_receiver_is_stopping_or_the_sender_is_unknown():
-    world, one, two = connected()
+    cluster, one, two = connected()
     two.events.rpc_received = lambda _, body: succeed(body)
     two.transport._running = False
-    assert "stopping" in str(outcome(world, one.transport.call_member(2, b"", b"")))
+    assert "stopping" in str(outcome(cluster, one.transport.call_member(2, b"", b"")))
     two.transport._running = True
     two.transport._peers.clear()
     assert "not a known member" in str(
-        outcome(world, one.transport.call_member(2, b"", b""))
+        outcome(cluster, one.transport.call_member(2, b"", b""))
     )

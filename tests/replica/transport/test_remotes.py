@@ -20,7 +20,12 @@ from kvd.replica.transport.listener import UNLISTED_PEERS_MAX, PeerListener
 from kvd.replica.transport.message_connection import UNREAD_MAX
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PeerSettings
-from tests.replica.transport.network import BUFFER_BYTES, META, World, directory_id_of
+from tests.replica.transport.network import (
+    BUFFER_BYTES,
+    META,
+    TransportCluster,
+    directory_id_of,
+)
 from tests.replica.transport.raw_peer import RawPeerClient
 
 NOBODY = 0
@@ -33,13 +38,13 @@ def leader_and_newcomer(settings=None):
     """
     Return a cluster in which member 1 knows member 2, which has no peers or leader.
     """
-    world = World(settings=settings)
-    one, two = world.members
+    cluster = TransportCluster(settings=settings)
+    one, two = cluster.members
     two.leader = NOBODY
     two.transport.start()
     one.set_known_peers(two).transport.start()
-    world.run(0.01)
-    return world
+    cluster.run(0.01)
+    return cluster
 
 
 def test_a_connection_of_an_unknown_member_is_logged(log_lines):
@@ -48,16 +53,16 @@ def test_a_connection_of_an_unknown_member_is_logged(log_lines):
 
 
 def test_new_member_that_knows_no_peers_responds_over_the_leaders_connection():
-    world = leader_and_newcomer()
-    one, two = world.members
+    cluster = leader_and_newcomer()
+    one, two = cluster.members
     one.transport.send([HEARTBEAT])
-    world.run(0.01)
+    cluster.run(0.01)
     assert two.messages == [HEARTBEAT]
     two.transport.send([HEARTBEAT_RESPONSE, STORED])
-    world.run(0.01)
+    cluster.run(0.01)
     assert one.messages == [HEARTBEAT_RESPONSE, STORED]
     assert two.events.unreachable_ids == []
-    assert world.streams(two, one) == []
+    assert cluster.streams(two, one) == []
 
 
 def test_planted_bug_never_responding_over_a_peers_inbound_connection_is_caught(
@@ -71,44 +76,44 @@ def test_planted_bug_never_responding_over_a_peers_inbound_connection_is_caught(
 
 
 def test_member_sends_over_its_own_outbound_connection_once_it_knows_the_peers_url():
-    world = leader_and_newcomer()
-    one, two = world.members
+    cluster = leader_and_newcomer()
+    one, two = cluster.members
     two.set_known_peers(one)
-    world.run(0.01)
-    (_, server) = world.streams(one, two)[0]
+    cluster.run(0.01)
+    (_, server) = cluster.streams(one, two)[0]
     before = len(server.written)
     two.transport.send([STORED])
-    world.run(0.01)
+    cluster.run(0.01)
     assert one.messages == [STORED]
     assert len(server.written) == before
 
 
 def test_peer_with_an_outdated_url_gets_responses_on_the_connection_that_it_opened():
     # Member 2 has not applied the change of its leader's URL yet.
-    world = World()
-    one, two = world.members
+    cluster = TransportCluster()
+    one, two = cluster.members
     one.set_known_peers(two).transport.start()
     two.transport.set_peers({1: ("http://old-place:2380",)})
     two.transport.start()
-    world.run(1)
+    cluster.run(1)
     two.transport.send([HEARTBEAT_RESPONSE])
-    world.run(0.01)
+    cluster.run(0.01)
     assert one.messages == [HEARTBEAT_RESPONSE]
 
 
 def test_member_that_has_a_leader_rejects_connections_from_unknown_members(log_lines):
     # P02: only a member that may be out of date accepts an unknown peer.
-    world = World().start()
-    one, _two = world.members
+    cluster = TransportCluster().start()
+    one, _two = cluster.members
     vote = RequestVote(1, 77, 1_000_000, 5, 5, False, True)
     box = encode_batch_box(frame_message(encode_message(vote)))
-    assert RawPeerClient(world, one).hello(member=77).write(box).closed
+    assert RawPeerClient(cluster, one).hello(member=77).write(box).closed
     assert one.messages == []
     one.leader = 77  # The unknown peer is the current leader, and is reconnecting.
-    good = RawPeerClient(world, one).hello(member=77).write(box)
+    good = RawPeerClient(cluster, one).hello(member=77).write(box)
     assert not good.closed
     one.leader = 2
-    again = RawPeerClient(world, one).hello(member=77).write(box)
+    again = RawPeerClient(cluster, one).hello(member=77).write(box)
     assert good.closed
     assert not again.closed
     assert one.messages == [vote, vote]
@@ -116,37 +121,39 @@ def test_member_that_has_a_leader_rejects_connections_from_unknown_members(log_l
 
 def test_handshake_with_member_id_zero_is_rejected():
     # A connection with ID 0 would count as neither verified nor awaiting a handshake.
-    world = leader_and_newcomer()
-    impostor = RawPeerClient(world, world.members[1]).hello(member=NOBODY, expected=2)
+    cluster = leader_and_newcomer()
+    impostor = RawPeerClient(cluster, cluster.members[1]).hello(
+        member=NOBODY, expected=2
+    )
     assert impostor.closed
     assert impostor.hello_response()["refusal"] == RejectionCode.OTHER_MEMBER.value
 
 
 def test_removed_member_is_rejected_even_without_a_leader():
-    world = leader_and_newcomer()
-    one, two = world.members
+    cluster = leader_and_newcomer()
+    one, two = cluster.members
     two.removed_ids.add(1)
-    assert RawPeerClient(world, two).hello(member=1, expected=2).closed
+    assert RawPeerClient(cluster, two).hello(member=1, expected=2).closed
     # Its existing connection is closed as soon as the removal is known.
     two.transport.set_peers({})
     two.transport.send([HEARTBEAT_RESPONSE])
-    world.run(0.01)
+    cluster.run(0.01)
     assert one.messages == []
 
 
 def test_peer_is_told_of_its_removal_only_once_the_removal_is_durable_on_a_quorum():
     # Until then, the removed member is treated as a peer or as an unknown member.
-    world = World(3).start()
-    one, two, three = world.members
+    cluster = TransportCluster(3).start()
+    one, two, three = cluster.members
     one.removed_ids |= {2, 3}
     one.is_removal_established = False
     one.transport.set_peers({2: (two.url,)})
-    world.run(3)
+    cluster.run(3)
     assert two.events.removals == three.events.removals == []
     assert one.transport.connected_peers() == {2}
     assert 1 in two.transport.connected_peers()
     assert 1 not in three.transport.connected_peers()
-    bootstrapping = RawPeerClient(world, one).hello(
+    bootstrapping = RawPeerClient(cluster, one).hello(
         member=2, expected=1, purpose=b"founding"
     )
     assert (
@@ -154,37 +161,37 @@ def test_peer_is_told_of_its_removal_only_once_the_removal_is_durable_on_a_quoru
     )
     one.is_removal_established = True
     one.transport.set_peers({})
-    world.run(3)
+    cluster.run(3)
     for removed in (two, three):
         assert removed.events.removals
 
 
 def test_connections_from_unknown_members_are_limited():
-    world = leader_and_newcomer()
-    _, two = world.members
+    cluster = leader_and_newcomer()
+    _, two = cluster.members
     raws = [
-        RawPeerClient(world, two).hello(member=100 + item, expected=2)
+        RawPeerClient(cluster, two).hello(member=100 + item, expected=2)
         for item in range(UNLISTED_PEERS_MAX)
     ]
     # Member 1 also counts.
     assert sum(not raw.closed for raw in raws) == UNLISTED_PEERS_MAX - 1
     raws[0].stream.abortConnection()
-    world.run(0.01)
-    assert not RawPeerClient(world, two).hello(member=200, expected=2).closed
-    assert RawPeerClient(world, two).hello(member=201, expected=2).closed
+    cluster.run(0.01)
+    assert not RawPeerClient(cluster, two).hello(member=200, expected=2).closed
+    assert RawPeerClient(cluster, two).hello(member=201, expected=2).closed
 
 
 def test_snapshot_is_accepted_from_an_unknown_leader():
-    world = leader_and_newcomer()
-    one, two = world.members
+    cluster = leader_and_newcomer()
+    one, two = cluster.members
     one.disk.snapshot = (META, b"x" * 100_000)
     two.leader = 1
     one.transport.send([InstallSnapshot(2, 1, 8, META)])
-    world.run(1)
+    cluster.run(1)
     assert [type(item) for item in two.messages] == [InstallSnapshot]
     assert one.events.snapshots == [(2, True)]
     # A snapshot is rejected from an unknown peer that has no message connection.
-    raw = RawPeerClient(world, two).hello(member=9, expected=2, purpose=b"snapshot")
+    raw = RawPeerClient(cluster, two).hello(member=9, expected=2, purpose=b"snapshot")
     assert raw.hello_response()["refusal"] == b"stranger"
 
 
@@ -193,94 +200,94 @@ def test_misaddressed_message_closes_an_outbound_connection():
         HEARTBEAT_RESPONSE._replace(sender=3),
         HEARTBEAT_RESPONSE._replace(to=3),
     ):
-        world = leader_and_newcomer()
-        one, _ = world.members
-        (client, server) = world.streams(one, world.members[1])[0]
+        cluster = leader_and_newcomer()
+        one, _ = cluster.members
+        (client, server) = cluster.streams(one, cluster.members[1])[0]
         server.protocol.send_batch(frame_message(encode_message(message)))
-        world.run(0.01)
+        cluster.run(0.01)
         assert client.lost
         assert one.messages == []
 
 
 def test_raft_message_on_an_outbound_bootstrap_connection_closes_it():
-    world = World().start()
-    one, two = world.members
+    cluster = TransportCluster().start()
+    one, two = cluster.members
     two.initial_members[1] = directory_id_of(1)
     found = []
     one.transport._dialer.dial(
         two.url, expected=2, purpose=ConnectionPurpose.BOOTSTRAP
     ).addCallback(found.append)
-    world.run(0.01)
-    _, _, server = world.network.connections[-1]
+    cluster.run(0.01)
+    _, _, server = cluster.network.connections[-1]
     server.protocol.send_batch(frame_message(encode_message(HEARTBEAT_RESPONSE)))
-    world.run(0.01)
+    cluster.run(0.01)
     assert found[0].closed
     assert one.messages == []
 
 
 def test_send_queue_of_an_inbound_connection_is_bounded():
     bound = 1 << 20
-    world = leader_and_newcomer(
+    cluster = leader_and_newcomer(
         PeerSettings(queue_bytes_max=bound, silent_pings_max=1000)
     )
-    one, two = world.members
-    (client, server) = world.streams(one, two)[0]
+    one, two = cluster.members
+    (client, server) = cluster.streams(one, two)[0]
     client.reading = False
     for _ in range(300):
         two.transport.send([STORED] * 1000)
-        world.run(0.001)
+        cluster.run(0.001)
     send_queue = two.transport._listener.inbound_send_queue(1)
     assert bound / 2 < send_queue.unsent_bytes <= bound
     assert len(server.buffer) < 3 * BUFFER_BYTES
     # The queue drains once the peer reads again.
     client.read_again()
-    world.run(0.5)
+    cluster.run(0.5)
     assert send_queue.unsent_bytes == 0
 
 
 def test_connecting_peer_that_sends_pings_without_reading_responses_is_disconnected():
-    world = leader_and_newcomer(PeerSettings(silent_pings_max=1000))
-    one, two = world.members
-    (client, server) = world.streams(one, two)[0]
+    cluster = leader_and_newcomer(PeerSettings(silent_pings_max=1000))
+    one, two = cluster.members
+    (client, server) = cluster.streams(one, two)[0]
     client.reading = False
     two.transport.send([STORED] * 4000)
-    world.run(0.01)
+    cluster.run(0.01)
     assert server.protocol.full
     for _ in range(UNREAD_MAX):
         client.protocol.callRemote(Ping).addErrback(lambda _: None)
-    world.run(0.01)
+    cluster.run(0.01)
     assert not server.lost
     client.protocol.callRemote(Ping).addErrback(lambda _: None)
-    world.run(0.01)
+    cluster.run(0.01)
     assert server.lost
 
 
 def test_long_stream_of_messages_from_the_accepting_side_causes_no_idle_timeout():
-    world = leader_and_newcomer()
-    one, two = world.members
-    (client, _) = world.streams(one, two)[0]
+    cluster = leader_and_newcomer()
+    one, two = cluster.members
+    (client, _) = cluster.streams(one, two)[0]
     two.transport.send([STORED] * 20_000)
-    world.run(5)
+    cluster.run(5)
     assert len(one.messages) == 20_000
     assert not client.lost
     assert b"Received" in client.written
 
 
 def test_burst_of_messages_on_a_fast_link_causes_only_one_keepalive():
-    world = leader_and_newcomer()
-    one, two = world.members
-    (client, _) = world.streams(one, two)[0]
+    cluster = leader_and_newcomer()
+    one, two = cluster.members
+    (client, _) = cluster.streams(one, two)[0]
     for bursts in (1, 2):
         two.transport.send([STORED] * 4000)
-        world.run(0.2)
+        cluster.run(0.2)
         assert len(one.messages) == 4000 * bursts
         assert client.written.count(b"Received") == bursts
 
 
 def test_wrong_url_of_a_new_member_does_not_disturb_other_peers(log_lines):
     # The URLs are unreachable, or lead to another member or a web server.
-    world = World(3).start()
-    one, two, three = world.members
+    cluster = TransportCluster(3).start()
+    one, two, three = cluster.members
 
     class Babbler(RawPeerClient):
         def __init__(self):
@@ -292,30 +299,30 @@ def test_wrong_url_of_a_new_member_does_not_disturb_other_peers(log_lines):
         def dataReceived(self, data):
             self.transport.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
-    world.network.listening["http://web:80"] = Babbler()
-    world.network.unreachable.add("http://dark:2380")
+    cluster.network.listening["http://web:80"] = Babbler()
+    cluster.network.unreachable.add("http://dark:2380")
     wrong = (two.url, "http://web:80", "http://dark:2380", "http://none:2380", "x")
-    for member in world.members:
+    for member in cluster.members:
         member.transport.set_peers({1: (one.url,), 2: (two.url,), 3: (three.url,)})
         member.transport.set_peers(
             {1: (one.url,), 2: (two.url,), 3: (three.url,), 4: wrong}
         )
-    attempts = len(world.network.attempts)
+    attempts = len(cluster.network.attempts)
     for round_ in range(20):
         one.transport.send([HEARTBEAT._replace(to=item) for item in (2, 3, 4)])
-        world.run(1)
+        cluster.run(1)
         assert len(two.messages) == len(three.messages) == round_ + 1
     assert one.transport.connected_peers() == {2, 3}
     assert set(one.events.unreachable_ids) == {4}
-    assert len(world.network.attempts) - attempts < 3 * 20 * len(wrong)
+    assert len(cluster.network.attempts) - attempts < 3 * 20 * len(wrong)
     output = [line for line in log_lines if "cannot connect to member 4" in line]
     assert len(output) < 3 * 8 * len(wrong)
 
 
 def test_snapshot_chunk_on_a_connection_for_raft_messages_closes_the_connection():
-    world = leader_and_newcomer()
-    one, two = world.members
-    (client, server) = world.streams(one, two)[0]
+    cluster = leader_and_newcomer()
+    one, two = cluster.members
+    (client, server) = cluster.streams(one, two)[0]
     client.protocol.callRemote(SnapshotChunk, content=b"x").addErrback(lambda _: None)
-    world.run(0.01)
+    cluster.run(0.01)
     assert server.lost

@@ -10,19 +10,19 @@ from kvd.errors import PeerError
 from kvd.replica.transport.box_connection import BOX_KEYS_MAX, REQUESTS_PER_READ_MAX
 from kvd.replica.transport.commands import BytesReceived, GenericRpc, Ping, RpcDeclined
 from tests.replica.transport.garbage_helpers import box
-from tests.replica.transport.network import World
+from tests.replica.transport.network import TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
 
 
 def connected():
-    """Return the world, the accepting member, and both ends of its connection."""
-    world = World().start()
-    one, two = world.members
-    return world, two, *world.streams(one, two)[0]
+    """Return the cluster, the accepting member, and both ends of its connection."""
+    cluster = TransportCluster().start()
+    one, two = cluster.members
+    return cluster, two, *cluster.streams(one, two)[0]
 
 
 def test_rpc_requests_responses_and_errors_keep_the_wire_format_of_release_1_0():
-    world, two, client, server = connected()
+    cluster, two, client, server = connected()
     two.events.rpc_received = lambda _, body: (
         succeed(body) if body else fail(PeerError("no"))
     )
@@ -37,7 +37,7 @@ def test_rpc_requests_responses_and_errors_keep_the_wire_format_of_release_1_0()
     client.protocol.callRemote(GenericRpc, kind=b"k", body=b"").addErrback(
         lambda _: None
     )
-    world.run(0.001)
+    cluster.run(0.001)
     assert client.written == (
         box(_ask=first, _command=b"Ping")
         + box(_command=b"Received", size=struct.pack(">Q", 1))
@@ -62,13 +62,13 @@ def test_rpc_requests_responses_and_errors_keep_the_wire_format_of_release_1_0()
 def test_amp_error_response_is_kept_for_a_caller_that_adds_its_errback_later(
     fields, message
 ):
-    world, two, client, server = connected()
+    cluster, two, client, server = connected()
     two.events.rpc_received = lambda *_: Deferred()
     client.written.clear()
     response = client.protocol.callRemote(GenericRpc, kind=b"", body=b"")
     (request,) = amp.parseString(bytes(client.written))
     server.write(box(_error=request[b"_ask"], **fields))
-    world.run(0.001)
+    cluster.run(0.001)
     failures = []
     response.addErrback(failures.append)
     assert [(f.type, str(f.value)) for f in failures] == [(RpcDeclined, message)]
@@ -76,14 +76,14 @@ def test_amp_error_response_is_kept_for_a_caller_that_adds_its_errback_later(
 
 
 def test_a_bug_in_a_responder_is_logged_and_drops_the_connection(logged_failures):
-    world, _two, client, server = connected()
+    cluster, _two, client, server = connected()
     server.protocol.rpc_received = lambda *_: 1 / 0
     server.written.clear()
     failures = []
     client.protocol.callRemote(GenericRpc, kind=b"", body=b"").addErrback(
         failures.append
     )
-    world.run(0.001)
+    cluster.run(0.001)
     assert logged_failures.pop().type is ZeroDivisionError
     assert failures[0].type is PeerError
     assert server.lost
@@ -92,23 +92,23 @@ def test_a_bug_in_a_responder_is_logged_and_drops_the_connection(logged_failures
 
 @pytest.mark.parametrize("excess", [0, 1])
 def test_number_of_requests_handled_per_socket_read_is_limited(excess):
-    world = World().start()
-    raw = RawPeerClient(world, world.members[0]).hello()
+    cluster = TransportCluster().start()
+    raw = RawPeerClient(cluster, cluster.members[0]).hello()
     for _ in range(2):
         raw.write(box(_command=b"Ping", _ask=b"1") * (REQUESTS_PER_READ_MAX + excess))
     assert raw.closed == bool(excess)
 
 
 def test_amp_box_that_endlessly_repeats_one_key_is_rejected():
-    world = World().start()
-    raw = RawPeerClient(world, world.members[0]).hello()
+    cluster = TransportCluster().start()
+    raw = RawPeerClient(cluster, cluster.members[0]).hello()
     assert not raw.write(b"\0\1a\0\0" * BOX_KEYS_MAX).closed
     assert raw.write(b"\0\1a\0\0").closed
 
 
 def test_the_starttls_command_of_amp_is_not_served():
-    world = World().start()
-    raw = RawPeerClient(world, world.members[0]).hello()
+    cluster = TransportCluster().start()
+    raw = RawPeerClient(cluster, cluster.members[0]).hello()
     raw.received.clear()
     assert raw.write(box(_command=b"StartTLS", _ask=b"2")).closed
     assert not raw.received

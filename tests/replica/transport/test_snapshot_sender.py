@@ -21,7 +21,7 @@ from kvd.replica.transport.commands import (
 from kvd.replica.transport.snapshot_receiver import IncomingSnapshot
 from kvd.replica.transport.snapshot_sender import BLOCK_CHUNKS
 from tests.replica.transport import network
-from tests.replica.transport.network import META, World
+from tests.replica.transport.network import META, TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
 
 CONTENT = random.Random(1).randbytes(3 * CHUNK_BYTES * CHUNKS_IN_FLIGHT_MAX + 17)
@@ -29,17 +29,17 @@ INSTALL_SNAPSHOT = InstallSnapshot(2, 1, 8, META)
 
 
 def cluster_with_snapshot(content=CONTENT, count=2, settings=None):
-    world = World(count, settings=settings).start()
-    world.members[0].disk.snapshot = (META, content)
-    return world, *world.members
+    cluster = TransportCluster(count, settings=settings).start()
+    cluster.members[0].disk.snapshot = (META, content)
+    return cluster, *cluster.members
 
 
 def test_a_snapshot_arrives_whole_and_is_durable_before_it_is_delivered():
-    world, one, two = cluster_with_snapshot()
+    cluster, one, two = cluster_with_snapshot()
     older = META.__class__(3, 1, META.configuration)
     one.transport.send([INSTALL_SNAPSHOT._replace(meta=older)])
     while not two.messages:
-        world.run(0.001)
+        cluster.run(0.001)
         if two.disk.writers:
             assert (two.disk.writers[0].state == "committed") == bool(two.messages)
     # The delivered metadata comes from the snapshot file, not from the request.
@@ -47,7 +47,7 @@ def test_a_snapshot_arrives_whole_and_is_durable_before_it_is_delivered():
     (writer,) = two.disk.writers
     assert writer.meta == META
     assert bytes(writer.content) == CONTENT
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, True)]
     assert one.disk.readers[0].closed
     assert two.messages == [INSTALL_SNAPSHOT]
@@ -57,18 +57,18 @@ def test_a_snapshot_arrives_whole_and_is_durable_before_it_is_delivered():
 @pytest.mark.parametrize("size", [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 5 << 20])
 def test_snapshots_of_various_sizes_are_transferred_intact(size):
     content = bytes(size)
-    world, one, two = cluster_with_snapshot(content)
+    cluster, one, two = cluster_with_snapshot(content)
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(1)
+    cluster.run(1)
     assert bytes(two.disk.writers[0].content) == content
     assert one.events.snapshots == [(2, True)]
 
 
 def test_snapshot_chunks_fit_in_an_amp_box():
-    world, one, _two = cluster_with_snapshot()
+    cluster, one, _two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(1)
-    (_, client, _) = world.network.connections[-1]
+    cluster.run(1)
+    (_, client, _) = cluster.network.connections[-1]
     boxes = amp.parseString(bytes(client.written))
     sizes = [len(box[b"content"]) for box in boxes if b"content" in box]
     assert sum(sizes) == len(CONTENT)
@@ -76,11 +76,11 @@ def test_snapshot_chunks_fit_in_an_amp_box():
 
 
 def transferred_boxes():
-    world, one, two = cluster_with_snapshot()
+    cluster, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(1)
+    cluster.run(1)
     assert two.messages == [INSTALL_SNAPSHOT]
-    (_, client, _) = world.network.connections[-1]
+    (_, client, _) = cluster.network.connections[-1]
     return amp.parseString(bytes(client.written)), two.disk
 
 
@@ -108,37 +108,37 @@ def test_slow_link_is_no_stall_although_a_block_takes_longer(monkeypatch):
             stream.scheduled = True
             stream.clock.callLater(0.1, stream._move)
 
-    world, one, _two = cluster_with_snapshot(bytes(1 << 20))
+    cluster, one, _two = cluster_with_snapshot(bytes(1 << 20))
     monkeypatch.setattr(network, "BUFFER_BYTES", 5000)
     monkeypatch.setattr(network.Stream, "_schedule", move_later)
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(20)
+    cluster.run(20)
     assert one.events.snapshots == []
-    world.run(5)
+    cluster.run(5)
     assert one.events.snapshots == [(2, True)]
 
 
 def test_raft_messages_are_not_delayed_by_a_snapshot_transfer():
-    world, one, two = cluster_with_snapshot(bytes(20 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(20 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.005)
+    cluster.run(0.005)
     rounds = 0
     while not any(isinstance(item, InstallSnapshot) for item in two.messages):
         one.transport.send([Heartbeat(2, 1, 8, 0, rounds)])
-        world.run(0.0005)
+        cluster.run(0.0005)
         rounds += 1
         if isinstance(two.messages[-1], Heartbeat):
             assert two.messages[-1].round == rounds - 1
     assert rounds > 20
 
 
-def chunks_in_flight_when_the_disk_stalls(world, one, two):
+def chunks_in_flight_when_the_disk_stalls(cluster, one, two):
     one.transport.send([INSTALL_SNAPSHOT])
     while not (two.disk.writers and two.disk.writers[0].content):
-        world.run(0.0001)
+        cluster.run(0.0001)
     two.disk.delay_seconds = 3600
-    world.run(1)
-    (_, client, _) = world.network.connections[-1]
+    cluster.run(1)
+    (_, client, _) = cluster.network.connections[-1]
     return (len(client.written) - len(two.disk.writers[0].content)) // CHUNK_BYTES
 
 
@@ -163,34 +163,34 @@ def test_sender_uses_the_default_limit_on_unacked_chunks_if_the_receiver_states_
 
 
 def test_duplicate_snapshot_request_during_a_transfer_is_ignored():
-    world, one, two = cluster_with_snapshot()
+    cluster, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.004)
+    cluster.run(0.004)
     one.transport.send([INSTALL_SNAPSHOT, INSTALL_SNAPSHOT])
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, True)]
     assert len(two.disk.writers) == 1
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, True)] * 2
 
 
 def test_snapshot_transfer_result_is_never_reported_synchronously():
-    world, one, _two = cluster_with_snapshot()
+    cluster, one, _two = cluster_with_snapshot()
     one.disk.snapshot = None
     one.transport.send([INSTALL_SNAPSHOT])
     assert one.events.snapshots == []
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, False)]
 
 
 def test_lost_connection_aborts_the_snapshot_on_both_sides(log_lines):
-    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.01)
-    (_, _client, server) = world.network.connections[-1]
+    cluster.run(0.01)
+    (_, _client, server) = cluster.network.connections[-1]
     server.abortConnection()
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, False)]
     assert two.messages == []
     assert two.disk.writers[0].state == "aborted"
@@ -200,45 +200,45 @@ def test_lost_connection_aborts_the_snapshot_on_both_sides(log_lines):
 
 
 def test_snapshot_transfer_aborts_when_the_sender_stalls():
-    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.005)
+    cluster.run(0.005)
     one.disk.delay_seconds = 3600
-    world.run(14)
+    cluster.run(14)
     assert one.events.snapshots == []
     assert two.disk.writers[0].state == "open"
-    world.run(2)
+    cluster.run(2)
     assert two.disk.writers[0].state == "aborted"
-    world.run(3601)
+    cluster.run(3601)
     assert one.events.snapshots == [(2, False)]
     assert one.disk.readers[0].closed
 
 
 def test_snapshot_transfer_aborts_when_the_receiver_stalls(log_lines):
-    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.005)
+    cluster.run(0.005)
     two.disk.delay_seconds = 3600
-    world.run(14)
+    cluster.run(14)
     assert one.events.snapshots == []
-    world.run(2)
+    cluster.run(2)
     assert one.events.snapshots == [(2, False)]
     assert any(
         "the snapshot transfer made no progress for 15 seconds" in line
         for line in log_lines
     )
-    world.run(3600 * 2)
+    cluster.run(3600 * 2)
     assert two.disk.writers[0].state == "aborted"
 
 
 def test_sender_waits_while_the_receiver_slowly_makes_the_snapshot_durable():
-    world, one, two = cluster_with_snapshot()
+    cluster, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or two.disk.writers[0].state != "committing":
         if two.disk.writers and len(two.disk.writers[0].content) == len(CONTENT):
             two.disk.delay_seconds = 100
-        world.run(0.0005)
-    world.run(110)
+        cluster.run(0.0005)
+    cluster.run(110)
     assert one.events.snapshots == [(2, True)]
     assert two.messages == [INSTALL_SNAPSHOT]
 
@@ -246,11 +246,11 @@ def test_sender_waits_while_the_receiver_slowly_makes_the_snapshot_durable():
 def test_snapshot_that_does_not_fit_on_the_disk_is_declined_and_can_be_retried(
     log_lines,
 ):
-    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     two.disk.full = True
     for _ in range(3):
         one.transport.send([INSTALL_SNAPSHOT])
-        world.run(5)
+        cluster.run(5)
     assert one.events.snapshots == [], "Raft retries the transfer after a timeout"
     assert two.messages == []
     assert [writer.state for writer in two.disk.writers] == ["aborted"] * 3
@@ -264,28 +264,28 @@ def test_snapshot_that_does_not_fit_on_the_disk_is_declined_and_can_be_retried(
     assert two.transport.connected_peers() == {1}
     two.disk.full = False
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(30)
+    cluster.run(30)
     assert one.events.snapshots == [(2, True)]
     assert two.messages == [INSTALL_SNAPSHOT]
 
 
 def test_snapshot_is_declined_if_the_disk_fills_up_while_it_is_being_finalized():
-    world, one, two = cluster_with_snapshot()
+    cluster, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or len(two.disk.writers[0].content) < len(CONTENT):
-        world.run(0.0005)
+        cluster.run(0.0005)
     two.disk.full = True
-    world.run(5)
+    cluster.run(5)
     assert one.events.snapshots == []
     assert two.disk.writers[0].state == "aborted"
 
 
 def test_receiver_disk_error_aborts_the_snapshot_transfer(log_lines):
-    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.01)
+    cluster.run(0.01)
     two.disk.broken = True
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, False)]
     assert two.messages == []
     assert two.disk.writers[0].state == "aborted"
@@ -296,11 +296,11 @@ def test_receiver_disk_error_aborts_the_snapshot_transfer(log_lines):
 
 
 def test_sender_disk_error_aborts_the_snapshot_transfer():
-    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.01)
+    cluster.run(0.01)
     one.disk.broken = True
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, False)]
     assert two.disk.writers[0].state == "aborted"
 
@@ -336,16 +336,16 @@ BULK = start_box(bulk=1)
 
 
 def test_receiver_accepts_a_bulk_transfer_sent_as_raw_amp_commands():
-    world, one, _two = cluster_with_snapshot()
-    raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
+    cluster, one, _two = cluster_with_snapshot()
+    raw = RawPeerClient(cluster, one).hello(purpose=b"snapshot")
     raw.write(BULK + data_box(b"01234") + chunk_box(b"56789") + end_box(CRC))
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
     assert one.disk.writers[0].content == b"0123456789"
 
 
 def test_receiver_accepts_a_snapshot_sent_as_raw_amp_commands():
-    world, one, _two = cluster_with_snapshot()
-    raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
+    cluster, one, _two = cluster_with_snapshot()
+    raw = RawPeerClient(cluster, one).hello(purpose=b"snapshot")
     raw.write(start_box()).write(chunk_box(b"01234")).write(chunk_box(b"56789", b"4"))
     raw.write(end_box(GOOD))
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
@@ -382,12 +382,12 @@ def test_receiver_accepts_a_snapshot_sent_as_raw_amp_commands():
     ],
 )
 def test_invalid_snapshot_transfer_is_aborted_and_its_file_deleted(boxes):
-    world, one, _two = cluster_with_snapshot()
-    raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
+    cluster, one, _two = cluster_with_snapshot()
+    raw = RawPeerClient(cluster, one).hello(purpose=b"snapshot")
     raw.write(b"".join(boxes))
     assert raw.closed
     assert one.messages == []
-    world.run(1)
+    cluster.run(1)
     assert [item.state for item in one.disk.writers if item.state != "aborted"] == []
 
 
@@ -404,120 +404,120 @@ def test_planted_bug_skipping_snapshot_verification_is_caught(monkeypatch):
 
 
 def test_new_snapshot_transfer_replaces_the_current_one():
-    world, one, _two = cluster_with_snapshot()
-    first = RawPeerClient(world, one).hello(purpose=b"snapshot")
+    cluster, one, _two = cluster_with_snapshot()
+    first = RawPeerClient(cluster, one).hello(purpose=b"snapshot")
     first.write(start_box()).write(chunk_box(b"01234"))
     one.disk.delay_seconds = 0.5
-    second = RawPeerClient(world, one).hello(purpose=b"snapshot")
+    second = RawPeerClient(cluster, one).hello(purpose=b"snapshot")
     second.write(start_box() + chunk_box(b"0123456789") + end_box(GOOD))
     assert first.closed
-    world.run(5)
+    cluster.run(5)
     # The fake disk asserts that only one writer exists at a time (see network.py).
     assert [item.state for item in one.disk.writers] == ["aborted", "committed"]
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
 
 
 def test_snapshot_from_an_older_leader_does_not_replace_a_newer_one():
-    world, one, *_ = cluster_with_snapshot(count=3)
-    newer = RawPeerClient(world, one).hello(purpose=b"snapshot", member=3)
+    cluster, one, *_ = cluster_with_snapshot(count=3)
+    newer = RawPeerClient(cluster, one).hello(purpose=b"snapshot", member=3)
     newer.write(start_box(InstallSnapshot(1, 3, 9, META)))
-    older = RawPeerClient(world, one).hello(purpose=b"snapshot")
+    older = RawPeerClient(cluster, one).hello(purpose=b"snapshot")
     older.write(start_box(InstallSnapshot(1, 2, 8, META)))
     assert older.closed
     assert not newer.closed
 
 
 def test_only_the_last_of_several_overlapping_snapshot_transfers_completes():
-    world, one, _two = cluster_with_snapshot()
+    cluster, one, _two = cluster_with_snapshot()
     raws = []
     one.disk.delay_seconds = 0.1
     for _ in range(4):
-        raws.append(RawPeerClient(world, one).hello(purpose=b"snapshot"))
+        raws.append(RawPeerClient(cluster, one).hello(purpose=b"snapshot"))
         raws[-1].write(start_box() + chunk_box(b"01234"))
-    world.run(1)
+    cluster.run(1)
     assert [raw.closed for raw in raws] == [True, True, True, False]
     raws[-1].write(chunk_box(b"56789") + end_box(GOOD))
-    world.run(10)
+    cluster.run(10)
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
 
 
 def test_removing_a_peer_aborts_its_snapshot_transfer():
-    world, one, two = cluster_with_snapshot(bytes(20 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(20 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.01)
+    cluster.run(0.01)
     one.transport.set_peers({})
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, False)]
     assert two.disk.writers[0].state == "aborted"
 
 
 def test_stop_aborts_inbound_and_outbound_snapshot_transfers():
-    world, one, two = cluster_with_snapshot(bytes(20 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(20 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.01)
+    cluster.run(0.01)
     stopped = []
     two.disk.delay_seconds = 0.1
     two.transport.stop().addCallback(stopped.append)
     one.transport.stop().addCallback(stopped.append)
-    world.run(3)
+    cluster.run(3)
     assert stopped == [None, None]
     assert two.disk.writers[0].state == "aborted"
     assert one.disk.readers[0].closed
     assert one.events.snapshots == []
-    world.run(20)
-    assert world.clock.getDelayedCalls() == []
+    cluster.run(20)
+    assert cluster.clock.getDelayedCalls() == []
 
 
 @pytest.mark.parametrize("when", [0.0, 0.0005, 0.0015, 0.0025])
 def test_snapshot_transfer_canceled_while_connecting_closes_the_snapshot_file(when):
-    world, one, two = cluster_with_snapshot()
-    world.network.unreachable.add(two.url)
+    cluster, one, two = cluster_with_snapshot()
+    cluster.network.unreachable.add(two.url)
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(when)
+    cluster.run(when)
     one.transport.set_peers({})
-    world.run(5)
+    cluster.run(5)
     assert one.events.snapshots == [(2, False)]
     assert all(reader.closed for reader in one.disk.readers)
 
 
 def test_rpc_on_a_closed_connection_fails():
-    world = World().start()
-    one, _two = world.members
+    cluster = TransportCluster().start()
+    one, _two = cluster.members
     connection = one.transport._peers[2].connection
     connection.drop("over")
     failures = []
     connection.callRemote(SnapshotEnd, checksum=b"").addErrback(failures.append)
     assert isinstance(failures[0].value, PeerError)
     ends = []
-    world.run(0.01)
+    cluster.run(0.01)
     connection.finish("again").addCallback(ends.append)
     assert ends == [None]
 
 
 def test_snapshot_is_discarded_if_the_connection_is_lost_while_it_is_finalized():
-    world, one, two = cluster_with_snapshot()
+    cluster, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or two.disk.writers[0].state != "committing":
         if two.disk.writers and len(two.disk.writers[0].content) == len(CONTENT):
             two.disk.delay_seconds = 1
-        world.run(0.0005)
-    (_, _client, server) = world.network.connections[-1]
+        cluster.run(0.0005)
+    (_, _client, server) = cluster.network.connections[-1]
     server.abortConnection()
-    world.run(5)
+    cluster.run(5)
     assert one.events.snapshots == [(2, False)]
     assert two.messages == []
     assert two.disk.writers[0].state == "forgotten"
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(10)
+    cluster.run(10)
     assert two.messages == [INSTALL_SNAPSHOT]
 
 
 def test_unexpected_exception_while_receiving_aborts_the_snapshot(logged_failures):
-    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
-    world.run(0.005)
+    cluster.run(0.005)
     two.disk.writers[0].write = lambda chunk: fail(ZeroDivisionError())
-    world.run(1)
+    cluster.run(1)
     assert one.events.snapshots == [(2, False)]
     assert two.disk.writers[0].state == "aborted"
     assert [item.type for item in logged_failures] == [ZeroDivisionError]

@@ -14,7 +14,7 @@ from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS
 from kvd.server.proxy.documents import BYTES_MAX, MemberUrls
 from kvd.server.proxy.member_query import MemberQuery
 from kvd.store.membership.members import MemberRecord
-from tests.replica.transport.network import World
+from tests.replica.transport.network import TransportCluster
 from tests.server.proxy.wires import Wire
 
 RECORDS = (
@@ -34,19 +34,19 @@ class QueryHarness:
     """A ``MemberQuery`` with fake AMP peers and fake HTTP peers."""
 
     def __init__(self, records=RECORDS):
-        self.world = World().start()
-        for member in self.world.members:
+        self.cluster = TransportCluster().start()
+        for member in self.cluster.members:
             member.records = records
         self.wires = []
         self.member_query = MemberQuery(
             connect=lambda url: SimpleNamespace(connect=partial(self._connect, url)),
-            clock=self.world.clock,
+            clock=self.cluster.clock,
         )
 
     def _connect(self, url, factory):
         if "HTTP" not in repr(type(factory).__mro__):
-            return self.world.network.endpoint(url).connect(factory)
-        self.wires.append(Wire(factory.buildProtocol(None), self.world.clock))
+            return self.cluster.network.endpoint(url).connect(factory)
+        self.wires.append(Wire(factory.buildProtocol(None), self.cluster.clock))
         return succeed(self.wires[-1].protocol)
 
     def respond(self, body, status=200, length=None):
@@ -58,7 +58,7 @@ class QueryHarness:
 
     def disconnect(self):
         self.wires[-1].loseConnection()
-        self.world.run(0.01)
+        self.cluster.run(0.01)
 
     def fetch_members(self, urls=URLS):
         self.result = None
@@ -68,7 +68,7 @@ class QueryHarness:
             self.result = getattr(result, "value", result)
 
         self.fetching.addBoth(ended)
-        self.world.run(0.01)
+        self.cluster.run(0.01)
         return self
 
     @property
@@ -105,22 +105,22 @@ def test_member_list_is_fetched_from_an_etcd_peer_over_http():
 def test_last_successful_protocol_is_tried_first():
     harness = QueryHarness(()).fetch_members()
     harness.respond(ETCDS)
-    connections = len(harness.world.network.connections)
+    connections = len(harness.cluster.network.connections)
     harness.fetch_members()
     harness.respond(ETCDS)
     assert harness.result == LISTED
-    assert len(harness.world.network.connections) == connections
+    assert len(harness.cluster.network.connections) == connections
 
 
 def test_query_switches_protocol_after_migration_from_etcd_to_kvd():
     harness = QueryHarness(()).fetch_members()
     harness.respond(ETCDS)
-    for member in harness.world.members:
+    for member in harness.cluster.members:
         member.records = RECORDS
     harness.fetch_members()
     for _ in URLS:
         harness.disconnect()
-    harness.world.run(0.01)
+    harness.cluster.run(0.01)
     assert harness.result.client_urls[0] == "http://m1:2379"
 
 
@@ -163,11 +163,11 @@ def test_truncated_member_list_is_an_error():
 def test_each_peer_has_its_own_timeout():
     harness = QueryHarness(()).fetch_members()
     harness.respond(b"[", length=100)
-    harness.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
+    harness.cluster.run(QUERY_TIMEOUT_SECONDS - 0.1)
     assert len(harness.wires) == 1
-    harness.world.run(0.2)
+    harness.cluster.run(0.2)
     assert [wire.state for wire in harness.wires] == ["closed", "open"]
-    harness.world.run(QUERY_TIMEOUT_SECONDS)
+    harness.cluster.run(QUERY_TIMEOUT_SECONDS)
     assert harness.wires[1].state == "aborted"
     assert "no response within 3 seconds" in harness.problem
 

@@ -19,12 +19,12 @@ from functools import partial
 from twisted.logger import formatEvent, globalLogBeginner, globalLogPublisher
 
 from tests.simulator.autopilot.bugs import BUGS
-from tests.simulator.autopilot.faults import Scenario
+from tests.simulator.autopilot.faults import AutopilotTrial
 
 
 def run_seed(seed: int, *, bug: str | None, trace: bool = False):
     """Return the seed, the events that occurred, and a traceback if it failed."""
-    scenario = Scenario(seed)
+    scenario = AutopilotTrial(seed)
     cluster, failures = scenario.cluster, []
 
     def observe(event) -> None:

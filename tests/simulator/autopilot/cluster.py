@@ -29,7 +29,7 @@ from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing.disk import SimulatedDisk
 from kvd.testing.memory.host import Host, MemoryService
 from kvd.testing.memory.net import MemoryReactor
-from kvd.testing.memory.world import World
+from kvd.testing.memory.simulation import MemorySimulation
 from kvd.testing.worker import SimulatedWorker
 from tests.simulator.invariants import Violated
 
@@ -190,7 +190,7 @@ class Machine(Host):
         receiver.resolutionComplete()
 
 
-class AutopilotCluster(World):
+class AutopilotCluster(MemorySimulation):
     """
     Five machines, an outsider that is in no peer list, a read replica and a writer.
 

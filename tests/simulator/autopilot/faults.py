@@ -26,7 +26,7 @@ FAULTS = {
 """The name of each fault's method, and its relative frequency."""
 
 
-class Scenario:
+class AutopilotTrial:
     """One seed's cluster and its fault injector."""
 
     def __init__(self, seed: int) -> None:

@@ -18,7 +18,7 @@ from kvd.store.protobuf.messages import (
     Request,
 )
 from tests.simulator.member import Factories
-from tests.simulator.scenarios.world import World
+from tests.simulator.scenarios.scenario import Scenario
 from tests.support.service_context import service_context
 
 NAME = "etcdserverpb.Lease"
@@ -93,7 +93,7 @@ class Outlet:
         self._ended(self.responses, rejection)
 
 
-class LeaseWorld(World):
+class LeaseScenario(Scenario):
     """
     A simulated cluster in which each member process runs the Lease service.
 
@@ -200,16 +200,16 @@ class LeaseWorld(World):
 class Client:
     """A client that repeatedly grants a lease and renews it through random members."""
 
-    def __init__(self, world, random):
-        self.world, self.random = world, random
+    def __init__(self, scenario, random):
+        self.scenario, self.random = scenario, random
         self.stopped = False
         self._later(self._grant)
 
     def _later(self, function, *args, seconds=0.3):
-        self.world.timeline.after(seconds, function, *args)
+        self.scenario.timeline.after(seconds, function, *args)
 
     def _any(self):
-        runs = self.world.cluster.serving()
+        runs = self.scenario.cluster.serving()
         return self.random.choice(runs) if runs else None
 
     def _grant(self):
@@ -219,14 +219,14 @@ class Client:
         if run is None:
             self._later(self._grant)
             return
-        world, requested = self.world, self.world.timeline.now
+        scenario, requested = self.scenario, self.scenario.timeline.now
         ttl = self.random.randrange(2, 6)
         lease_id = self.random.randrange(1, 2**63)
         request = LeaseGrantRequest(TTL=ttl, ID=lease_id)
-        rpc = world.rpc(run, "LeaseGrant")
+        rpc = scenario.rpc(run, "LeaseGrant")
 
         def granted(_):
-            world.promises.promise(lease_id, requested=requested, ttl=ttl)
+            scenario.promises.promise(lease_id, requested=requested, ttl=ttl)
             self._later(self._renew, lease_id, ttl, self.random.randrange(12))
 
         def begin():
@@ -238,7 +238,7 @@ class Client:
     def _renew(self, lease_id, ttl, times):
         run = self._any()
         if times and run is not None and not self.stopped:
-            self.world.keep_alive(run, lease_id)
+            self.scenario.keep_alive(run, lease_id)
             seconds = ttl * self.random.random()
             self._later(self._renew, lease_id, ttl, times - 1, seconds=seconds)
 
@@ -249,26 +249,26 @@ def run_lease_scenario(seed, *, nemesis, names, seconds=40.0, clients=6, **optio
 
     :raises LeaseViolation: a lease expired early, or never expires.
     """
-    world = LeaseWorld(3, seed=f"leases {seed}", **options)
-    world.lead()
-    world.level()
+    scenario = LeaseScenario(3, seed=f"leases {seed}", **options)
+    scenario.lead()
+    scenario.level()
     random = Random(f"lease clients {seed}")
-    running = [Client(world, random) for _ in range(clients)]
-    faults = nemesis(world.cluster, random, names=names, pause_seconds=2.0)
+    running = [Client(scenario, random) for _ in range(clients)]
+    faults = nemesis(scenario.cluster, random, names=names, pause_seconds=2.0)
     faults.start()
-    world.run(seconds)
+    scenario.run(seconds)
     faults.stop()
     for client in running:
         client.stopped = True
-    world.cluster.heal()
-    world.check()
-    world.run(6.0 + LATE_SECONDS)
-    world.check()
-    world.settle()
-    for member_id, store in world.stores.items():
+    scenario.cluster.heal()
+    scenario.check()
+    scenario.run(6.0 + LATE_SECONDS)
+    scenario.check()
+    scenario.settle()
+    for member_id, store in scenario.stores.items():
         if store.lessor.leases:
             raise LeaseViolation(f"leases of member {member_id} do not end")
-    return world
+    return scenario
 
 
 run_with_faults = partial(

@@ -10,7 +10,7 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.commands import Op
 from tests.simulator.simulated_member import record_of
 
-from .world import World
+from .scenario import Scenario
 
 DISKS = ((0.0002, 0.002), (0.05, 0.002), (0.0002, 0.05))
 """Disk speeds, as the seconds before a job starts and the seconds per fsync."""
@@ -25,22 +25,24 @@ class RemovalScenario:
 
     def __init__(self, seed, members, **how):
         self.random = random = Random(f"{members} members, {seed}")
-        self.world = world = World(members, seed=f"leaving {members} {seed}", **how)
-        leader = world.lead()
-        world.put(leader, "/k", "before")
-        world.settle()
-        others = world.others(leader)
+        self.scenario = scenario = Scenario(
+            members, seed=f"leaving {members} {seed}", **how
+        )
+        leader = scenario.lead()
+        scenario.put(leader, "/k", "before")
+        scenario.settle()
+        others = scenario.others(leader)
         if members == 4:
             self.switch_off(others.pop().machine)
-            world.run(2.0)
-        for machine in world.cluster.machines.values():
+            scenario.run(2.0)
+        for machine in scenario.cluster.machines.values():
             machine.disk.job_seconds, machine.disk.sync_seconds = random.choice(DISKS)
         self.victim = random.choice([leader, leader, leader, *others]).machine
         self.requester = random.choice([leader, *others])
 
     def switch_off(self, machine):
         """Stop a machine, and prevent its automatic restart."""
-        self.world.cluster.kill(machine)
+        self.scenario.cluster.kill(machine)
         machine.removed = True
 
     def submit(self, then=None):
@@ -58,7 +60,7 @@ class RemovalScenario:
         def responded(outcome):
             done = isinstance(outcome, AppliedResult)
             if done and isinstance(outcome.value, MemberRecord) and then is not None:
-                self.world.timeline.after(0, then)
+                self.scenario.timeline.after(0, then)
 
         def begin():
             requested = self.requester.node.reconfigure(change)
@@ -68,15 +70,15 @@ class RemovalScenario:
 
     def becomes_available(self):
         """Return True if a leader that can commit a write emerges soon."""
-        world = self.world
-        for machine in world.cluster.machines.values():
+        scenario = self.scenario
+        for machine in scenario.cluster.machines.values():
             machine.disk.job_seconds, machine.disk.sync_seconds = DISKS[0]
         for _ in range(30):
-            world.run(1.0)
-            leader = world.cluster.leader()
+            scenario.run(1.0)
+            leader = scenario.cluster.leader()
             if leader is not None:
-                results = world.begin(leader, Op.SET, "/k", "after")
-                world.run(1.0)
+                results = scenario.begin(leader, Op.SET, "/k", "after")
+                scenario.run(1.0)
                 if results and isinstance(results[0], AppliedResult):
                     return True
         return False
@@ -84,7 +86,7 @@ class RemovalScenario:
 
 def survives_loss_after_removal(seed, members, **how):
     scenario = RemovalScenario(seed, members, **how)
-    cluster = scenario.world.cluster
+    cluster = scenario.scenario.cluster
     struck = []
 
     def strike():
@@ -101,13 +103,13 @@ def survives_loss_after_removal(seed, members, **how):
                 cluster.timeline.after(0.5, cluster.start, machine)
 
     scenario.submit(then=strike)
-    scenario.world.run(10.0)
+    scenario.scenario.run(10.0)
     return not struck or scenario.becomes_available()
 
 
 def survives_faults_during_removal(seed, members, **how):
     scenario = RemovalScenario(seed, members, **how)
-    random, cluster = scenario.random, scenario.world.cluster
+    random, cluster = scenario.random, scenario.scenario.cluster
     slow = max(
         m.disk.job_seconds + m.disk.sync_seconds for m in cluster.machines.values()
     )
@@ -120,7 +122,7 @@ def survives_faults_during_removal(seed, members, **how):
         2.0,
     )
     for _ in range(random.choice((1, 1, 2))):
-        scenario.world.run(random.random() * 4 * slow)
+        scenario.scenario.run(random.random() * 4 * slow)
         machine = random.choice(
             [scenario.victim, scenario.victim, scenario.requester.machine]
         )

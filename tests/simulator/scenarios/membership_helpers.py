@@ -8,10 +8,10 @@ from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from tests.simulator.simulated_member import peer_url_of, record_of
 
-from .world import World
+from .scenario import Scenario
 
 
-def change(world, kind, member_id, *, peer_urls=None):
+def change(scenario, kind, member_id, *, peer_urls=None):
     """Request a membership change from the leader, retrying until it is applied."""
     record = record_of(member_id, learner=kind is ConfigChangeKind.ADD_LEARNER)
     if peer_urls is not None:
@@ -20,111 +20,113 @@ def change(world, kind, member_id, *, peer_urls=None):
     requested = ConfigChange(kind, member_id, context)
 
     def done():
-        results = world.submit(
-            world.lead(), lambda run: run.node.reconfigure(requested)
+        results = scenario.submit(
+            scenario.lead(), lambda run: run.node.reconfigure(requested)
         )
-        world.until(lambda: results)
+        scenario.until(lambda: results)
         return results[0] if not isinstance(results[0], Exception) else None
 
     while done() is None:
-        world.run(0.1)
+        scenario.run(0.1)
 
 
-def add_learner(world, member_id, **how):
-    machine = world.cluster.add_machine(member_id)
-    world.cluster.start(machine)
-    change(world, ConfigChangeKind.ADD_LEARNER, member_id, **how)
+def add_learner(scenario, member_id, **how):
+    machine = scenario.cluster.add_machine(member_id)
+    scenario.cluster.start(machine)
+    change(scenario, ConfigChangeKind.ADD_LEARNER, member_id, **how)
 
 
 def removed_member_comes_back():
-    world = World(3)
-    leader = world.lead()
-    gone = world.others(leader)[0].member_id
-    world.isolate(gone)
-    change(world, ConfigChangeKind.REMOVE, gone)
-    world.run(5.0)  # long enough for the removed member to campaign
-    term = world.lead().raft.term
-    world.heal()
-    machine = world.machine(gone)
+    scenario = Scenario(3)
+    leader = scenario.lead()
+    gone = scenario.others(leader)[0].member_id
+    scenario.isolate(gone)
+    change(scenario, ConfigChangeKind.REMOVE, gone)
+    scenario.run(5.0)  # long enough for the removed member to campaign
+    term = scenario.lead().raft.term
+    scenario.heal()
+    machine = scenario.machine(gone)
 
     def gone_for_good():
         return machine.removed and machine.run is None
 
-    world.until(gone_for_good)
+    scenario.until(gone_for_good)
     for _ in range(2):
         # Restart the removed member with its old data.
         machine.removed = False
-        world.cluster.start(machine)
-        world.until(gone_for_good, seconds=20.0)
-    world.run(3.0)
-    assert world.lead().raft.term == term
-    assert world.lead() is leader
-    world.put(leader, "/k", "v")
+        scenario.cluster.start(machine)
+        scenario.until(gone_for_good, seconds=20.0)
+    scenario.run(3.0)
+    assert scenario.lead().raft.term == term
+    assert scenario.lead() is leader
+    scenario.put(leader, "/k", "v")
     assert leader.raft.status().configuration.voters == {1, 2, 3} - {gone}
 
 
-def voters(world):
-    return world.lead().raft.status().configuration.voters
+def voters(scenario):
+    return scenario.lead().raft.status().configuration.voters
 
 
 def slow_newcomer(**how):
-    world = World(1, snapshot_count=10, catchup_entries=0, **how)
-    leader = world.lead()
+    scenario = Scenario(1, snapshot_count=10, catchup_entries=0, **how)
+    leader = scenario.lead()
     for number in range(50):
-        world.put(leader, "/k", str(number))
-    machine = world.cluster.add_machine(2)
-    change(world, ConfigChangeKind.ADD_LEARNER, 2)
+        scenario.put(leader, "/k", str(number))
+    machine = scenario.cluster.add_machine(2)
+    change(scenario, ConfigChangeKind.ADD_LEARNER, 2)
     for number in range(20):  # the new member has not started yet
-        world.put(leader, "/k", str(number))
-    world.cluster.start(machine)
-    world.network.link(1, 2).seconds = 1.0
+        scenario.put(leader, "/k", str(number))
+    scenario.cluster.start(machine)
+    scenario.network.link(1, 2).seconds = 1.0
     for number in range(20):  # the new member's snapshot transfer is slow
-        world.put(leader, "/k", str(number))
-    world.heal()
-    world.until(lambda: voters(world) == {1, 2})
-    assert world.value(world.member(2), "/k") is not None
-    world.put(world.member(2), "/k", "v")
-    world.settle()
+        scenario.put(leader, "/k", str(number))
+    scenario.heal()
+    scenario.until(lambda: voters(scenario) == {1, 2})
+    assert scenario.value(scenario.member(2), "/k") is not None
+    scenario.put(scenario.member(2), "/k", "v")
+    scenario.settle()
 
 
 def everybody_moves(**how):
-    world = World(3, **how)
-    away = world.others(world.lead())[0].member_id
+    scenario = Scenario(3, **how)
+    away = scenario.others(scenario.lead())[0].member_id
     rest = sorted({1, 2, 3} - {away})
-    world.cluster.restarts = False
-    world.cluster.power_cut(world.machine(away))
+    scenario.cluster.restarts = False
+    scenario.cluster.power_cut(scenario.machine(away))
     for member_id in rest:
         url = peer_url_of(member_id, network=1)
-        world.machine(member_id).addresses.add(url)
-        change(world, ConfigChangeKind.UPDATE, member_id, peer_urls=(url,))
-        world.machine(member_id).addresses.remove(record_of(member_id).peer_urls[0])
-        world.put(world.lead(), "/k", str(member_id))
-    world.cluster.start(world.machine(away))
-    world.settle()
-    assert world.member(away).cluster.members() == world.lead().cluster.members()
+        scenario.machine(member_id).addresses.add(url)
+        change(scenario, ConfigChangeKind.UPDATE, member_id, peer_urls=(url,))
+        scenario.machine(member_id).addresses.remove(record_of(member_id).peer_urls[0])
+        scenario.put(scenario.lead(), "/k", str(member_id))
+    scenario.cluster.start(scenario.machine(away))
+    scenario.settle()
+    assert scenario.member(away).cluster.members() == scenario.lead().cluster.members()
 
 
 def everybody_else_is_replaced(**how):
-    world = World(3, **how)
-    away = world.others(world.lead())[0].member_id
-    world.cluster.restarts = False
-    world.cluster.power_cut(world.machine(away))
+    scenario = Scenario(3, **how)
+    away = scenario.others(scenario.lead())[0].member_id
+    scenario.cluster.restarts = False
+    scenario.cluster.power_cut(scenario.machine(away))
     for number, gone in enumerate(sorted({1, 2, 3} - {away}), 4):
-        add_learner(world, number)
-        world.until(lambda number=number: number in voters(world))
-        change(world, ConfigChangeKind.REMOVE, gone)
-        world.until(lambda gone=gone: world.machine(gone).removed)
-    world.cluster.start(world.machine(away))
-    world.until(lambda: world.machine(away).run and world.machine(away).run.ready)
-    world.settle()
-    assert voters(world) == {away, 4, 5}
-    world.put(world.member(away), "/k", "v")
+        add_learner(scenario, number)
+        scenario.until(lambda number=number: number in voters(scenario))
+        change(scenario, ConfigChangeKind.REMOVE, gone)
+        scenario.until(lambda gone=gone: scenario.machine(gone).removed)
+    scenario.cluster.start(scenario.machine(away))
+    scenario.until(
+        lambda: scenario.machine(away).run and scenario.machine(away).run.ready
+    )
+    scenario.settle()
+    assert voters(scenario) == {away, 4, 5}
+    scenario.put(scenario.member(away), "/k", "v")
 
 
 def two_changes_at_once():
     # M02: the second change is rejected, whichever member received it.
-    world = World(3)
-    one, two = world.others(world.lead())
+    scenario = Scenario(3)
+    one, two = scenario.others(scenario.lead())
     results = []
     for run, number in ((one, 8), (two, 9)):
         record = MemberRecord(number, "", (peer_url_of(number),), ())
@@ -132,13 +134,13 @@ def two_changes_at_once():
             ConfigChangeKind.ADD_LEARNER, number, encode_record(record)
         )
         results.append(
-            world.submit(
+            scenario.submit(
                 run, lambda run, requested=requested: run.node.reconfigure(requested)
             )
         )
-    started = world.timeline.now
-    world.until(lambda: all(results))
-    assert world.timeline.now - started < world.cluster.tuning.election_seconds
+    started = scenario.timeline.now
+    scenario.until(lambda: all(results))
+    assert scenario.timeline.now - started < scenario.cluster.tuning.election_seconds
     rejected = [a[0] for a in results if isinstance(a[0], ReconfigurationRejected)]
     assert len(rejected) == 1
-    assert len(world.lead().cluster.members()) == 4
+    assert len(scenario.lead().cluster.members()) == 4

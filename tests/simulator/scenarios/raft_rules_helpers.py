@@ -5,24 +5,24 @@ from kvd.raft.core import Raft
 from kvd.store.v2.commands import Op
 from tests.simulator.member import Factories
 
-from .world import World
+from .scenario import Scenario
 
 
 def leader_dies_before_it_commits():
     """Check that a dead leader's replicated entries are applied without new writes."""
-    world = World(3)
-    leader = world.lead()
-    world.settle()
-    world.cluster.restarts = False
-    others = world.others(leader)
-    logs = [world.cluster.invariants.logs[run.member_id] for run in others]
+    scenario = Scenario(3)
+    leader = scenario.lead()
+    scenario.settle()
+    scenario.cluster.restarts = False
+    others = scenario.others(leader)
+    logs = [scenario.cluster.invariants.logs[run.member_id] for run in others]
     last = logs[0].last
     for run in others:  # the acknowledgments arrive too late
-        world.network.link(run.member_id, leader.member_id).seconds = 1.0
-    world.begin(leader, Op.SET, "/k", "v")
-    world.until(lambda: all(log.last > last for log in logs))
-    world.cluster.kill(leader.machine)
-    world.until(lambda: all(world.value(run, "/k") == "v" for run in others), 5.0)
+        scenario.network.link(run.member_id, leader.member_id).seconds = 1.0
+    scenario.begin(leader, Op.SET, "/k", "v")
+    scenario.until(lambda: all(log.last > last for log in logs))
+    scenario.cluster.kill(leader.machine)
+    scenario.until(lambda: all(scenario.value(run, "/k") == "v" for run in others), 5.0)
 
 
 def _ring(network):
@@ -39,21 +39,21 @@ def _only_out(network):
 
 def partial_connectivity(cut, first):
     """Cut links while ``first`` leads, and check that a stable leader emerges."""
-    world = World(5)
-    leader = world.lead()
+    scenario = Scenario(5)
+    leader = scenario.lead()
     if leader.member_id != first:
-        world.submit(leader, lambda run: run.node.transfer_leadership(first))
-        leader = world.lead(among=[first])
-    world.settle()
-    cut(world.network)
-    world.run(6.0)
-    leader = world.lead()
-    world.put(leader, "/k", "reached")
+        scenario.submit(leader, lambda run: run.node.transfer_leadership(first))
+        leader = scenario.lead(among=[first])
+    scenario.settle()
+    cut(scenario.network)
+    scenario.run(6.0)
+    leader = scenario.lead()
+    scenario.put(leader, "/k", "reached")
     term = leader.raft.term
-    world.run(10.0)
-    assert world.cluster.leader() is leader
+    scenario.run(10.0)
+    assert scenario.cluster.leader() is leader
     assert leader.raft.term == term
-    world.put(leader, "/k", "kept")
+    scenario.put(leader, "/k", "kept")
 
 
 def core_breaks():
@@ -68,25 +68,25 @@ def core_breaks():
                 raise Broken("half done")
             super().report_applied(index)
 
-    world = World(3, factories=Factories(raft=Clumsy))
-    leader = world.lead()
-    world.put(leader, "/k", "before")
+    scenario = Scenario(3, factories=Factories(raft=Clumsy))
+    leader = scenario.lead()
+    scenario.put(leader, "/k", "before")
     failed = []
-    world.cluster.failed = lambda run, error: failed.append((run, error))
+    scenario.cluster.failed = lambda run, error: failed.append((run, error))
     Clumsy.broken = leader.member_id
-    response = world.begin(leader, Op.SET, "/k", "after")
-    world.until(lambda: failed)
+    response = scenario.begin(leader, Op.SET, "/k", "after")
+    scenario.until(lambda: failed)
     assert failed[0][0] is leader
     assert isinstance(failed[0][1], Broken)
     Clumsy.broken = 0
     applied = leader.node.applied_index
-    sent = world.network.counts.delivered
-    world.until(lambda: response)
+    sent = scenario.network.counts.delivered
+    scenario.until(lambda: response)
     assert isinstance(response[0], Unavailable)
     assert response[0].may_take_effect
     # The failed member applies nothing more, and another member takes over.
-    other = world.lead(among=[run.member_id for run in world.others(leader)])
-    assert world.put(other, "/k", "later").node.value == "later"
+    other = scenario.lead(among=[run.member_id for run in scenario.others(leader)])
+    assert scenario.put(other, "/k", "later").node.value == "later"
     assert leader.node.applied_index == applied
-    assert world.network.counts.delivered > sent
+    assert scenario.network.counts.delivered > sent
     assert len(failed) == 1

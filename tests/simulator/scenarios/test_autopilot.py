@@ -13,7 +13,7 @@ from kvd.replica.storage.segments import segment_name
 from kvd.store.membership.members import derive_member_id
 from tests.simulator.autopilot.bugs import BUGS
 from tests.simulator.autopilot.cluster import AutopilotCluster
-from tests.simulator.autopilot.faults import Scenario
+from tests.simulator.autopilot.faults import AutopilotTrial
 from tests.simulator.invariants import Violated
 
 
@@ -593,4 +593,4 @@ def test_autopilot_does_not_bootstrap_if_initial_cluster_state_is_set_to_existin
 
 @pytest.mark.parametrize("seed", range(3))
 def test_autopilot_survives_random_faults(seed):
-    Scenario(seed).run()
+    AutopilotTrial(seed).run()

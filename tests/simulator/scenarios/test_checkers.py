@@ -15,36 +15,36 @@ from tests.simulator.simulation import plan_of
 from tests.simulator.single_faults import SingleFaultChecker
 from tests.simulator.trial import Trial
 
-from .world import World
+from .scenario import Scenario
 
 
-def settled_world(members=3, **tuning):
-    world = World(members, **tuning)
-    world.settle()
-    return world, world.lead()
+def settled_scenario(members=3, **tuning):
+    scenario = Scenario(members, **tuning)
+    scenario.settle()
+    return scenario, scenario.lead()
 
 
 @pytest.mark.parametrize("fault", ["pause", "frozen disk"])
 def test_final_checks_wait_until_a_recovered_member_accepts_requests(fault):
-    world, leader = settled_world(2)
-    (run,) = world.others(leader)
+    scenario, leader = settled_scenario(2)
+    (run,) = scenario.others(leader)
     (run.process.pause if fault == "pause" else run.machine.disk.freeze)()
-    world.begin(leader, Op.SET, "/k")
-    world.run(20.0)
-    world.cluster.heal()
-    trial = Trial(world.cluster, plan_of(0))
+    scenario.begin(leader, Op.SET, "/k")
+    scenario.run(20.0)
+    scenario.cluster.heal()
+    trial = Trial(scenario.cluster, plan_of(0))
     assert trial._members_lag()
-    world.until(lambda: not trial._members_lag())
-    assert world.put(run, "/k", "v").node.value == "v"
+    scenario.until(lambda: not trial._members_lag())
+    assert scenario.put(run, "/k", "v").node.value == "v"
 
 
 def test_check_of_a_hung_member_waits_until_it_accepts_requests_again():
-    world, leader = settled_world()
-    hung = world.others(leader)[0]
+    scenario, leader = settled_scenario()
+    hung = scenario.others(leader)[0]
     hung.process.pause()
-    world.run(20.0)
-    AvailabilityChecker(world.cluster, Random(0))._check_hung_member(hung)
-    assert world.put(hung, "/k", "v").node.value == "v"
+    scenario.run(20.0)
+    AvailabilityChecker(scenario.cluster, Random(0))._check_hung_member(hung)
+    assert scenario.put(hung, "/k", "v").node.value == "v"
 
 
 def test_membership_change_may_wait_for_a_followers_frozen_disk():
@@ -52,43 +52,43 @@ def test_membership_change_may_wait_for_a_followers_frozen_disk():
         def choice(self, items):
             return items[-1]
 
-    world, leader = settled_world()
+    scenario, leader = settled_scenario()
     record = encode_record(record_of(4, learner=True))
     change = ConfigChange(ConfigChangeKind.ADD_LEARNER, 4, record)
-    world.submit(leader, lambda run: run.node.reconfigure(change))
-    SingleFaultChecker(world.cluster, Last())._check_frozen_disk(leader)
+    scenario.submit(leader, lambda run: run.node.reconfigure(change))
+    SingleFaultChecker(scenario.cluster, Last())._check_frozen_disk(leader)
     assert leader.cluster.member(4)
-    assert world.others(leader)[-1].machine.disk.is_frozen
+    assert scenario.others(leader)[-1].machine.disk.is_frozen
 
 
 def test_snapshot_that_is_still_being_read_does_not_count_as_restored():
     """A watch that starts meanwhile may be canceled by that snapshot."""
-    world, leader = settled_world(1, snapshot_count=10)
+    scenario, leader = settled_scenario(1, snapshot_count=10)
     for _ in range(30):
-        world.put(leader, "/k", "v")
+        scenario.put(leader, "/k", "v")
     machine = leader.machine
-    world.cluster.kill(machine)
-    index = world.until(lambda: machine.run and machine.run.opened_index)
+    scenario.cluster.kill(machine)
+    index = scenario.until(lambda: machine.run and machine.run.opened_index)
     assert machine.run.restored_index == 0
-    assert world.lead().restored_index == index
+    assert scenario.lead().restored_index == index
 
 
 def test_forced_start_that_is_repeated_may_bump_the_revision_again():
-    world, leader = settled_world(1)
+    scenario, leader = settled_scenario(1)
     for revision in (BUMPED_MIN, 2 * BUMPED_MIN):
         run_to_completion(leader.v3.bump_revision(revision))
-        assert world.cluster.v3_history.last == revision
+        assert scenario.cluster.v3_history.last == revision
 
 
 def test_follower_catches_up_soon_after_the_leaders_disk_was_full():
-    world, leader = settled_world(memory_log_bytes=2048)
-    follower, other = world.others(leader)
-    world.isolate(follower.member_id)
+    scenario, leader = settled_scenario(memory_log_bytes=2048)
+    follower, other = scenario.others(leader)
+    scenario.isolate(follower.member_id)
     for number in range(50):
-        world.put(leader, f"/{number}", "v" * 200)
+        scenario.put(leader, f"/{number}", "v" * 200)
     for disk in (leader.machine.disk, other.machine.disk):
         disk.capacity = disk.used + 2000
-    world.heal()
-    world.run(0.5)
-    world.cluster.heal()
-    world.until(lambda: world.value(follower, "/49"))
+    scenario.heal()
+    scenario.run(0.5)
+    scenario.cluster.heal()
+    scenario.until(lambda: scenario.value(follower, "/49"))

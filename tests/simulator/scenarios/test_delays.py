@@ -15,7 +15,7 @@ from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.node import Node
 from kvd.store.v2.commands import Op
 from tests.simulator.scenarios.mutants_helpers import expect_in_ordinary_seeds
-from tests.simulator.scenarios.world import World
+from tests.simulator.scenarios.scenario import Scenario
 
 
 def expect(pattern):
@@ -54,41 +54,41 @@ def test_random_simulation_finds_writes_lost_after_a_process_pause(monkeypatch):
     expect("a write that queued failed")
 
 
-def settled_world(members=3):
+def settled_scenario(members=3):
     # Use a long timeout, because a save that exceeds it also triggers a transfer.
-    world = World(members, request_timeout_seconds=7.0)
-    world.lead()
-    world.settle()
-    return world, world.lead()
+    scenario = Scenario(members, request_timeout_seconds=7.0)
+    scenario.lead()
+    scenario.settle()
+    return scenario, scenario.lead()
 
 
-def write_for(world, seconds, run):
+def write_for(scenario, seconds, run):
     for _ in range(round(seconds * 10)):
-        world.begin(run, Op.SET, "/load", "")
-        world.run(0.1)
+        scenario.begin(run, Op.SET, "/load", "")
+        scenario.run(0.1)
 
 
 def test_slow_disk_at_the_leader_delays_no_write_and_causes_no_election():
-    world, leader = settled_world()
+    scenario, leader = settled_scenario()
     term = leader.raft.term
     leader.machine.disk.sync_seconds = 0.35
     for _ in range(50):
-        started_at = world.timeline.now
-        world.put(leader, "/load", "")
-        assert world.timeline.now - started_at < 0.02
-        world.run(0.1)
+        started_at = scenario.timeline.now
+        scenario.put(leader, "/load", "")
+        assert scenario.timeline.now - started_at < 0.02
+        scenario.run(0.1)
     assert leader.node.is_leader
     assert leader.raft.term == term
 
 
 def test_isolated_disk_stalls_do_not_move_leadership():
-    world, leader = settled_world()
+    scenario, leader = settled_scenario()
     term = leader.raft.term
     for _ in range(5):
         leader.machine.disk.sync_seconds = 1.5
-        write_for(world, 0.1, leader)
+        write_for(scenario, 0.1, leader)
         leader.machine.disk.heal()
-        write_for(world, 3, leader)
+        write_for(scenario, 3, leader)
     assert leader.node.is_leader
     assert leader.raft.term == term
 
@@ -96,46 +96,46 @@ def test_isolated_disk_stalls_do_not_move_leadership():
 @pytest.mark.parametrize("seconds", [0.4, 1.2, 2.5])
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_writes_sent_to_a_paused_member_succeed_after_it_resumes(role, seconds):
-    world, leader = settled_world()
-    paused = leader if role == "leader" else world.others(leader)[0]
+    scenario, leader = settled_scenario()
+    paused = leader if role == "leader" else scenario.others(leader)[0]
     resume = paused.pause()
-    results = [world.begin(paused, Op.SET, f"/{number}", "") for number in range(3)]
-    world.run(seconds)
+    results = [scenario.begin(paused, Op.SET, f"/{number}", "") for number in range(3)]
+    scenario.run(seconds)
     resume()
-    world.until(lambda: all(results))
+    scenario.until(lambda: all(results))
     assert [type(result) for (result,) in results] == [AppliedResult] * 3
 
 
 def test_write_forwarded_to_a_paused_leader_succeeds_after_a_new_leader_is_elected():
-    world, leader = settled_world()
+    scenario, leader = settled_scenario()
     resume = leader.pause()
-    results = world.begin(world.others(leader)[0], Op.SET, "/key", "value")
-    world.run(2)
+    results = scenario.begin(scenario.others(leader)[0], Op.SET, "/key", "value")
+    scenario.run(2)
     resume()
-    assert isinstance(world.until(lambda: results)[0], AppliedResult)
+    assert isinstance(scenario.until(lambda: results)[0], AppliedResult)
 
 
 def test_follower_that_lost_its_leader_queues_writes_for_the_next_leader():
-    world, leader = settled_world()
-    follower = world.others(leader)[0]
-    world.isolate(leader.member_id)
+    scenario, leader = settled_scenario()
+    follower = scenario.others(leader)[0]
+    scenario.isolate(leader.member_id)
     follower.process.after(0, follower.node.peer_unreachable, leader.member_id)
-    results = world.begin(follower, Op.SET, "/key", "value")
-    assert isinstance(world.until(lambda: results)[0], AppliedResult)
+    results = scenario.begin(follower, Op.SET, "/key", "value")
+    assert isinstance(scenario.until(lambda: results)[0], AppliedResult)
 
 
 def test_write_succeeds_although_the_leader_is_paused_repeatedly():
-    world = World(3, election_ticks=20)
-    world.lead()
-    world.settle()
-    leader = world.lead()
-    world.timeline.after(0.5, world.begin, leader, Op.SET, "/k")
+    scenario = Scenario(3, election_ticks=20)
+    scenario.lead()
+    scenario.settle()
+    leader = scenario.lead()
+    scenario.timeline.after(0.5, scenario.begin, leader, Op.SET, "/k")
     for _ in range(4):
         resume = leader.pause()
-        world.run(1.15)
+        scenario.run(1.15)
         resume()
-        world.run(0.0005)
-    assert world.get(world.others(leader)[0], "/k") is not None
+        scenario.run(0.0005)
+    assert scenario.get(scenario.others(leader)[0], "/k") is not None
 
 
 def test_simulator_finds_read_retry_that_cancels_the_earlier_request(monkeypatch):
@@ -154,12 +154,12 @@ def test_simulator_finds_read_retry_that_cancels_the_earlier_request(monkeypatch
 
 
 def test_leadership_transfer_over_slow_links_is_reported_as_successful():
-    world = World(election_ticks=10)
-    world.settle()
-    for pair in permutations(world.cluster.machines, 2):
-        world.network.link(*pair).seconds = 0.3
-    world.run(1)
-    leader = world.lead()
-    target = world.others(leader)[0].member_id
-    results = world.submit(leader, lambda run: run.node.transfer_leadership(target))
-    assert world.until(lambda: results) == [True]
+    scenario = Scenario(election_ticks=10)
+    scenario.settle()
+    for pair in permutations(scenario.cluster.machines, 2):
+        scenario.network.link(*pair).seconds = 0.3
+    scenario.run(1)
+    leader = scenario.lead()
+    target = scenario.others(leader)[0].member_id
+    results = scenario.submit(leader, lambda run: run.node.transfer_leadership(target))
+    assert scenario.until(lambda: results) == [True]

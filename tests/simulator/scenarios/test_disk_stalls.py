@@ -22,7 +22,7 @@ from tests.simulator.scenarios.mutants_helpers import NO_SNAPSHOTS, expect
 from tests.simulator.simulated_member import record_of
 from tests.simulator.upgrades import SECOND_RELEASE
 
-from .world import World
+from .scenario import Scenario
 
 FROZEN = ("frozen_disk",)
 
@@ -85,93 +85,93 @@ def test_simulator_finds_restarted_member_that_serves_an_older_state(monkeypatch
 # -- Scenarios -------------------------------------------------------------------------
 
 
-def settled_world(members=3, *, old=(), **tuning):
-    world = World(members, request_timeout_seconds=7.0, **tuning)
+def settled_scenario(members=3, *, old=(), **tuning):
+    scenario = Scenario(members, request_timeout_seconds=7.0, **tuning)
     for member_id in old:
-        world.machine(member_id).feature_level_max = SECOND_RELEASE
-    world.settle()
-    world.run(0.5)
-    return world, world.lead()
+        scenario.machine(member_id).feature_level_max = SECOND_RELEASE
+    scenario.settle()
+    scenario.run(0.5)
+    return scenario, scenario.lead()
 
 
-def write(world, run, value=""):
-    results = world.begin(run, Op.SET, "/key", value)
-    return world.until(lambda: results)[0]
+def write(scenario, run, value=""):
+    results = scenario.begin(run, Op.SET, "/key", value)
+    return scenario.until(lambda: results)[0]
 
 
-def freeze_after_barrier(world, leader):
-    world.until(lambda: leader.raft.has_unapplied_config_change)
+def freeze_after_barrier(scenario, leader):
+    scenario.until(lambda: leader.raft.has_unapplied_config_change)
     leader.machine.disk.freeze()
 
 
-def add_learner(world, run):
+def add_learner(scenario, run):
     record = encode_record(record_of(9, learner=True))
     change = ConfigChange(ConfigChangeKind.ADD_LEARNER, 9, record)
-    return world.submit(run, lambda run: run.node.reconfigure(change))
+    return scenario.submit(run, lambda run: run.node.reconfigure(change))
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_watcher_at_a_member_with_a_frozen_disk_receives_every_event(role):
-    world, leader = settled_world()
-    frozen = leader if role == "leader" else world.others(leader)[0]
-    events = world.watch(frozen, 0)
+    scenario, leader = settled_scenario()
+    frozen = leader if role == "leader" else scenario.others(leader)[0]
+    events = scenario.watch(frozen, 0)
     frozen.machine.disk.freeze()
     for number in range(100):
-        world.put(frozen, "/key", str(number))
-        world.run(0.1)
+        scenario.put(frozen, "/key", str(number))
+        scenario.run(0.1)
     assert [event.node.value for event in events] == [str(n) for n in range(100)]
     assert not frozen.node.is_leader
 
 
 def test_sole_voter_acknowledges_nothing_that_its_disk_lacks():
-    world, leader = settled_world(1)
+    scenario, leader = settled_scenario(1)
     leader.machine.disk.freeze()
-    assert write(world, leader).may_take_effect
-    assert world.read(leader, "/key") is None
+    assert write(scenario, leader).may_take_effect
+    assert scenario.read(leader, "/key") is None
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_member_rejects_requests_beyond_the_bound_until_its_disk_recovers(role):
-    world, leader = settled_world(unsaved_bytes_max=2000)
-    frozen = leader if role == "leader" else world.others(leader)[0]
-    healthy = world.others(frozen)[0]
+    scenario, leader = settled_scenario(unsaved_bytes_max=2000)
+    frozen = leader if role == "leader" else scenario.others(leader)[0]
+    healthy = scenario.others(frozen)[0]
     frozen.machine.disk.freeze()
     for _ in range(200):
-        assert isinstance(write(world, healthy, "x" * 100), AppliedResult)
-        world.run(0.02)
+        assert isinstance(write(scenario, healthy, "x" * 100), AppliedResult)
+        scenario.run(0.02)
     size = frozen.raft.log.bytes_between(frozen.raft.log.stable, frozen.raft.log.last)
-    started_at = world.timeline.now
-    error = write(world, frozen)
+    started_at = scenario.timeline.now
+    error = write(scenario, frozen)
     assert (error.reason, error.may_take_effect) == (
         UnavailableReason.DISK_STALLED,
         False,
     )
     with pytest.raises(type(error), match="stalled"):
-        world.read(frozen, "/key")
-    assert world.timeline.now == started_at
+        scenario.read(frozen, "/key")
+    assert scenario.timeline.now == started_at
     for _ in range(20):
-        write(world, healthy, "x" * 100)
+        write(scenario, healthy, "x" * 100)
     log = frozen.raft.log
     assert log.bytes_between(log.stable, log.last) == size
     frozen.machine.disk.heal()
-    world.settle()
-    world.run(0.2)
-    assert isinstance(write(world, frozen), AppliedResult)
+    scenario.settle()
+    scenario.run(0.2)
+    assert isinstance(write(scenario, frozen), AppliedResult)
 
 
 @pytest.mark.parametrize("is_planted", [False, True])
 def test_membership_change_is_not_applied_before_its_commit_is_saved(
     monkeypatch, is_planted
 ):
-    world, leader = settled_world()
+    scenario, leader = settled_scenario()
     if is_planted:
         commit = property(lambda state: state.commit)
         monkeypatch.setattr(State, "announceable_commit_index", commit)
-    frozen = world.others(leader)[0]
+    frozen = scenario.others(leader)[0]
     frozen.machine.disk.freeze()
-    results = add_learner(world, leader)
-    world.until(lambda: results)
-    world.run(0.2)
+    results = add_learner(scenario, leader)
+    scenario.until(lambda: results)
+    scenario.run(0.2)
     assert frozen.raft.is_member(9) == is_planted
 
 
@@ -179,83 +179,83 @@ def test_membership_change_is_not_applied_before_its_commit_is_saved(
 def test_stopping_member_discards_a_snapshot_that_is_ahead_of_its_wal(
     monkeypatch, is_planted
 ):
-    world, leader = settled_world(snapshot_count=20)
+    scenario, leader = settled_scenario(snapshot_count=20)
     if is_planted:
         monkeypatch.setattr(Snapshotter, "_is_covered_by_wal", lambda _: True)
         monkeypatch.setattr(persistence, "invariant", lambda *_: None)  # It checks too.
-    frozen = world.others(leader)[0]
+    frozen = scenario.others(leader)[0]
     frozen.machine.disk.freeze()
     for _ in range(30):
-        write(world, leader)
-    frozen.process.after(0, world.cluster.stop, frozen)
-    world.run(0.1)
+        write(scenario, leader)
+    frozen.process.after(0, scenario.cluster.stop, frozen)
+    scenario.run(0.1)
     frozen.machine.disk.heal()
     planted = pytest.raises(CorruptionError, match="snapshot's last entry")
     with planted if is_planted else nullcontext():
-        world.until(lambda: not frozen.process.alive)
-        world.settle()
+        scenario.until(lambda: not frozen.process.alive)
+        scenario.settle()
 
 
 def test_stalled_leader_still_confirms_lease_renewals():
-    world, leader = settled_world()
-    add_learner(world, leader)
-    freeze_after_barrier(world, leader)
-    world.until(lambda: leader.node.is_stalled)
-    results = world.submit(leader, lambda run: run.node.confirm_leadership())
-    assert world.until(lambda: results) == [leader.raft.commit]
+    scenario, leader = settled_scenario()
+    add_learner(scenario, leader)
+    freeze_after_barrier(scenario, leader)
+    scenario.until(lambda: leader.node.is_stalled)
+    results = scenario.submit(leader, lambda run: run.node.confirm_leadership())
+    assert scenario.until(lambda: results) == [leader.raft.commit]
 
 
 def test_process_pause_during_a_disk_write_is_not_a_stall():
-    world, leader = settled_world()
-    paused = world.others(leader)[0]
+    scenario, leader = settled_scenario()
+    paused = scenario.others(leader)[0]
     stalls = []
     paused.node.on_stall_changed(stalls.append)
     paused.machine.disk.freeze()
-    add_learner(world, leader)
-    world.run(0.1)
+    add_learner(scenario, leader)
+    scenario.run(0.1)
     resume = paused.pause()
-    world.run(1.0)
+    scenario.run(1.0)
     resume()
     paused.machine.disk.heal()
-    world.run(1.0)
+    scenario.run(1.0)
     assert stalls == []
 
 
 def test_pending_requests_fail_as_soon_as_a_member_stalls():
-    world, leader = settled_world()
-    frozen = world.others(leader)[0]
+    scenario, leader = settled_scenario()
+    frozen = scenario.others(leader)[0]
     frozen.machine.disk.freeze()
-    add_learner(world, leader)
-    world.run(0.1)
-    writes = world.begin(frozen, Op.SET, "/key")
-    reads = world.submit(frozen, lambda run: run.node.read_index())
-    world.run(0.7)
+    add_learner(scenario, leader)
+    scenario.run(0.1)
+    writes = scenario.begin(frozen, Op.SET, "/key")
+    reads = scenario.submit(frozen, lambda run: run.node.read_index())
+    scenario.run(0.7)
     assert writes[0].may_take_effect
     assert reads[0].reason is UnavailableReason.DISK_STALLED
 
 
 def test_frozen_leader_resigns_early_if_it_blocks_a_membership_change():
-    world, leader = settled_world()
-    follower = world.others(leader)[0]
-    results = add_learner(world, follower)
-    freeze_after_barrier(world, leader)
-    world.run(1.5)
+    scenario, leader = settled_scenario()
+    follower = scenario.others(leader)[0]
+    results = add_learner(scenario, follower)
+    freeze_after_barrier(scenario, leader)
+    scenario.run(1.5)
     assert isinstance(results[0], AppliedResult)
 
 
-def remove(world, run, removed):
+def remove(scenario, run, removed):
     change = ConfigChange(ConfigChangeKind.REMOVE, removed.member_id)
-    return world.submit(run, lambda run: run.node.reconfigure(change))
+    return scenario.submit(run, lambda run: run.node.reconfigure(change))
 
 
-def longest_write_seconds(world, run):
+def longest_write_seconds(scenario, run):
     """Write for four seconds, and return the highest latency."""
     longest = 0
     for _ in range(40):
-        started_at = world.timeline.now
-        assert isinstance(write(world, run), AppliedResult)
-        longest = max(longest, world.timeline.now - started_at)
-        world.run(0.1)
+        started_at = scenario.timeline.now
+        assert isinstance(write(scenario, run), AppliedResult)
+        longest = max(longest, scenario.timeline.now - started_at)
+        scenario.run(0.1)
     return longest
 
 
@@ -264,106 +264,106 @@ def longest_write_seconds(world, run):
 def test_frozen_leader_rejects_a_change_and_resigns_without_a_pause(
     is_removal, is_forwarded
 ):
-    world, leader = settled_world()
-    follower = world.others(leader)[0]
+    scenario, leader = settled_scenario()
+    follower = scenario.others(leader)[0]
     request = partial(remove, removed=leader) if is_removal else add_learner
     leader.machine.disk.freeze()
-    results = request(world, follower if is_forwarded else leader)
-    assert longest_write_seconds(world, follower) < 0.1
+    results = request(scenario, follower if is_forwarded else leader)
+    assert longest_write_seconds(scenario, follower) < 0.1
     assert isinstance(results[0], ReconfigurationRejected)
-    repeated = request(world, follower)
-    assert isinstance(world.until(lambda: repeated)[0], AppliedResult)
+    repeated = request(scenario, follower)
+    assert isinstance(scenario.until(lambda: repeated)[0], AppliedResult)
 
 
 @pytest.mark.parametrize("members", [3, 4])
 @pytest.mark.parametrize("milliseconds", range(0, 25, 3))
 def test_leader_that_freezes_during_its_own_removal_is_replaced(members, milliseconds):
-    world, leader = settled_world(members)
-    follower = world.others(leader)[0]
-    remove(world, follower, leader)
-    world.run(milliseconds / 1000)
+    scenario, leader = settled_scenario(members)
+    follower = scenario.others(leader)[0]
+    remove(scenario, follower, leader)
+    scenario.run(milliseconds / 1000)
     leader.machine.disk.freeze()
     assert (
-        longest_write_seconds(world, follower)
-        < 3 * world.cluster.tuning.election_seconds
+        longest_write_seconds(scenario, follower)
+        < 3 * scenario.cluster.tuning.election_seconds
     )
 
 
 @pytest.mark.parametrize("is_idle", [False, True])
 def test_healthy_voter_cannot_be_removed_beside_a_frozen_one(is_idle):
-    world, leader = settled_world()
-    frozen, healthy = world.others(leader)
+    scenario, leader = settled_scenario()
+    frozen, healthy = scenario.others(leader)
     frozen.machine.disk.freeze()
     if not is_idle:
-        longest_write_seconds(world, leader)
-    results = remove(world, leader, healthy)
-    assert longest_write_seconds(world, leader) < 0.1
+        longest_write_seconds(scenario, leader)
+    results = remove(scenario, leader, healthy)
+    assert longest_write_seconds(scenario, leader) < 0.1
     assert str(results[0]) == ConfigChangeRejection.UNHEALTHY.value
-    replaced = remove(world, leader, frozen)
-    assert isinstance(world.until(lambda: replaced)[0], AppliedResult)
+    replaced = remove(scenario, leader, frozen)
+    assert isinstance(scenario.until(lambda: replaced)[0], AppliedResult)
 
 
 @pytest.mark.parametrize("fault", ["slow", "low"])
 def test_voter_with_a_slow_or_nearly_full_disk_still_counts_for_a_removal(fault):
-    world, leader = settled_world()
-    degraded, healthy = world.others(leader)
+    scenario, leader = settled_scenario()
+    degraded, healthy = scenario.others(leader)
     disk = degraded.machine.disk
     if fault == "slow":
         disk.sync_seconds = 0.3
     else:
-        disk.capacity = disk.used + world.cluster.tuning.disk_reserve_bytes * 3 // 4
-    longest_write_seconds(world, leader)
-    results = remove(world, leader, healthy)
-    assert isinstance(world.until(lambda: results)[0], AppliedResult)
+        disk.capacity = disk.used + scenario.cluster.tuning.disk_reserve_bytes * 3 // 4
+    longest_write_seconds(scenario, leader)
+    results = remove(scenario, leader, healthy)
+    assert isinstance(scenario.until(lambda: results)[0], AppliedResult)
 
 
 @pytest.mark.parametrize("end", ["timeout", "partition"])
 def test_change_that_was_rejected_at_its_barrier_never_takes_effect(end):
-    world, leader = settled_world()
-    for run in world.cluster.serving():
+    scenario, leader = settled_scenario()
+    for run in scenario.cluster.serving():
         run.machine.disk.freeze()
-    first, second = add_learner(world, leader), add_learner(world, leader)
+    first, second = add_learner(scenario, leader), add_learner(scenario, leader)
     if end == "partition":
-        world.isolate(leader.member_id)
-    assert isinstance(world.until(lambda: first)[0], ReconfigurationRejected)
+        scenario.isolate(leader.member_id)
+    assert isinstance(scenario.until(lambda: first)[0], ReconfigurationRejected)
     assert str(second[0]) == ConfigChangeRejection.PENDING.value
-    world.cluster.heal()
-    world.settle()
+    scenario.cluster.heal()
+    scenario.settle()
     assert not leader.raft.is_member(9)
 
 
 def test_frozen_follower_keeps_serving_after_a_reconnection():
-    world, leader = settled_world()
-    frozen = world.others(leader)[0]
+    scenario, leader = settled_scenario()
+    frozen = scenario.others(leader)[0]
     frozen.machine.disk.freeze()
-    write(world, frozen)
-    world.isolate(frozen.member_id)
-    write(world, leader, "missed")
-    world.run(0.2)
-    world.heal()
-    assert world.read(frozen, "/key").node.value == "missed"
+    write(scenario, frozen)
+    scenario.isolate(frozen.member_id)
+    write(scenario, leader, "missed")
+    scenario.run(0.2)
+    scenario.heal()
+    assert scenario.read(frozen, "/key").node.value == "missed"
 
 
 def test_frozen_follower_of_a_mixed_cluster_stalls_once_the_window_is_full():
-    world, leader = settled_world(old=[1])
-    frozen = next(run for run in world.others(leader) if run.member_id != 1)
+    scenario, leader = settled_scenario(old=[1])
+    frozen = next(run for run in scenario.others(leader) if run.member_id != 1)
     frozen.machine.disk.freeze()
-    assert isinstance(write(world, frozen), AppliedResult)
+    assert isinstance(write(scenario, frozen), AppliedResult)
     for _ in range(100):
-        write(world, leader)
-        world.run(0.01)
-    world.run(0.5)
+        write(scenario, leader)
+        scenario.run(0.01)
+    scenario.run(0.5)
     assert not frozen.raft.sends_receipts
-    assert write(world, frozen).reason is UnavailableReason.DISK_STALLED
+    assert write(scenario, frozen).reason is UnavailableReason.DISK_STALLED
 
 
 @pytest.mark.parametrize("frozen", [0, 1, 3])
 def test_idle_leader_resigns_only_if_no_other_disk_is_frozen_too(frozen):
-    world, leader = settled_world()
-    followers, last_index = world.others(leader), leader.node.last_index
+    scenario, leader = settled_scenario()
+    followers, last_index = scenario.others(leader), leader.node.last_index
     for run in [leader, *followers][:frozen]:
         run.machine.disk.freeze()
-    world.run(20)
+    scenario.run(20)
     assert leader.node.is_leader == (frozen != 1)
     assert (leader.node.last_index > last_index) == bool(frozen)
-    assert world.read(followers[0], "/key") is None
+    assert scenario.read(followers[0], "/key") is None

@@ -12,7 +12,7 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.commands import Op
 from tests.simulator.scenarios.durability_helpers import single_node, slow_fsync
 
-from .world import World
+from .scenario import Scenario
 
 
 def test_acknowledged_write_on_a_single_member_survives_a_crash():
@@ -20,119 +20,121 @@ def test_acknowledged_write_on_a_single_member_survives_a_crash():
 
 
 def test_follower_without_space_for_leaders_snapshot_keeps_running():
-    world = World(3, snapshot_count=20, catchup_entries=0, disk_reserve_bytes=20_000)
-    leader = world.lead()
-    world.put(leader, "/seen", "by all")
-    world.settle()
-    late = world.others(leader)[0]
-    world.isolate(late.member_id)
+    scenario = Scenario(
+        3, snapshot_count=20, catchup_entries=0, disk_reserve_bytes=20_000
+    )
+    leader = scenario.lead()
+    scenario.put(leader, "/seen", "by all")
+    scenario.settle()
+    late = scenario.others(leader)[0]
+    scenario.isolate(late.member_id)
     for number in range(40):
-        world.put(leader, f"/k{number}", "v" * 1000)
+        scenario.put(leader, f"/k{number}", "v" * 1000)
     disk = late.machine.disk
     disk.capacity = disk.used + 50_000
-    world.heal()
-    world.run(10.0)
+    scenario.heal()
+    scenario.run(10.0)
     assert late.machine.run is late, "no failure, no restart"
     assert late.persistence.is_out_of_space
     assert not late.node.status().out_of_space
     assert late.node.status().leader == leader.member_id
-    assert world.value(late, "/seen") == "by all"
-    assert world.value(late, "/k0") is None
+    assert scenario.value(late, "/seen") == "by all"
+    assert scenario.value(late, "/k0") is None
     disk.capacity = 1 << 40
-    world.settle()
+    scenario.settle()
     assert late.machine.run is late
-    assert world.value(late, "/k39") == "v" * 1000
+    assert scenario.value(late, "/k39") == "v" * 1000
 
 
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_member_whose_disk_fills_between_two_measurements_waits_for_space(is_leader):
-    world = World(3, ahead_bytes=0)
-    leader = world.lead()
-    world.level()
-    full = leader if is_leader else world.others(leader)[0]
+    scenario = Scenario(3, ahead_bytes=0)
+    leader = scenario.lead()
+    scenario.level()
+    full = leader if is_leader else scenario.others(leader)[0]
     full.machine.disk.capacity = 0
-    world.put(leader, "/first", "v" * 1000)
-    world.run(15.0)
-    world.put(world.lead(), "/second", "v")
+    scenario.put(leader, "/first", "v" * 1000)
+    scenario.run(15.0)
+    scenario.put(scenario.lead(), "/second", "v")
     full.machine.disk.heal()
-    world.settle()
+    scenario.settle()
     assert full.machine.run is full, "no failure, no restart"
-    assert world.value(full, "/second") == "v"
+    assert scenario.value(full, "/second") == "v"
 
 
-def reduce_free_space(world, *machines):
+def reduce_free_space(scenario, *machines):
     """Reduce the machines' free space to just below the reserve."""
     for machine in machines:
         disk = machine.disk
-        disk.capacity = disk.used + world.cluster.tuning.disk_reserve_bytes - 1
+        disk.capacity = disk.used + scenario.cluster.tuning.disk_reserve_bytes - 1
 
 
-def leaders_during(world, seconds):
+def leaders_during(scenario, seconds):
     """Run for a while, and return the leaders that were elected in that time."""
-    leaders = world.cluster.invariants.leaders
+    leaders = scenario.cluster.invariants.leaders
     before = set(leaders)
-    world.run(seconds)
+    scenario.run(seconds)
     return [leaders[term] for term in sorted(set(leaders) - before)]
 
 
 def test_leader_keeps_leadership_when_all_members_are_low_on_disk_space():
-    world = World(3)
-    leader = world.lead()
-    reduce_free_space(world, *world.cluster.machines.values())
-    assert leaders_during(world, 60.0) == []
-    assert world.cluster.leader() is leader
+    scenario = Scenario(3)
+    leader = scenario.lead()
+    reduce_free_space(scenario, *scenario.cluster.machines.values())
+    assert leaders_during(scenario, 60.0) == []
+    assert scenario.cluster.leader() is leader
 
 
 def test_leader_low_on_disk_space_hands_leadership_to_the_only_member_with_space():
-    world = World(5)
-    leader = world.lead()
-    roomy, *others = world.others(leader)
-    reduce_free_space(world, leader.machine, *(run.machine for run in others))
-    assert leaders_during(world, 60.0) == [roomy.member_id]
-    world.put(roomy, "/k", "v")
+    scenario = Scenario(5)
+    leader = scenario.lead()
+    roomy, *others = scenario.others(leader)
+    reduce_free_space(scenario, leader.machine, *(run.machine for run in others))
+    assert leaders_during(scenario, 60.0) == [roomy.member_id]
+    scenario.put(roomy, "/k", "v")
 
 
 def test_deletes_and_ttl_refreshes_allowed_on_a_low_disk_do_not_fill_it_up():
     """The log is compacted in time, and retained old files are deleted too."""
-    world = World(3, snapshot_count=50, catchup_entries=0, segment_bytes=1024)
-    leader = world.lead()
-    world.put(leader, "/lock", "me", ttl=5)
-    machines = world.cluster.machines.values()
-    reduce_free_space(world, *machines)
-    world.run(1.5)
+    scenario = Scenario(3, snapshot_count=50, catchup_entries=0, segment_bytes=1024)
+    leader = scenario.lead()
+    scenario.put(leader, "/lock", "me", ttl=5)
+    machines = scenario.cluster.machines.values()
+    reduce_free_space(scenario, *machines)
+    scenario.run(1.5)
     for number in range(400):
-        world.run(0.05)
+        scenario.run(0.05)
         expiration = leader.machine.clock.wall_time_ns() + 5 * 10**9
         results = (
-            world.begin(leader, Op.DELETE, "/nothing")
+            scenario.begin(leader, Op.DELETE, "/nothing")
             if number % 50
-            else world.begin(
+            else scenario.begin(
                 leader, Op.UPDATE, "/lock", refresh=True, expiration_ns=expiration
             )
         )
-        world.until(lambda got=results: got)
+        scenario.until(lambda got=results: got)
         assert isinstance(results[0], AppliedResult)
-    floor = world.cluster.tuning.disk_reserve_bytes
+    floor = scenario.cluster.tuning.disk_reserve_bytes
     assert floor / 2 < 400 * 100, "it would have been full"
     for machine in machines:
         assert machine.disk.capacity - machine.disk.used > 0.7 * floor
-    assert world.value(leader, "/lock") == "me"
+    assert scenario.value(leader, "/lock") == "me"
 
 
 RESERVE_BYTES = 64 << 10
 LARGE_KEYS = {"key": b"large/", "range_end": b"large0"}
 
 
-def store_large_keys(world, run):
+def store_large_keys(scenario, run):
     """Store about five times the reserve in the v3 store."""
-    world.level()
+    scenario.level()
     for number in range(40):
-        world.result(run, "Put", key=b"large/%d" % number, value=bytes(8 << 10))
+        scenario.result(run, "Put", key=b"large/%d" % number, value=bytes(8 << 10))
 
 
-def delete_large_keys(world, run):
-    revision = world.result(run, "DeleteRange", **LARGE_KEYS).header.revision
-    world.result(run, "Compact", revision=revision)
+def delete_large_keys(scenario, run):
+    revision = scenario.result(run, "DeleteRange", **LARGE_KEYS).header.revision
+    scenario.result(run, "Compact", revision=revision)
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
@@ -141,83 +143,85 @@ def delete_large_keys(world, run):
 )
 def test_deleting_keys_frees_a_low_disk(snapshot_count, is_restarted):
     """No other rule makes a snapshot due, and the previous one would not fit again."""
-    world = World(1, snapshot_count=snapshot_count, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    store_large_keys(world, run)
+    scenario = Scenario(
+        1, snapshot_count=snapshot_count, disk_reserve_bytes=RESERVE_BYTES
+    )
+    run = scenario.lead()
+    store_large_keys(scenario, run)
     for _ in range(60):  # Use up the old files that a low disk deletes anyway.
-        reduce_free_space(world, run.machine)
-        world.run(1.5)
+        reduce_free_space(scenario, run.machine)
+        scenario.run(1.5)
     assert run.node.disk_space.is_low
     if is_restarted:
-        world.cluster.kill(run.machine)
-        world.run(10.0)
-        run = world.lead()
-    delete_large_keys(world, run)
-    world.until(lambda: not run.node.disk_space.is_low, 70.0)
-    world.result(run, "Put", key=b"small", value=b"1")
+        scenario.cluster.kill(run.machine)
+        scenario.run(10.0)
+        run = scenario.lead()
+    delete_large_keys(scenario, run)
+    scenario.until(lambda: not run.node.disk_space.is_low, 70.0)
+    scenario.result(run, "Put", key=b"small", value=b"1")
 
 
 @pytest.mark.parametrize("deleted_keys", [2, 6])
 def test_low_disk_frees_deleted_keys_from_the_current_wal_segment(deleted_keys):
     """Otherwise a snapshot would only take the space that further deletions need."""
-    world = World(1, segment_bytes=1 << 20, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    world.level()
+    scenario = Scenario(1, segment_bytes=1 << 20, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    scenario.level()
     for number in range(6):
         name = b"large" if number < deleted_keys else b"kept"
-        world.result(run, "Put", key=name + b"/%d" % number, value=bytes(7 << 10))
+        scenario.result(run, "Put", key=name + b"/%d" % number, value=bytes(7 << 10))
     disk = run.machine.disk
     disk.capacity = disk.used + RESERVE_BYTES * 7 // 8
-    delete_large_keys(world, run)
-    world.run(10.0)
+    delete_large_keys(scenario, run)
+    scenario.run(10.0)
     assert not run.node.disk_space.is_low
 
 
 def test_low_disk_saves_no_snapshot_before_it_has_applied_the_wal_that_it_replaces():
-    world = World(3, segment_bytes=1 << 20, disk_reserve_bytes=RESERVE_BYTES)
-    leader = world.lead()
-    world.level()
+    scenario = Scenario(3, segment_bytes=1 << 20, disk_reserve_bytes=RESERVE_BYTES)
+    leader = scenario.lead()
+    scenario.level()
     for key in (b"kept", b"large/"):
-        world.result(leader, "Put", key=key, value=bytes(20 << 10))
-    delete_large_keys(world, leader)
-    world.run(2.0)
-    for follower in world.others(leader):
+        scenario.result(leader, "Put", key=key, value=bytes(20 << 10))
+    delete_large_keys(scenario, leader)
+    scenario.run(2.0)
+    for follower in scenario.others(leader):
         follower.machine.disk.freeze()
-    world.begin(leader, Op.DELETE, "/uncommitted")
+    scenario.begin(leader, Op.DELETE, "/uncommitted")
     disk = leader.machine.disk
     disk.capacity = disk.used + RESERVE_BYTES * 3 // 4
-    world.run(5.0)
-    for follower in world.others(leader):
+    scenario.run(5.0)
+    for follower in scenario.others(leader):
         follower.machine.disk.heal()
-    world.until(lambda: not leader.node.disk_space.is_low)
+    scenario.until(lambda: not leader.node.disk_space.is_low)
 
 
 def test_low_disk_causes_no_snapshot_if_all_old_files_must_be_kept():
-    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
+    scenario = Scenario(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
     storage = run.persistence
     storage._settings = attrs.evolve(storage._settings, snapshots_keep=0, wals_keep=0)
     storage.wal._keep = storage._snapshots._keep = 0
-    store_large_keys(world, run)
-    reduce_free_space(world, run.machine)
-    delete_large_keys(world, run)
-    world.run(10.0)
-    assert not world.cluster.counts["snapshot_made"]
+    store_large_keys(scenario, run)
+    reduce_free_space(scenario, run.machine)
+    delete_large_keys(scenario, run)
+    scenario.run(10.0)
+    assert not scenario.cluster.counts["snapshot_made"]
 
 
 def test_low_disk_causes_no_snapshots_that_would_free_nothing():
     """Such a snapshot would take the space that deletions need."""
-    world = World(1, snapshot_count=20, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    world.level()
-    world.result(run, "Put", key=b"large/", value=bytes(16 << 10))
+    scenario = Scenario(1, snapshot_count=20, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    scenario.level()
+    scenario.result(run, "Put", key=b"large/", value=bytes(16 << 10))
     run.machine.disk.capacity = run.machine.disk.used + RESERVE_BYTES * 7 // 8
-    world.run(2.0)
+    scenario.run(2.0)
     for _ in range(20):
-        world.begin(run, Op.DELETE, "/nothing")
-    world.run(5.0)
+        scenario.begin(run, Op.DELETE, "/nothing")
+    scenario.run(5.0)
     assert run.node.disk_space.is_low
-    assert not world.cluster.counts["snapshot_made"]
+    assert not scenario.cluster.counts["snapshot_made"]
 
 
 def separate_wal_disk(run, *, wal_bytes, data_bytes):
@@ -228,36 +232,38 @@ def separate_wal_disk(run, *, wal_bytes, data_bytes):
 @pytest.mark.parametrize("snapshot_count", [30, 10_000])
 def test_small_wal_disk_holds_no_writes_back_while_snapshots_fit(snapshot_count):
     """The store outgrows the WAL's disk, although no key is deleted."""
-    world = World(1, snapshot_count=snapshot_count, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    world.level()
+    scenario = Scenario(
+        1, snapshot_count=snapshot_count, disk_reserve_bytes=RESERVE_BYTES
+    )
+    run = scenario.lead()
+    scenario.level()
     separate_wal_disk(run, wal_bytes=2 * RESERVE_BYTES, data_bytes=1 << 30)
     for number in range(40):
-        world.result(run, "Put", key=b"%d" % number, value=bytes(RESERVE_BYTES // 8))
-        world.run(0.2)
+        scenario.result(run, "Put", key=b"%d" % number, value=bytes(RESERVE_BYTES // 8))
+        scenario.run(0.2)
         assert not run.node.disk_space.is_low
-    assert world.cluster.counts["snapshot_made"] <= 21
+    assert scenario.cluster.counts["snapshot_made"] <= 21
 
 
 def test_low_wal_disk_causes_no_snapshot_that_would_make_the_data_disk_lower():
-    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    world.level()
-    world.result(run, "Put", key=b"large/", value=bytes(RESERVE_BYTES * 3 // 4))
+    scenario = Scenario(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    scenario.level()
+    scenario.result(run, "Put", key=b"large/", value=bytes(RESERVE_BYTES * 3 // 4))
     separate_wal_disk(
         run, wal_bytes=RESERVE_BYTES * 7 // 4, data_bytes=RESERVE_BYTES * 9 // 8
     )
-    world.run(10.0)
+    scenario.run(10.0)
     assert run.node.disk_space.is_low
-    assert not world.cluster.counts["snapshot_made"]
-    delete_large_keys(world, run)
-    world.until(lambda: not run.node.disk_space.is_low, 70.0)
+    assert not scenario.cluster.counts["snapshot_made"]
+    delete_large_keys(scenario, run)
+    scenario.until(lambda: not run.node.disk_space.is_low, 70.0)
 
 
 def test_snapshot_for_a_low_wal_disk_leaves_space_for_deletions():
-    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    store_large_keys(world, run)
+    scenario = Scenario(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    store_large_keys(scenario, run)
     disk = run.machine.disk
     snapshot_bytes = sum(map(len, run.v3.snapshot().chunks))
     separate_wal_disk(
@@ -265,135 +271,137 @@ def test_snapshot_for_a_low_wal_disk_leaves_space_for_deletions():
         wal_bytes=disk.used + RESERVE_BYTES * 7 // 8,
         data_bytes=snapshot_bytes + RESERVE_BYTES * 3 // 8,
     )
-    world.run(10.0)
+    scenario.run(10.0)
     assert RESERVE_BYTES // 2 <= run.node.disk_space.free_bytes < RESERVE_BYTES
-    delete_large_keys(world, run)
-    world.until(lambda: not run.node.disk_space.is_low, 70.0)
+    delete_large_keys(scenario, run)
+    scenario.until(lambda: not run.node.disk_space.is_low, 70.0)
 
 
-def compact_during_a_read(world, run):
+def compact_during_a_read(scenario, run):
     """Return a pin that keeps some compacted history until it is dropped."""
-    world.level()
+    scenario.level()
     for _ in range(4):
-        world.result(run, "Put", key=b"large/", value=bytes(8 << 10))
-    world.result(run, "Compact", revision=run.v3.revision)
-    world.until(lambda: run.v3.size < 16 << 10)
+        scenario.result(run, "Put", key=b"large/", value=bytes(8 << 10))
+    scenario.result(run, "Compact", revision=run.v3.revision)
+    scenario.until(lambda: run.v3.size < 16 << 10)
     read = run.v3._store.pin_history()
-    delete_large_keys(world, run)
+    delete_large_keys(scenario, run)
     return read
 
 
 def test_slow_read_does_not_postpone_the_snapshot_of_a_nearly_full_disk():
-    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    _read = compact_during_a_read(world, run)
+    scenario = Scenario(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    _read = compact_during_a_read(scenario, run)
     run.machine.disk.capacity = run.machine.disk.used + RESERVE_BYTES // 2 - 1
-    world.until(lambda: run.node.snapshots.newest)
+    scenario.until(lambda: run.node.snapshots.newest)
 
 
 def test_low_disk_is_freed_of_history_that_was_in_use_during_the_compaction():
     """No entry follows the compaction, so the next snapshot is the last one."""
-    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    read = compact_during_a_read(world, run)
+    scenario = Scenario(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    read = compact_during_a_read(scenario, run)
     for second in range(10):
         read = read if second < 5 else None
-        reduce_free_space(world, run.machine)
-        world.run(1.0)
+        reduce_free_space(scenario, run.machine)
+        scenario.run(1.0)
     assert 0 < run.node.snapshots.newest_bytes < 8 << 10
 
 
 def test_snapshot_that_ran_out_of_space_does_not_keep_compacted_history():
-    world = World(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    store_large_keys(world, run)
+    scenario = Scenario(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    store_large_keys(scenario, run)
     disk = run.machine.disk
     disk.capacity = disk.used + 2 * RESERVE_BYTES
     gc.disable()  # Full garbage collections are rare in a real member.
     try:
         while not run.node.snapshots.is_out_of_space:
-            world.result(run, "Put", key=b"small", value=b"1")
-        delete_large_keys(world, run)
-        world.until(lambda: run.v3.size < 8 << 10)
+            scenario.result(run, "Put", key=b"small", value=b"1")
+        delete_large_keys(scenario, run)
+        scenario.until(lambda: run.v3.size < 8 << 10)
     finally:
         gc.enable()
 
 
 @pytest.mark.parametrize("spare_eighths", [3, 5, 7])
 def test_snapshot_that_borrows_from_the_reserve_returns_it(spare_eighths):
-    world = World(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    store_large_keys(world, run)
+    scenario = Scenario(1, snapshot_count=50, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    store_large_keys(scenario, run)
     disk = run.machine.disk
     snapshot_bytes = sum(map(len, run.v3.snapshot().chunks))
     disk.capacity = disk.used + snapshot_bytes + RESERVE_BYTES * spare_eighths // 8
     for _ in range(10):
-        world.result(run, "Put", key=b"small", value=b"1")
-    world.run(10.0)
+        scenario.result(run, "Put", key=b"small", value=b"1")
+    scenario.run(10.0)
     assert run.node.snapshots.newest
     assert not run.node.disk_space.is_low
-    world.result(run, "Put", key=b"small", value=b"2")
+    scenario.result(run, "Put", key=b"small", value=b"2")
 
 
 def test_snapshot_that_a_low_disk_postponed_is_saved_once_space_is_added():
     """Otherwise ``kvd_snapshot_out_of_space`` would stay 1 on a healthy member."""
-    world = World(1, disk_reserve_bytes=RESERVE_BYTES)
-    run = world.lead()
-    store_large_keys(world, run)
-    store_large_keys(world, run)
-    world.result(run, "Compact", revision=run.v3.revision)
-    reduce_free_space(world, run.machine)
-    world.until(lambda: run.node.snapshots.is_out_of_space)
+    scenario = Scenario(1, disk_reserve_bytes=RESERVE_BYTES)
+    run = scenario.lead()
+    store_large_keys(scenario, run)
+    store_large_keys(scenario, run)
+    scenario.result(run, "Compact", revision=run.v3.revision)
+    reduce_free_space(scenario, run.machine)
+    scenario.until(lambda: run.node.snapshots.is_out_of_space)
     run.machine.disk.capacity = 1 << 40
-    world.until(lambda: not run.node.snapshots.is_out_of_space)
+    scenario.until(lambda: not run.node.snapshots.is_out_of_space)
 
 
 def test_follower_gets_a_snapshot_that_fits_only_since_keys_were_deleted():
     """The quorum depends on that follower, so no write can commit without it."""
-    world = World(
+    scenario = Scenario(
         3, snapshot_count=30, memory_log_bytes=20_000, disk_reserve_bytes=RESERVE_BYTES
     )
-    leader = world.lead()
-    store_large_keys(world, leader)
-    late, other = world.others(leader)
-    world.isolate(late.member_id)
-    world.run(3.0)
+    leader = scenario.lead()
+    store_large_keys(scenario, leader)
+    late, other = scenario.others(leader)
+    scenario.isolate(late.member_id)
+    scenario.run(3.0)
     disk = leader.machine.disk
     for _ in range(3):
-        world.result(leader, "Put", key=b"large/0", value=bytes(8 << 10))
-    delete_large_keys(world, leader)
+        scenario.result(leader, "Put", key=b"large/0", value=bytes(8 << 10))
+    delete_large_keys(scenario, leader)
     assert leader.node.snapshots.newest_bytes > 2 * RESERVE_BYTES
     disk.capacity = disk.used + 2 * RESERVE_BYTES
-    world.run(1.5)
-    world.heal()
-    world.isolate(other.member_id)
-    world.until(lambda: late.v3.revision == leader.v3.revision)
-    world.result(world.lead(), "Put", key=b"small", value=b"1")
+    scenario.run(1.5)
+    scenario.heal()
+    scenario.isolate(other.member_id)
+    scenario.until(lambda: late.v3.revision == leader.v3.revision)
+    scenario.result(scenario.lead(), "Put", key=b"small", value=b"1")
 
 
 def test_restarting_all_members_reproduces_the_same_keys_and_events():
     """Restarting all members reproduces exactly the same state."""
-    world = World(3, snapshot_count=30, catchup_entries=3)
+    scenario = Scenario(3, snapshot_count=30, catchup_entries=3)
     for number in range(90):
-        leader = world.lead()
-        world.begin(leader, Op.SET, f"/k{number % 5}", str(number))
-        world.begin(leader, Op.CREATE_IN_ORDER, "/q", str(number))
-        world.begin(leader, Op.DELETE, f"/k{(number + 2) % 5}")
-        world.put(leader, f"/ttl/{number}", "t", ttl=0.5 if number % 2 else 500)
-    world.run(2.0)
-    world.settle()
-    notified = list(world.cluster.event_log.events)
+        leader = scenario.lead()
+        scenario.begin(leader, Op.SET, f"/k{number % 5}", str(number))
+        scenario.begin(leader, Op.CREATE_IN_ORDER, "/q", str(number))
+        scenario.begin(leader, Op.DELETE, f"/k{(number + 2) % 5}")
+        scenario.put(leader, f"/ttl/{number}", "t", ttl=0.5 if number % 2 else 500)
+    scenario.run(2.0)
+    scenario.settle()
+    notified = list(scenario.cluster.event_log.events)
     keys = [event.node.key for event in notified if event.action != "expire"]
-    views = {key: world.value(world.lead(), key) for key in keys if key.startswith("/")}
+    views = {
+        key: scenario.value(scenario.lead(), key) for key in keys if key.startswith("/")
+    }
     for _ in range(2):
-        for machine in world.cluster.machines.values():
-            world.cluster.kill(machine)
-        leader = world.lead()
-        world.settle()
+        for machine in scenario.cluster.machines.values():
+            scenario.cluster.kill(machine)
+        leader = scenario.lead()
+        scenario.settle()
         # Each member has republished all events, and they were compared with the
         # history.
-        assert world.cluster.event_log.events[: len(notified)] == notified
-        assert {key: world.value(leader, key) for key in views} == views
+        assert scenario.cluster.event_log.events[: len(notified)] == notified
+        assert {key: scenario.value(leader, key) for key in views} == views
 
 
 @pytest.mark.parametrize("hash_seed", ["0", "4711"])
@@ -421,19 +429,21 @@ def test_slow_fsync_does_not_stop_heartbeats(whose):
 
 def test_restart_keeps_data_although_initial_cluster_state_is_still_set_to_new():
     """The bootstrap options are still set, but must be ignored on a restart."""
-    world = World(3)
-    leader = world.lead()
+    scenario = Scenario(3)
+    leader = scenario.lead()
     for number in range(5):
-        world.put(leader, f"/k{number}", str(number))
-    world.settle()
+        scenario.put(leader, f"/k{number}", str(number))
+    scenario.settle()
     index = leader.v2.index
-    for machine in world.cluster.machines.values():
+    for machine in scenario.cluster.machines.values():
         assert machine.initial_members
-        world.cluster.kill(machine)
-    leader = world.lead()
-    world.settle()
-    assert [world.value(leader, f"/k{number}") for number in range(5)] == list("01234")
+        scenario.cluster.kill(machine)
+    leader = scenario.lead()
+    scenario.settle()
+    assert [scenario.value(leader, f"/k{number}") for number in range(5)] == list(
+        "01234"
+    )
     assert leader.v2.index >= index
     assert [record.member_id for record in leader.cluster.members()] == [1, 2, 3]
-    first = world.cluster.invariants.applied
+    first = scenario.cluster.invariants.applied
     assert [first[number][0] for number in (1, 2, 3)] == [1, 1, 1]

@@ -14,10 +14,10 @@ from tests.simulator.ledger import NEW, OLD
 from tests.simulator.scenarios.mutants_helpers import SEEDS_MAX
 from tests.simulator.simulated_member import record_of
 
-from .world import World
+from .scenario import Scenario
 
 
-class MixedReleaseWorld(World):
+class MixedReleaseScenario(Scenario):
     """A cluster whose members run the given releases, in order of member ID."""
 
     def __init__(self, *releases, **tuning):
@@ -78,23 +78,23 @@ class MixedReleaseWorld(World):
 
 
 def test_new_state_machine_is_enabled_once_the_last_member_is_upgraded():
-    world = MixedReleaseWorld(OLD, OLD, OLD)
-    world.put(world.lead(), "/k", "1")
+    scenario = MixedReleaseScenario(OLD, OLD, OLD)
+    scenario.put(scenario.lead(), "/k", "1")
     for member_id in (1, 2, 3):
-        world.settle()
-        assert world.level() == {OLD}
-        run = world.install(member_id, NEW)
-        world.put(run, "/k", str(member_id))
+        scenario.settle()
+        assert scenario.level() == {OLD}
+        run = scenario.install(member_id, NEW)
+        scenario.put(run, "/k", str(member_id))
         if member_id < 3:
-            rejected = world.write(run, "too early")
+            rejected = scenario.write(run, "too early")
             assert isinstance(rejected, Unavailable)
             assert rejected.reason is UnavailableReason.FEATURE_LEVEL
             assert not rejected.may_take_effect
     # Once the last member is ready to serve, the new state machine is available.
-    assert world.write(run, "first").value
-    world.settle()
-    assert world.level() == {NEW}
-    assert len(world.ledgers()) == 1
+    assert scenario.write(run, "first").value
+    scenario.settle()
+    assert scenario.level() == {NEW}
+    assert len(scenario.ledgers()) == 1
 
 
 @pytest.mark.parametrize(
@@ -102,67 +102,67 @@ def test_new_state_machine_is_enabled_once_the_last_member_is_upgraded():
     [{"feature_level": OLD}, {"name": "old"}, {"client_urls": ("http://old:2379",)}],
 )
 def test_member_corrects_attributes_that_its_previous_process_published_late(outdated):
-    world = MixedReleaseWorld(NEW, NEW, OLD)
-    leader = world.lead()
-    world.settle()
+    scenario = MixedReleaseScenario(NEW, NEW, OLD)
+    leader = scenario.lead()
+    scenario.settle()
     current = leader.cluster.member(2)
     old = attrs.evolve(current, **outdated)
     late = encode_publish_request(
         2, old.name, old.client_urls, old.directory_id, old.feature_level
     )
-    results = world.submit(leader, lambda run: run.node.propose("cluster", late))
-    world.until(lambda: results)
+    results = scenario.submit(leader, lambda run: run.node.propose("cluster", late))
+    scenario.until(lambda: results)
     assert results[0].value == old
-    world.until(lambda: leader.cluster.member(2) == current)
+    scenario.until(lambda: leader.cluster.member(2) == current)
     index = leader.node.applied_index
-    world.run(2.0)
-    applied = world.cluster.invariants.applied
+    scenario.run(2.0)
+    applied = scenario.cluster.invariants.applied
     assert not [at for at in applied if at > index and b"publish" in applied[at][1]]
 
 
 def test_members_can_be_downgraded_until_all_have_been_upgraded():
-    world = MixedReleaseWorld(NEW, NEW, OLD, snapshot_count=5)
-    leader = world.lead()
+    scenario = MixedReleaseScenario(NEW, NEW, OLD, snapshot_count=5)
+    leader = scenario.lead()
     for number in range(20):
-        world.put(leader, "/k", str(number))
+        scenario.put(leader, "/k", str(number))
     for member_id in (1, 2):
-        world.install(member_id, OLD)
-    world.install(3, NEW)
-    world.put(world.lead(), "/k", "after")
-    world.settle()
-    assert world.level() == {OLD}
+        scenario.install(member_id, OLD)
+    scenario.install(3, NEW)
+    scenario.put(scenario.lead(), "/k", "after")
+    scenario.settle()
+    assert scenario.level() == {OLD}
 
 
 def test_all_members_reject_a_forwarded_request_that_needs_a_higher_feature_level():
-    world = MixedReleaseWorld(NEW, OLD, NEW)
-    world.lead()
-    rejected = world.write(world.member(2), "line")
+    scenario = MixedReleaseScenario(NEW, OLD, NEW)
+    scenario.lead()
+    rejected = scenario.write(scenario.member(2), "line")
     assert rejected.value.code == 300
-    world.settle()
-    assert world.ledgers() == {b"[{}, 0]"}
+    scenario.settle()
+    assert scenario.ledgers() == {b"[{}, 0]"}
 
 
 def test_old_release_reads_a_new_releases_snapshot_before_the_feature_level_rises():
-    world = MixedReleaseWorld(NEW, NEW, OLD, snapshot_count=5, catchup_entries=0)
-    world.lead()
-    world.stop(3)
+    scenario = MixedReleaseScenario(NEW, NEW, OLD, snapshot_count=5, catchup_entries=0)
+    scenario.lead()
+    scenario.stop(3)
     for number in range(30):
-        world.put(world.lead(), f"/k{number}", "v")
-    world.start(3, OLD)
-    run = world.member(3)
-    world.settle()
+        scenario.put(scenario.lead(), f"/k{number}", "v")
+    scenario.start(3, OLD)
+    run = scenario.member(3)
+    scenario.settle()
     assert run.restored_index > 20
-    assert world.level() == {OLD}
+    assert scenario.level() == {OLD}
 
 
 @pytest.mark.parametrize("way", ["entries", "snapshot"])
 def test_old_release_exits_without_losing_data_when_the_feature_level_rises(way):
     tuning = {"snapshot_count": 5, "catchup_entries": 0} if way == "snapshot" else {}
-    world = MixedReleaseWorld(NEW, NEW, NEW, **tuning)
-    world.until(world.cluster.leader)
+    scenario = MixedReleaseScenario(NEW, NEW, NEW, **tuning)
+    scenario.until(scenario.cluster.leader)
     # A member announces support for the new level, and is down when it is raised.
-    runs = world.cluster.serving
-    world.until(
+    runs = scenario.cluster.serving
+    scenario.until(
         lambda: any(
             len(run.cluster.members()) == 3
             and run.cluster.supported_feature_level == NEW > run.cluster.feature_level
@@ -170,20 +170,20 @@ def test_old_release_exits_without_losing_data_when_the_feature_level_rises(way)
         )
     )
     away = next(run.member_id for run in runs() if not run.node.is_leader)
-    world.stop(away)
-    leader = world.wait_for_new_level()
+    scenario.stop(away)
+    leader = scenario.wait_for_new_level()
     for number in range(20):
-        world.put(leader, f"/k{number}", "v")
-        world.write(leader, str(number))
+        scenario.put(leader, f"/k{number}", "v")
+        scenario.write(leader, str(number))
     for _ in range(2):  # it exits on every start
-        world.start(away, OLD)
-        world.expect_exit()
-        world.stop(away)
-    world.put(leader, "/k", "without it")
-    world.start(away, NEW)
-    run = world.member(away)
-    world.settle()
-    assert len(world.ledgers()) == 1
+        scenario.start(away, OLD)
+        scenario.expect_exit()
+        scenario.stop(away)
+    scenario.put(leader, "/k", "without it")
+    scenario.start(away, NEW)
+    run = scenario.member(away)
+    scenario.settle()
+    assert len(scenario.ledgers()) == 1
     assert run.ledger.lines["19"]
     assert bool(run.restored_index) is (way == "snapshot")
 
@@ -191,26 +191,26 @@ def test_old_release_exits_without_losing_data_when_the_feature_level_rises(way)
 @pytest.mark.parametrize("count", [5, 10_000])
 def test_old_release_refuses_to_start_on_data_with_a_higher_feature_level(count):
     """The member learns the level from its own snapshot or log, without any peers."""
-    world = MixedReleaseWorld(NEW, NEW, NEW, snapshot_count=count)
-    leader = world.wait_for_new_level()
+    scenario = MixedReleaseScenario(NEW, NEW, NEW, snapshot_count=count)
+    leader = scenario.wait_for_new_level()
     for number in range(20):
-        world.write(leader, str(number))
-    world.settle()
+        scenario.write(leader, str(number))
+    scenario.settle()
     for member_id in (1, 2, 3):
-        world.stop(member_id)
-    world.start(1, OLD)
-    world.expect_exit()
-    world.stop(1)
+        scenario.stop(member_id)
+    scenario.start(1, OLD)
+    scenario.expect_exit()
+    scenario.stop(1)
     for member_id in (1, 2, 3):
-        world.start(member_id, NEW)
-    world.write(world.lead(), "on it goes")
-    world.settle()
-    assert len(world.ledgers()) == 1
+        scenario.start(member_id, NEW)
+    scenario.write(scenario.lead(), "on it goes")
+    scenario.settle()
+    assert len(scenario.ledgers()) == 1
 
 
 def an_old_leader_finds_the_raise(seed):
     """Restart an old release with an uncommitted level raise. Return whether it led."""
-    world = MixedReleaseWorld(NEW, NEW, NEW, seed=seed)
+    scenario = MixedReleaseScenario(NEW, NEW, NEW, seed=seed)
 
     def has_raise(run):
         log = run.core.log
@@ -220,25 +220,27 @@ def an_old_leader_finds_the_raise(seed):
         )
 
     def stored():
-        followers = [run for run in world.cluster.serving() if not run.node.is_leader]
+        followers = [
+            run for run in scenario.cluster.serving() if not run.node.is_leader
+        ]
         return all(map(has_raise, followers)) and followers
 
-    old, other = (run.member_id for run in world.until(stored))
-    assert max(world.level()) < NEW
+    old, other = (run.member_id for run in scenario.until(stored))
+    assert max(scenario.level()) < NEW
     for member_id in (1, 2, 3):
-        world.stop(member_id)
+        scenario.stop(member_id)
     leaders = set()
-    world.cluster.observer = lambda run: leaders.add(
+    scenario.cluster.observer = lambda run: leaders.add(
         run.ready and run.node.is_leader and run.member_id
     )
-    world.start(old, OLD)
-    world.start(other, NEW)
-    world.expect_exit()
-    world.stop(old)
+    scenario.start(old, OLD)
+    scenario.start(other, NEW)
+    scenario.expect_exit()
+    scenario.stop(old)
     for member_id in {1, 2, 3} - {other}:
-        world.start(member_id, NEW)
-    world.wait_for_new_level()
-    world.settle()
+        scenario.start(member_id, NEW)
+    scenario.wait_for_new_level()
+    scenario.settle()
     return old in leaders
 
 
@@ -246,56 +248,56 @@ def test_old_release_leader_commits_a_new_feature_level_but_exits_before_applyin
     assert any(an_old_leader_finds_the_raise(str(seed)) for seed in range(SEEDS_MAX))
 
 
-def add_learner(world, member_id):
+def add_learner(scenario, member_id):
     change = ConfigChange(
         ConfigChangeKind.ADD_LEARNER, member_id, encode_record(record_of(member_id))
     )
-    results = world.submit(world.lead(), lambda run: run.node.reconfigure(change))
-    world.until(lambda: results)
-    return world.cluster.add_machine(member_id)
+    results = scenario.submit(scenario.lead(), lambda run: run.node.reconfigure(change))
+    scenario.until(lambda: results)
+    return scenario.cluster.add_machine(member_id)
 
 
 def test_old_release_cannot_join_a_cluster_with_a_higher_feature_level():
-    world = MixedReleaseWorld(NEW, NEW, NEW)
-    world.wait_for_new_level()
-    add_learner(world, 4)
-    world.cluster.failed = lambda run, error: world.cluster.problems.append(error)
-    world.start(4, OLD)
-    world.expect_exit(
+    scenario = MixedReleaseScenario(NEW, NEW, NEW)
+    scenario.wait_for_new_level()
+    add_learner(scenario, 4)
+    scenario.cluster.failed = lambda run, error: scenario.cluster.problems.append(error)
+    scenario.start(4, OLD)
+    scenario.expect_exit(
         ConfigError, f"initial-cluster: .* level {NEW}, .* install a newer"
     )
-    world.stop(4)
-    world.start(4, NEW)
-    world.until(lambda: 4 in world.lead().membership().voters)
-    world.settle()
-    assert len(world.ledgers()) == 1
+    scenario.stop(4)
+    scenario.start(4, NEW)
+    scenario.until(lambda: 4 in scenario.lead().membership().voters)
+    scenario.settle()
+    assert len(scenario.ledgers()) == 1
 
 
 def test_feature_level_is_not_raised_while_an_added_member_has_not_started_yet():
-    world = MixedReleaseWorld(NEW, NEW, OLD)
-    add_learner(world, 4)
-    world.install(3, NEW)
-    world.run(5.0)
-    assert max(world.level()) < NEW
-    world.start(4, NEW)
-    world.until(lambda: world.level() == {NEW})
+    scenario = MixedReleaseScenario(NEW, NEW, OLD)
+    add_learner(scenario, 4)
+    scenario.install(3, NEW)
+    scenario.run(5.0)
+    assert max(scenario.level()) < NEW
+    scenario.start(4, NEW)
+    scenario.until(lambda: scenario.level() == {NEW})
 
 
 @pytest.mark.parametrize("count", [5, 10_000])
 def test_forced_new_cluster_keeps_its_feature_level(count):
-    world = MixedReleaseWorld(NEW, NEW, NEW, snapshot_count=count)
-    leader = world.wait_for_new_level()
+    scenario = MixedReleaseScenario(NEW, NEW, NEW, snapshot_count=count)
+    leader = scenario.wait_for_new_level()
     for number in range(20):
-        world.write(leader, str(number))
-    world.settle()
-    for machine in list(world.cluster.machines.values()):
+        scenario.write(leader, str(number))
+    scenario.settle()
+    for machine in list(scenario.cluster.machines.values()):
         if machine is not leader.machine:
-            world.cluster.destroy(machine)
+            scenario.cluster.destroy(machine)
     clusters = []
-    world.cluster.branched = clusters.append
+    scenario.cluster.branched = clusters.append
     leader.machine.feature_level_max = OLD
-    world.cluster.force(leader.machine)
-    world.expect_exit()
+    scenario.cluster.force(leader.machine)
+    scenario.expect_exit()
     (cluster,) = clusters
     (machine,) = cluster.machines.values()
     cluster.restarts = False
@@ -303,7 +305,7 @@ def test_forced_new_cluster_keeps_its_feature_level(count):
     assert machine.forced
     machine.feature_level_max = NEW
     cluster.start(machine)
-    world.until(lambda: cluster.leader() and cluster.leader().ready)
+    scenario.until(lambda: cluster.leader() and cluster.leader().ready)
     (run,) = cluster.serving()
     assert run.cluster.feature_level == NEW
     assert "first" in run.ledger.lines

@@ -18,11 +18,11 @@ from tests.simulator.scenarios.membership_helpers import (
 from tests.simulator.simulated_member import peer_url_of, record_of
 from tests.simulator.transport import DialingTransport
 
-from .world import World
+from .scenario import Scenario
 
 
-def configurations(world):
-    return {run.raft.status().configuration for run in world.cluster.serving()}
+def configurations(scenario):
+    return {run.raft.status().configuration for run in scenario.cluster.serving()}
 
 
 def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():
@@ -31,66 +31,66 @@ def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():
 
 def test_removed_member_learns_of_removal():
     for member_id in (1, 2, 3):  # one of these is the leader
-        world = World(3)
-        world.lead()
-        change(world, ConfigChangeKind.REMOVE, member_id)
-        world.until(lambda: world.machine(member_id).removed)
+        scenario = Scenario(3)
+        scenario.lead()
+        change(scenario, ConfigChangeKind.REMOVE, member_id)
+        scenario.until(lambda: scenario.machine(member_id).removed)
         rest = [other for other in (1, 2, 3) if other != member_id]
-        leader = world.lead(among=rest)
-        world.put(leader, "/k", "v")
-        world.settle()
+        leader = scenario.lead(among=rest)
+        scenario.put(leader, "/k", "v")
+        scenario.settle()
 
 
 def test_snapshot_includes_the_cluster_membership():
-    world = World(3, snapshot_count=8, catchup_entries=0, promote_learners=False)
-    leader = world.lead()
-    slow = world.others(leader)[0].member_id
-    world.isolate(slow)
-    add_learner(world, 4)
-    world.isolate(slow)
-    world.until(
+    scenario = Scenario(3, snapshot_count=8, catchup_entries=0, promote_learners=False)
+    leader = scenario.lead()
+    slow = scenario.others(leader)[0].member_id
+    scenario.isolate(slow)
+    add_learner(scenario, 4)
+    scenario.isolate(slow)
+    scenario.until(
         lambda: (
-            world.lead().raft.status().progress
-            and world.member(4).node.applied_index >= 5
+            scenario.lead().raft.status().progress
+            and scenario.member(4).node.applied_index >= 5
         )
     )
-    change(world, ConfigChangeKind.ADD_VOTER, 4)
+    change(scenario, ConfigChangeKind.ADD_VOTER, 4)
     for number in range(40):
-        world.put(world.lead(), "/k", str(number))
-    world.heal()
-    world.settle()
-    assert world.cluster.counts["snapshot_restored"] >= 1
-    (before,) = configurations(world)
+        scenario.put(scenario.lead(), "/k", str(number))
+    scenario.heal()
+    scenario.settle()
+    assert scenario.cluster.counts["snapshot_restored"] >= 1
+    (before,) = configurations(scenario)
     assert before.voters == {1, 2, 3, 4}
-    assert world.member(slow).cluster.members() == world.lead().cluster.members()
-    for machine in list(world.cluster.machines.values()):
-        world.cluster.power_cut(machine)
-    world.lead()
-    world.settle()
-    assert configurations(world) == {before}
+    assert scenario.member(slow).cluster.members() == scenario.lead().cluster.members()
+    for machine in list(scenario.cluster.machines.values()):
+        scenario.cluster.power_cut(machine)
+    scenario.lead()
+    scenario.settle()
+    assert configurations(scenario) == {before}
 
 
 def test_config_changes_are_replayed_at_restart():
-    world = World(3, promote_learners=False)
-    world.lead()
-    add_learner(world, 4)
-    add_learner(world, 5)
-    world.run(1.0)
-    change(world, ConfigChangeKind.ADD_VOTER, 4)
-    change(world, ConfigChangeKind.REMOVE, 2)
-    world.until(lambda: world.machine(2).removed)
-    world.settle()
-    (before,) = configurations(world)
+    scenario = Scenario(3, promote_learners=False)
+    scenario.lead()
+    add_learner(scenario, 4)
+    add_learner(scenario, 5)
+    scenario.run(1.0)
+    change(scenario, ConfigChangeKind.ADD_VOTER, 4)
+    change(scenario, ConfigChangeKind.REMOVE, 2)
+    scenario.until(lambda: scenario.machine(2).removed)
+    scenario.settle()
+    (before,) = configurations(scenario)
     assert (before.voters, before.learners) == ({1, 3, 4}, {5})
     for _ in range(3):
-        for machine in world.cluster.machines.values():
+        for machine in scenario.cluster.machines.values():
             if not machine.removed:
-                world.cluster.power_cut(machine)
-        world.lead()
-        world.settle()
-        assert configurations(world) == {before}
+                scenario.cluster.power_cut(machine)
+        scenario.lead()
+        scenario.settle()
+        assert configurations(scenario) == {before}
         assert {
-            record.member_id for record in world.lead().cluster.members()
+            record.member_id for record in scenario.lead().cluster.members()
         } == before.voters | before.learners
 
 
@@ -99,14 +99,14 @@ def test_new_member_catches_up_and_becomes_a_voter():
 
 
 def newcomer_joins(**how):
-    world = World(3, snapshot_count=8, catchup_entries=0, **how)
+    scenario = Scenario(3, snapshot_count=8, catchup_entries=0, **how)
     for number in range(30):
-        world.put(world.lead(), "/k", str(number))
-    add_learner(world, 4)
-    world.until(lambda: voters(world) == {1, 2, 3, 4})
-    world.settle()
-    assert world.cluster.counts["snapshot_restored"] >= 1
-    world.put(world.member(4), "/k", "by the newcomer")
+        scenario.put(scenario.lead(), "/k", str(number))
+    add_learner(scenario, 4)
+    scenario.until(lambda: voters(scenario) == {1, 2, 3, 4})
+    scenario.settle()
+    assert scenario.cluster.counts["snapshot_restored"] >= 1
+    scenario.put(scenario.member(4), "/k", "by the newcomer")
 
 
 def test_adding_a_member_does_not_reduce_availability():
@@ -115,21 +115,21 @@ def test_adding_a_member_does_not_reduce_availability():
 
 
 def test_wrong_peer_url_of_new_member_does_not_disturb_cluster():
-    world = World(3)
-    leader = world.lead()
+    scenario = Scenario(3)
+    leader = scenario.lead()
     term = leader.raft.term
-    add_learner(world, 4, peer_urls=(peer_url_of(4, network=255),))
+    add_learner(scenario, 4, peer_urls=(peer_url_of(4, network=255),))
     for number in range(20):
-        world.put(leader, "/k", str(number))
-        world.run(0.5)
-    assert world.lead() is leader
+        scenario.put(leader, "/k", str(number))
+        scenario.run(0.5)
+    assert scenario.lead() is leader
     assert leader.raft.term == term
-    assert voters(world) == {1, 2, 3}
+    assert voters(scenario) == {1, 2, 3}
     # its join was rejected
-    assert 4 not in {run.member_id for run in world.cluster.serving()}
-    change(world, ConfigChangeKind.UPDATE, 4, peer_urls=record_of(4).peer_urls)
-    world.until(lambda: voters(world) == {1, 2, 3, 4})
-    world.settle()
+    assert 4 not in {run.member_id for run in scenario.cluster.serving()}
+    change(scenario, ConfigChangeKind.UPDATE, 4, peer_urls=record_of(4).peer_urls)
+    scenario.until(lambda: voters(scenario) == {1, 2, 3, 4})
+    scenario.settle()
 
 
 def test_members_reconnect_after_a_peer_url_is_updated():
@@ -147,23 +147,23 @@ def test_removing_one_of_two_members_survives_a_power_loss():
 
 
 def one_of_two_is_removed(seed, **how):
-    world = World(2, seed=f"two {seed}", **how)
-    leader = world.lead()
+    scenario = Scenario(2, seed=f"two {seed}", **how)
+    leader = scenario.lead()
     stays, goes = leader.member_id, 3 - leader.member_id
     requested = ConfigChange(ConfigChangeKind.REMOVE, goes)
-    machine = world.machine(stays)
-    world.submit(leader, lambda run: run.node.reconfigure(requested))
+    machine = scenario.machine(stays)
+    scenario.submit(leader, lambda run: run.node.reconfigure(requested))
     machine.disk.crash_after = seed
-    world.run(0.2)
+    scenario.run(0.2)
     machine.disk.crash_after = -1
     if machine.run is not None and machine.run.ready:
-        world.cluster.power_cut(machine)
-    world.member(stays)
-    if goes in world.lead().raft.status().configuration.voters:
-        change(world, ConfigChangeKind.REMOVE, goes)
-    world.until(lambda: world.machine(goes).removed)
-    assert voters(world) == {stays}
-    world.put(world.member(stays), "/k", "v")
+        scenario.cluster.power_cut(machine)
+    scenario.member(stays)
+    if goes in scenario.lead().raft.status().configuration.voters:
+        change(scenario, ConfigChangeKind.REMOVE, goes)
+    scenario.until(lambda: scenario.machine(goes).removed)
+    assert voters(scenario) == {stays}
+    scenario.put(scenario.member(stays), "/k", "v")
 
 
 def test_only_one_config_change_may_be_in_flight():
@@ -184,37 +184,37 @@ def test_new_member_that_never_published_its_attributes_can_rejoin_after_disk_lo
                 ]
             )
 
-    world = World(3, factories=Factories(transport=Transport))
-    leader = world.lead()
+    scenario = Scenario(3, factories=Factories(transport=Transport))
+    leader = scenario.lead()
     for number in range(50):
-        world.put(leader, f"/k{number}", "v")
-    add_learner(world, 4)
-    world.run(3.0)
+        scenario.put(leader, f"/k{number}", "v")
+    add_learner(scenario, 4)
+    scenario.run(3.0)
     (progress,) = [
         item for item in leader.raft.status().progress if item.member_id == 4
     ]
     assert progress.match > 50
     assert not leader.cluster.member(4).client_urls
     unheard.clear()
-    world.cluster.lose_disk(world.machine(4))
-    world.until(lambda: 4 in leader.raft.status().configuration.voters)
-    world.settle()
-    assert world.value(world.member(4), "/k49") == "v"
+    scenario.cluster.lose_disk(scenario.machine(4))
+    scenario.until(lambda: 4 in leader.raft.status().configuration.voters)
+    scenario.settle()
+    assert scenario.value(scenario.member(4), "/k49") == "v"
 
 
 def test_member_after_force_new_cluster_never_follows_a_leader_of_the_old_cluster():
     # Both clusters have the same ID, and the old one still lists the forced member.
-    old = World(3, promote_learners=True)
+    old = Scenario(3, promote_learners=True)
     old.level()
     new = copy(old)  # on the same network
     old.cluster.branched = partial(setattr, new, "cluster")
     forced = old.others(old.lead())[0].member_id
     old.cluster.force(old.machine(forced))
-    for world in (new, old):
-        added = world.cluster.free_id()
-        add_learner(world, added)
-        while added not in voters(world):
-            world.run(0.1)
+    for scenario in (new, old):
+        added = scenario.cluster.free_id()
+        add_learner(scenario, added)
+        while added not in voters(scenario):
+            scenario.run(0.1)
     leader = old.lead()
     leader.process.after(0, leader.node.transfer_leadership, added)
     old_cluster_leader = old.lead(among=[added])
@@ -239,7 +239,7 @@ def test_member_after_force_new_cluster_never_follows_a_leader_of_the_old_cluste
 
 def test_followers_accept_connections_from_each_other():
     """A follower accepts all known peers, not only its leader."""
-    world = World(3, seed="peers")
-    one, other = world.others(world.lead())
-    world.settle()
+    scenario = Scenario(3, seed="peers")
+    one, other = scenario.others(scenario.lead())
+    scenario.settle()
     assert one.transport.reaches(other.member_id)

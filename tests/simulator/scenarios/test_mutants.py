@@ -85,7 +85,7 @@ from tests.simulator.scenarios.raft_rules_helpers import (
 from tests.simulator.simulated_member import Tuning
 from tests.simulator.transport import DialingTransport
 
-from .world import World
+from .scenario import Scenario
 
 CRASHES = ("power_cut", "power_cut_all", "crash_soon")
 
@@ -290,25 +290,25 @@ def figure_8():
     three of the five members. Finally, the member with the later term returns and must
     be able to win.
     """
-    world = World(5, append_bytes_max=1, seed="figure 8")
-    cluster, network = world.cluster, world.network
-    leader = world.lead()
+    scenario = Scenario(5, append_bytes_max=1, seed="figure 8")
+    cluster, network = scenario.cluster, scenario.network
+    leader = scenario.lead()
     if leader.member_id > 2:
-        world.submit(leader, lambda run: run.node.transfer_leadership(1))
-        leader = world.lead(among=[1, 2])
-    world.settle()
+        scenario.submit(leader, lambda run: run.node.transfer_leadership(1))
+        leader = scenario.lead(among=[1, 2])
+    scenario.settle()
     cluster.restarts = False
     network.isolate([1, 2], [3, 4, 5])
-    world.begin(leader, Op.SET, "/x", "x")
-    world.run(0.05)
+    scenario.begin(leader, Op.SET, "/x", "x")
+    scenario.run(0.05)
     x = leader.raft.status().last_index
     for member_id in (1, 2):
         assert cluster.invariants.logs[member_id].last == x
-        cluster.power_cut(world.machine(member_id))
+        cluster.power_cut(scenario.machine(member_id))
     # Step (b): another member leads, and its first entry is not replicated.
-    later = world.until(cluster.leader)
-    world.isolate(later.member_id)
-    world.run(0.05)
+    later = scenario.until(cluster.leader)
+    scenario.isolate(later.member_id)
+    scenario.run(0.05)
     assert cluster.invariants.logs[later.member_id].last == x
     cluster.power_cut(later.machine)
     # Step (c): members 1 and 2 return, and replicate only x to a third member.
@@ -323,23 +323,23 @@ def figure_8():
                 network.cut(member_id, rest[0])
 
     for member_id in (1, 2):
-        world.machine(member_id).removed = False
-        cluster.start(world.machine(member_id))
+        scenario.machine(member_id).removed = False
+        cluster.start(scenario.machine(member_id))
     network.observer = third_has_x
     log = cluster.invariants.logs[rest[0]]
-    world.until(lambda: log.last == x)
-    world.run(0.02)
+    scenario.until(lambda: log.last == x)
+    scenario.run(0.02)
     for member_id in (1, 2):
-        cluster.power_cut(world.machine(member_id))
+        cluster.power_cut(scenario.machine(member_id))
     # Step (d): the member with the later term returns.
     network.observer = None
     network.heal()
     cluster.start(later.machine)
-    world.until(lambda: cluster.leader() and cluster.leader().ready)
+    scenario.until(lambda: cluster.leader() and cluster.leader().ready)
     assert cluster.leader().member_id == later.member_id
     cluster.start_all()
-    world.settle()
-    return world
+    scenario.settle()
+    return scenario
 
 
 def test_figure_8_scenario_of_the_raft_paper_passes_when_no_bug_is_planted():
@@ -886,15 +886,15 @@ def test_simulator_finds_isolated_member_that_raises_the_term_without_pre_vote()
 
 def member_comes_back(factories=None):
     """Check that a member that rejoins after a long partition causes no election."""
-    world = World(3, factories=factories)
-    leader = world.lead()
-    world.put(leader, "/k", "before")
+    scenario = Scenario(3, factories=factories)
+    leader = scenario.lead()
+    scenario.put(leader, "/k", "before")
     term = leader.raft.term
-    world.isolate(world.others(leader)[0].member_id)
-    world.run(5.0)
-    world.heal()
-    world.run(3.0)
-    assert world.cluster.leader() is leader
+    scenario.isolate(scenario.others(leader)[0].member_id)
+    scenario.run(5.0)
+    scenario.heal()
+    scenario.run(3.0)
+    assert scenario.cluster.leader() is leader
     assert leader.raft.term == term
 
 
@@ -916,13 +916,13 @@ def test_simulator_finds_vote_granted_despite_a_live_leader(monkeypatch):  # R15
 
 def ring_keeps_its_leader():
     """Check that two of five members that cannot reach the leader win no votes."""
-    world = World(5)
-    leader = world.lead()
-    world.settle()
+    scenario = Scenario(5)
+    leader = scenario.lead()
+    scenario.settle()
     term = leader.raft.term
-    _ring(world.network)
-    world.run(10.0)
-    assert world.cluster.leader() is leader
+    _ring(scenario.network)
+    scenario.run(10.0)
+    assert scenario.cluster.leader() is leader
     assert leader.raft.term == term
 
 

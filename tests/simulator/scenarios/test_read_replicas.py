@@ -8,67 +8,69 @@ from kvd.errors import Unavailable
 from kvd.replica.node.node import Node
 from tests.simulator.operators import Operator
 from tests.simulator.scenarios.mutants_helpers import expect
-from tests.simulator.scenarios.world import World
+from tests.simulator.scenarios.scenario import Scenario
 
 REPLICA = 4
 
 
-def world_with_replicas(count=1, **tuning):
-    world = World(3, **tuning)
-    world.level()
-    operator = Operator(world.cluster, world.machine(1).random)
+def scenario_with_replicas(count=1, **tuning):
+    scenario = Scenario(3, **tuning)
+    scenario.level()
+    operator = Operator(scenario.cluster, scenario.machine(1).random)
     for member_id in range(REPLICA, REPLICA + count):
         operator.add_read_replica()
-        world.until(lambda id_=member_id: world.lead().cluster.is_read_replica(id_))
-    world.settle()
-    return world
+        scenario.until(
+            lambda id_=member_id: scenario.lead().cluster.is_read_replica(id_)
+        )
+    scenario.settle()
+    return scenario
 
 
 def test_read_replica_forwards_writes_and_serves_linearizable_reads_and_watches():
-    world = world_with_replicas()
-    replica, leader = world.member(REPLICA), world.lead()
-    events = world.watch(replica, 0)
-    world.put(replica, "/k", "forwarded")
+    scenario = scenario_with_replicas()
+    replica, leader = scenario.member(REPLICA), scenario.lead()
+    events = scenario.watch(replica, 0)
+    scenario.put(replica, "/k", "forwarded")
     replica.process.pause()
-    world.put(leader, "/k", "newest")
+    scenario.put(leader, "/k", "newest")
     replica.process.resume()
-    assert world.read(replica, "/k").node.value == "newest"
+    assert scenario.read(replica, "/k").node.value == "newest"
     assert [event.node.value for event in events] == ["forwarded", "newest"]
 
 
 def test_leader_with_only_read_replicas_can_neither_read_nor_write():
-    world = world_with_replicas(2)
-    leader, replica = world.lead(), world.member(REPLICA)
-    world.put(leader, "/k", "v")
-    world.isolate(leader.member_id, REPLICA, REPLICA + 1)
+    scenario = scenario_with_replicas(2)
+    leader, replica = scenario.lead(), scenario.member(REPLICA)
+    scenario.put(leader, "/k", "v")
+    scenario.isolate(leader.member_id, REPLICA, REPLICA + 1)
     with pytest.raises(Unavailable):
-        world.read(replica, "/k")
+        scenario.read(replica, "/k")
     with pytest.raises(Unavailable):
-        world.put(replica, "/k", "lost")
+        scenario.put(replica, "/k", "lost")
     assert not leader.node.is_leader
     assert not replica.node.is_leader
 
 
 def test_two_voters_keep_their_quorum_when_all_read_replicas_are_down():
-    world = world_with_replicas(3)
-    leader = world.lead()
+    scenario = scenario_with_replicas(3)
+    leader = scenario.lead()
     follower = min({1, 2, 3} - {leader.member_id})
-    world.isolate(follower, REPLICA, REPLICA + 1, REPLICA + 2)
-    world.run(3)
-    world.put(leader, "/k", "v")
-    assert world.read(leader, "/k").node.value == "v"
+    scenario.isolate(follower, REPLICA, REPLICA + 1, REPLICA + 2)
+    scenario.run(3)
+    scenario.put(leader, "/k", "v")
+    assert scenario.read(leader, "/k").node.value == "v"
 
 
 @pytest.mark.parametrize("fault", ["slow disk", "paused process"])
 def test_slow_read_replica_delays_no_write_and_catches_up_afterward(fault):
-    world = world_with_replicas(snapshot_count=40)
-    replica, leader = world.member(REPLICA), world.lead()
+    scenario = scenario_with_replicas(snapshot_count=40)
+    replica, leader = scenario.member(REPLICA), scenario.lead()
 
     def seconds_for_writes():
-        started = world.timeline.now
+        started = scenario.timeline.now
         for number in range(100):
-            world.put(leader, "/k", str(number))
-        return world.timeline.now - started
+            scenario.put(leader, "/k", str(number))
+        return scenario.timeline.now - started
 
     usual = seconds_for_writes()
     if fault == "slow disk":
@@ -79,19 +81,19 @@ def test_slow_read_replica_delays_no_write_and_catches_up_afterward(fault):
     assert replica.raft.log.stable <= leader.node.applied_index - 100
     replica.machine.disk.job_seconds = 0.001
     replica.process.resume()
-    world.settle()
+    scenario.settle()
 
 
 def test_read_replica_that_restarts_without_its_option_warns_and_keeps_its_role():
-    world = world_with_replicas()
-    machine = world.machine(REPLICA)
+    scenario = scenario_with_replicas()
+    machine = scenario.machine(REPLICA)
     machine.is_read_replica, machine.options = False, None
     with capturedLogs() as events:
-        world.cluster.kill(machine)
-        world.member(REPLICA)
-        world.run(3)
+        scenario.cluster.kill(machine)
+        scenario.member(REPLICA)
+        scenario.run(3)
     assert any("is a read replica, despite" in formatEvent(it) for it in events)
-    assert world.lead().raft.configuration.voters == {1, 2, 3}
+    assert scenario.lead().raft.configuration.voters == {1, 2, 3}
 
 
 def test_simulator_finds_a_read_replica_that_skips_the_read_index(monkeypatch):

@@ -14,43 +14,43 @@ from kvd.replica.storage import segments
 from kvd.store.v2.commands import Op
 from tests.simulator.invariants import Violated
 
-from .world import World
+from .scenario import Scenario
 
 
-def settled_world(members=3, **tuning):
+def settled_scenario(members=3, **tuning):
     """Return a cluster in which ``/k`` is "old", its leader, and the followers."""
-    world = World(members, **tuning)
-    world.put(world.lead(), "/k", "old")
-    world.settle()
-    world.cluster.restarts = False
-    leader = world.lead()
-    return world, leader, world.others(leader)
+    scenario = Scenario(members, **tuning)
+    scenario.put(scenario.lead(), "/k", "old")
+    scenario.settle()
+    scenario.cluster.restarts = False
+    leader = scenario.lead()
+    return scenario, leader, scenario.others(leader)
 
 
-def read(world, run):
+def read(scenario, run):
     """Return the result of a linearizable read of ``/k``, or None if it fails."""
     try:
-        return world.read(run, "/k").node.value
+        return scenario.read(run, "/k").node.value
     except Unavailable:
         return None
 
 
 def read_at_a_leader_that_cannot_commit_in_its_term():
-    world, leader, others = settled_world()
+    scenario, leader, others = settled_scenario()
     last = leader.node.last_index
     for run in others:
-        world.network.link(run.member_id, leader.member_id).seconds = 0.05
-    results = world.begin(leader, Op.SET, "/k", "new")
-    world.until(lambda: all(run.node.last_index > last for run in others))
+        scenario.network.link(run.member_id, leader.member_id).seconds = 0.05
+    results = scenario.begin(leader, Op.SET, "/k", "new")
+    scenario.until(lambda: all(run.node.last_index > last for run in others))
     for run in others:  # They never learn that the write is committed.
-        world.network.link(leader.member_id, run.member_id).seconds = 100.0
-    assert world.until(lambda: results)[0].value.node.value == "new"
-    world.cluster.power_cut(leader.machine)
-    successor = world.until(world.cluster.leader)
+        scenario.network.link(leader.member_id, run.member_id).seconds = 100.0
+    assert scenario.until(lambda: results)[0].value.node.value == "new"
+    scenario.cluster.power_cut(leader.machine)
+    successor = scenario.until(scenario.cluster.leader)
     for run in others:
         run.machine.disk.freeze()
-        world.timeline.after(0.2, run.machine.disk.heal)
-    return read(world, successor)
+        scenario.timeline.after(0.2, run.machine.disk.heal)
+    return read(scenario, successor)
 
 
 def test_scenario_finds_read_index_served_before_first_commit_of_term(monkeypatch):
@@ -60,12 +60,12 @@ def test_scenario_finds_read_index_served_before_first_commit_of_term(monkeypatc
 
 
 def read_at_a_deposed_leader():
-    world, leader, others = settled_world()
-    world.isolate(leader.member_id)
+    scenario, leader, others = settled_scenario()
+    scenario.isolate(leader.member_id)
     leader.process.pause()
-    world.put(world.lead(among=[run.member_id for run in others]), "/k", "new")
+    scenario.put(scenario.lead(among=[run.member_id for run in others]), "/k", "new")
     leader.process.resume()
-    return read(world, leader)
+    return read(scenario, leader)
 
 
 def test_scenario_finds_read_index_served_without_heartbeat_round(monkeypatch):
@@ -78,12 +78,12 @@ def test_scenario_finds_read_index_served_without_heartbeat_round(monkeypatch):
 
 
 def outdated_member_campaigns(monkeypatch):
-    world, leader, (outdated, current) = settled_world()
-    world.isolate(outdated.member_id)
-    world.put(leader, "/k", "new")
-    world.cluster.power_cut(leader.machine)
-    world.run(2.0)
-    world.heal()
+    scenario, leader, (outdated, current) = settled_scenario()
+    scenario.isolate(outdated.member_id)
+    scenario.put(leader, "/k", "new")
+    scenario.cluster.power_cut(leader.machine)
+    scenario.run(2.0)
+    scenario.heal()
     tally = election._tally_votes
     with monkeypatch.context() as patch:  # The other member does not win first.
         patch.setattr(
@@ -91,8 +91,8 @@ def outdated_member_campaigns(monkeypatch):
             "_tally_votes",
             lambda state: None if state is current.core else tally(state),
         )
-        world.run(5.0)
-    assert world.lead() is current
+        scenario.run(5.0)
+    assert scenario.lead() is current
 
 
 def test_scenario_finds_vote_for_candidate_with_outdated_log(monkeypatch):
@@ -103,15 +103,15 @@ def test_scenario_finds_vote_for_candidate_with_outdated_log(monkeypatch):
 
 
 def power_fails_during_wal_writes():
-    world, leader, _ = settled_world(1, segment_bytes=1 << 20)
-    world.cluster.restarts = True
+    scenario, leader, _ = settled_scenario(1, segment_bytes=1 << 20)
+    scenario.cluster.restarts = True
     machine, value = leader.machine, "v" * 2000
     for _ in range(200):
         machine.disk.crash_after = 1
-        world.begin(leader, Op.SET, "/k", value)
-        world.until(lambda: not machine.up)
-        leader = world.lead()
-        world.run(0.1)
+        scenario.begin(leader, Op.SET, "/k", value)
+        scenario.until(lambda: not machine.up)
+        leader = scenario.lead()
+        scenario.run(0.1)
         if machine.disk.torn == 15:
             return
     pytest.fail("too few writes were torn")
@@ -131,18 +131,18 @@ def test_scenario_finds_torn_wal_tail_accepted_as_valid(monkeypatch):
 
 
 def has_leader_after_follower_forgets_the_leaders_removal():
-    world, leader, (follower,) = settled_world(2)
+    scenario, leader, (follower,) = settled_scenario(2)
     last, machine = leader.node.last_index, follower.machine
     change = ConfigChange(ConfigChangeKind.REMOVE, leader.member_id)
-    world.submit(leader, lambda run: run.node.reconfigure(change))
-    world.until(lambda: follower.node.saved_index > last + 1)  # After the barrier.
+    scenario.submit(leader, lambda run: run.node.reconfigure(change))
+    scenario.until(lambda: follower.node.saved_index > last + 1)  # After the barrier.
     machine.disk.freeze()  # It has saved the removal, but not its commit.
-    world.run(2.0)
+    scenario.run(2.0)
     machine.disk.job = None
-    world.cluster.power_cut(machine)
-    world.cluster.heal()
-    world.run(10.0)
-    return world.cluster.leader() is not None
+    scenario.cluster.power_cut(machine)
+    scenario.cluster.heal()
+    scenario.run(10.0)
+    return scenario.cluster.leader() is not None
 
 
 def test_scenario_finds_follower_that_confirms_a_removal_before_it_is_durable(

@@ -5,69 +5,69 @@ from itertools import permutations
 import pytest
 
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
-from tests.simulator.scenarios.world import World
+from tests.simulator.scenarios.scenario import Scenario
 from tests.simulator.v3_history import hashes
 
 
 def serving_v3(members, **tuning):
-    world = World(members, **tuning)
-    world.lead()
-    world.level()
-    return world
+    scenario = Scenario(members, **tuning)
+    scenario.lead()
+    scenario.level()
+    return scenario
 
 
 def test_single_member_responds_only_after_write_is_durable():  # T02
     # etcd #14370
-    world = serving_v3(1, segment_bytes=1024, snapshot_count=7, catchup_entries=0)
+    scenario = serving_v3(1, segment_bytes=1024, snapshot_count=7, catchup_entries=0)
     for number in range(1, 13):
-        run = world.lead()
-        world.result(run, "Put", key=b"k", value=b"%d" % number)
-        world.cluster.power_cut(run.machine)
-        (found,) = world.result(world.lead(), "Range", key=b"k").kvs
+        run = scenario.lead()
+        scenario.result(run, "Put", key=b"k", value=b"%d" % number)
+        scenario.cluster.power_cut(run.machine)
+        (found,) = scenario.result(scenario.lead(), "Range", key=b"k").kvs
         assert (found.version, found.value) == (number, b"%d" % number)
 
 
 @pytest.mark.parametrize("which", ["leader", "follower"])
 def test_data_and_applied_index_are_consistent_after_a_crash(which):  # T01
     # etcd #13766. The member crashes at each of its disk operations in turn.
-    world = serving_v3(3, segment_bytes=1024, snapshot_count=5, catchup_entries=0)
+    scenario = serving_v3(3, segment_bytes=1024, snapshot_count=5, catchup_entries=0)
     for step in range(12):
-        leader = world.lead()
-        other, victim = world.others(leader)
+        leader = scenario.lead()
+        other, victim = scenario.others(leader)
         if which == "leader":
             victim = leader
         victim.machine.disk.crash_after = step
         number = 0
         while victim.process.alive:
             number += 1
-            world.call(other, "Put", key=b"k%d" % (number % 3), value=b"%d" % step)
-            world.run(0.01)
-        world.settle()
-        assert world.member(victim.member_id).restored_index or step < 6
-        runs = world.cluster.serving()
+            scenario.call(other, "Put", key=b"k%d" % (number % 3), value=b"%d" % step)
+            scenario.run(0.01)
+        scenario.settle()
+        assert scenario.member(victim.member_id).restored_index or step < 6
+        runs = scenario.cluster.serving()
         (revision,) = {run.v3.revision for run in runs}
         assert len({hashes(run, revision) for run in runs}) == 1
 
 
 def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():  # T28
     # etcd #7331, #20418, #21375
-    world = serving_v3(3)
+    scenario = serving_v3(3)
     responded = 0
     for steps in range(30):
-        old = world.lead()
-        follower = world.others(old)[0]
-        world.settle()
+        old = scenario.lead()
+        follower = scenario.others(old)[0]
+        scenario.settle()
         # Pause the leader at a different step of the reads each time.
         for run in (old, follower):
-            world.call(run, "Range", key=b"k")
+            scenario.call(run, "Range", key=b"k")
         for _ in range(steps):
-            world.timeline.step(world.timeline.now + 1)
+            scenario.timeline.step(scenario.timeline.now + 1)
         old.process.pause()
-        new = world.lead(among=[run.member_id for run in world.others(old)])
-        world.result(new, "Put", key=b"k", value=b"%d" % steps)
-        reads = [world.call(run, "Range", key=b"k") for run in (old, follower, new)]
+        new = scenario.lead(among=[run.member_id for run in scenario.others(old)])
+        scenario.result(new, "Put", key=b"k", value=b"%d" % steps)
+        reads = [scenario.call(run, "Range", key=b"k") for run in (old, follower, new)]
         old.process.resume()
-        world.until(lambda reads=reads: all(reads))
+        scenario.until(lambda reads=reads: all(reads))
         for (response,) in reads:
             if isinstance(response, RequestRejected):
                 assert response.rejection.status is Status.UNAVAILABLE
@@ -79,19 +79,19 @@ def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():
 
 def test_write_is_applied_at_most_once():  # T39
     # etcd #18424
-    world = serving_v3(3)
-    for ends in permutations(world.cluster.machines, 2):
-        link = world.network.link(*ends)
+    scenario = serving_v3(3)
+    for ends in permutations(scenario.cluster.machines, 2):
+        link = scenario.network.link(*ends)
         link.repeat, link.drop = 0.3, 0.1
     for number in range(60):
-        leader = world.lead()
-        follower = world.others(leader)[number % 2]
-        world.call(follower, "Put", key=b"k%d" % number)
-        world.run(0.01)
+        leader = scenario.lead()
+        follower = scenario.others(leader)[number % 2]
+        scenario.call(follower, "Put", key=b"k%d" % number)
+        scenario.run(0.01)
         if number % 6 == 0:
-            world.cluster.kill(leader.machine)
-    world.heal()
-    world.settle()
-    found = world.result(world.lead(), "Range", key=b"k", range_end=b"l").kvs
+            scenario.cluster.kill(leader.machine)
+    scenario.heal()
+    scenario.settle()
+    found = scenario.result(scenario.lead(), "Range", key=b"k", range_end=b"l").kvs
     assert len(found) > 40
     assert {item.version for item in found} == {1}

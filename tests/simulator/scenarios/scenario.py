@@ -11,7 +11,9 @@ from tests.simulator.simulated_member import Tuning
 from tests.store.v2.states import state_of
 
 
-class World:
+class Scenario:
+    """A started cluster, with shortcuts for requests, faults and waiting."""
+
     def __init__(self, members=3, *, seed="named", factories=None, **tuning):
         self.cluster = CheckedCluster(
             seed,

@@ -22,7 +22,7 @@ _EXPIRY_SECONDS_MAX = 1.0
 _SETTLE_SECONDS_MAX = 1.0
 
 
-class World:
+class MemorySimulation:
     """
     The hosts, network and virtual time of an in-memory cluster.
 
