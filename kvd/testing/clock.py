@@ -39,7 +39,7 @@ class Timer:
         for other events, such as a message delivery or a disk job.
     """
 
-    _timeline: Timeline
+    _virtual_time: VirtualTime
     time: float
     function: _Function
     args: tuple[object, ...]
@@ -61,13 +61,13 @@ class Timer:
 
     def reset(self, secondsFromNow: float) -> None:
         self._check_pending()
-        self.time = self._timeline.now + secondsFromNow
-        self._timeline.schedule_timer(self)
+        self.time = self._virtual_time.now + secondsFromNow
+        self._virtual_time.schedule_timer(self)
 
     def delay(self, secondsLater: float) -> None:
         self._check_pending()
         self.time += secondsLater
-        self._timeline.schedule_timer(self)
+        self._virtual_time.schedule_timer(self)
 
     def _check_pending(self) -> None:
         if self.state == _CANCELLED:
@@ -76,7 +76,7 @@ class Timer:
             raise AlreadyCalled
 
 
-class Timeline:
+class VirtualTime:
     """
     The global simulated time, in seconds since the start, and all scheduled calls.
 
@@ -160,14 +160,14 @@ class MachineClock:
         drift.
     """
 
-    def __init__(self, timeline: Timeline, *, epoch_ns: int) -> None:
-        self._timeline = timeline
+    def __init__(self, virtual_time: VirtualTime, *, epoch_ns: int) -> None:
+        self._virtual_time = virtual_time
         self._epoch_ns = epoch_ns
         self.rate = 1.0
 
     def seconds(self) -> float:
         """The simulated machine's monotonic time."""
-        return self._timeline.now
+        return self._virtual_time.now
 
     def wall_time_ns(self) -> int:
         """The simulated machine's wall-clock time."""
@@ -190,7 +190,7 @@ class SimulatedProcess:
 
     late_seconds: ClassVar[float] = 1e-6
 
-    timeline: Timeline
+    virtual_time: VirtualTime
     machine: MachineClock
     _crashed: Callable[[], object] = attrs.field(kw_only=True)
     _after_iteration: Callable[[], object] = attrs.field(
@@ -227,7 +227,7 @@ class SimulatedProcess:
     def getDelayedCalls(self) -> tuple[Timer, ...]:
         return tuple(
             timer
-            for timer in self.timeline.pending_timers()
+            for timer in self.virtual_time.pending_timers()
             if timer.process is self and timer.requested_delay_seconds is not None
         )
 
@@ -239,7 +239,7 @@ class SimulatedProcess:
 
         Unlike with ``callLater``, the machine's clock drift does not affect the delay.
         """
-        timer = self.timeline.after(seconds, self.run, function, *args, **kwargs)
+        timer = self.virtual_time.after(seconds, self.run, function, *args, **kwargs)
         timer.process = self
         return timer
 

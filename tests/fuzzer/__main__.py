@@ -92,7 +92,7 @@ def _replay(member: Member, options: argparse.Namespace) -> int:
         print(f"  {_describe(outcome.scores)} {outcome.error}", flush=True)
         status |= bool(outcome.violations)
     if options.profile:
-        member.timeline.clock = clock = _ProfilingClock()
+        member.virtual_time.clock = clock = _ProfilingClock()
         runner.measure_here(member, case)
         pstats.Stats(clock.longest[1]).sort_stats("cumulative").print_stats(40)
     return status

@@ -24,7 +24,7 @@ from zope.interface import implementer
 from kvd.config import Config
 from kvd.frontend.client_port import ClientPort
 from kvd.net.listeners.poll_set import PollSet
-from kvd.testing.clock import Timeline
+from kvd.testing.clock import VirtualTime
 from kvd.testing.memory.host import Host, MemoryService
 from kvd.testing.memory.net import MemoryNetwork, MemoryReactor
 
@@ -64,8 +64,8 @@ class CallClock:
         return self.elapsed()
 
 
-class _CostTimeline(Timeline):
-    """A timeline whose time passes while a reactor iteration runs."""
+class _MeteredTime(VirtualTime):
+    """Virtual time that passes while a reactor iteration runs."""
 
     def __init__(self, clock) -> None:
         self.clock = clock
@@ -256,11 +256,11 @@ class Member:
     """
 
     def __init__(self, clock) -> None:
-        self.timeline = timeline = _CostTimeline(clock)
+        self.virtual_time = virtual_time = _MeteredTime(clock)
         self.problems: list[BaseException] = []
-        net = MemoryNetwork(timeline)
+        net = MemoryNetwork(virtual_time)
         world = SimpleNamespace(
-            timeline=timeline, net=net, problems=self.problems, plan=None
+            virtual_time=virtual_time, net=net, problems=self.problems, plan=None
         )
         host = Host(world, 1, seed=0)
         self.disk = host.disk
@@ -278,7 +278,7 @@ class Member:
             client_memory_bytes=BUDGET_BYTES,
             ui="off",
         )
-        self.reactor = _Reactor(timeline, host.clock, net, host.address)
+        self.reactor = _Reactor(virtual_time, host.clock, net, host.address)
         host.service = service = _Service(host, self.reactor, config)
         self.epoll = _Epoll()
         self.poll_set = PollSet(self.reactor, self.epoll, service._after_reading)
@@ -291,7 +291,7 @@ class Member:
 
     @property
     def now(self) -> float:
-        return self.timeline.now
+        return self.virtual_time.now
 
     @property
     def has_input(self) -> bool:
@@ -299,20 +299,20 @@ class Member:
 
     def iterate(self) -> float:
         """Wait for input or a timer, run one reactor iteration, and return its cost."""
-        timeline, has_input = self.timeline, self.has_input
+        virtual_time, has_input = self.virtual_time, self.has_input
         if not has_input:
-            timeline.base = max(timeline.base, timeline.next_time())
-        timeline.is_running = True
-        timeline.clock.start()
+            virtual_time.base = max(virtual_time.base, virtual_time.next_time())
+        virtual_time.is_running = True
+        virtual_time.clock.start()
         try:
-            while timeline.step(timeline.base):
+            while virtual_time.step(virtual_time.base):
                 pass
             for _ in range(min(len(self.accepting), 16)):
                 self.accepting.popleft().accept()
             if has_input:
                 self.poll_set.doRead()
         finally:
-            seconds = timeline.clock.stop()
-            timeline.is_running = False
-        timeline.base += seconds + 1e-6
+            seconds = virtual_time.clock.stop()
+            virtual_time.is_running = False
+        virtual_time.base += seconds + 1e-6
         return seconds

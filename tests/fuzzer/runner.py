@@ -218,7 +218,7 @@ class Run:
                 self._busy_at = member.now
             self._check_probe(may_start=member.now == self._busy_at)
             if not member.has_input and (
-                member.timeline.next_time() > self._busy_at + quiet_seconds
+                member.virtual_time.next_time() > self._busy_at + quiet_seconds
             ):
                 return True
             seconds = member.iterate()
@@ -242,7 +242,7 @@ class Run:
 
     def _sample(self) -> None:
         self._sampled_at = self._seconds
-        self._member.timeline.purge()
+        self._member.virtual_time.purge()
         if self._wal_bytes() > _WAL_BYTES_MAX and self._crowd is None:
             self._hang_up()
         sockets = self._member.epoll.sockets.values()

@@ -146,7 +146,7 @@ class SimulatedClient:
 
     def _schedule_next(self) -> None:
         seconds = self._random.expovariate(1 / self._think_seconds)
-        self._cluster.timeline.after(seconds, self._next)
+        self._cluster.virtual_time.after(seconds, self._next)
 
     def _next(self) -> None:
         if self.stopped:
@@ -225,7 +225,7 @@ class SimulatedClient:
                 compare_value = seen[0]
             else:
                 compare_index = seen[1]
-        now = self._cluster.timeline.now
+        now = self._cluster.virtual_time.now
         operation = Operation(
             self.number,
             name,
@@ -239,7 +239,7 @@ class SimulatedClient:
         )
         pending = self._pending = _PendingRequest(operation, run)
         run.ended.append(lambda: self._on_unknown_outcome(pending))
-        pending.timer = self._cluster.timeline.after(
+        pending.timer = self._cluster.virtual_time.after(
             self._cluster.tuning.request_timeout_seconds + 2,
             self._on_unknown_outcome,
             pending,
@@ -288,7 +288,9 @@ class SimulatedClient:
             )
         self._finish(
             pending,
-            operation._replace(outcome=outcome, returned=self._cluster.timeline.now),
+            operation._replace(
+                outcome=outcome, returned=self._cluster.virtual_time.now
+            ),
         )
 
     def _on_error(self, pending: _PendingRequest, failure: Failure) -> None:
@@ -304,7 +306,7 @@ class SimulatedClient:
 
     def _on_unknown_outcome(self, pending: _PendingRequest) -> None:
         if not pending.finished:
-            now = self._cluster.timeline.now
+            now = self._cluster.virtual_time.now
             self._cluster.histories.given_up[pending.operation.value] = now
             self._finish(pending, pending.operation)
 

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from kvd.testing.clock import MachineClock, Timeline
+from kvd.testing.clock import MachineClock, VirtualTime
 
 
 class DriftingClock(MachineClock):
     """A clock whose monotonic time can drift, and whose wall time can also jump."""
 
-    def __init__(self, timeline: Timeline, *, epoch_ns: int) -> None:
-        super().__init__(timeline, epoch_ns=epoch_ns)
+    def __init__(self, virtual_time: VirtualTime, *, epoch_ns: int) -> None:
+        super().__init__(virtual_time, epoch_ns=epoch_ns)
         self._since = 0.0
         self._seconds = 0.0
 
     def seconds(self) -> float:
-        return self._seconds + (self._timeline.now - self._since) * self.rate
+        return self._seconds + (self._virtual_time.now - self._since) * self.rate
 
     def set_rate(self, rate: float) -> None:
         self._seconds = self.seconds()
-        self._since = self._timeline.now
+        self._since = self._virtual_time.now
         self.rate = rate
 
     def step_wall(self, seconds: float) -> None:
@@ -29,5 +29,5 @@ class DriftingClock(MachineClock):
         Correct both clocks from now on: no drift, and the wall clock shows true time.
         """
         self.set_rate(1.0)
-        error = self._timeline.now - self.seconds()
+        error = self._virtual_time.now - self.seconds()
         self._epoch_ns = epoch_ns + int(error * 1_000_000_000)

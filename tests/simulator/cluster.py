@@ -47,14 +47,14 @@ class CheckedCluster(SimulatedCluster):
     :ivar counts: how often each fault and event occurred.
     :ivar restarts: whether a stopped member is restarted automatically.
     :ivar upgrades: whether a member that exits as too old is upgraded.
-    :ivar steps: the number of timeline calls so far.
+    :ivar steps: the number of scheduled calls that have run.
     :ivar observer: called with a member after each of its reactor iterations.
     :ivar is_lost: True if a quorum has been destroyed permanently.
     :ivar branched: called with the cluster that ``force-new-cluster`` creates from this
         one, or None.
     :ivar leaving: called with each member that exits because it believes it was
         removed.
-    :param beside: another cluster whose timeline and network this one shares.
+    :param beside: another cluster whose virtual time and network this one shares.
     :ivar trace: a list that collects trace lines, or None.
     """
 
@@ -80,7 +80,7 @@ class CheckedCluster(SimulatedCluster):
         self.ports: dict[int, PeerPort] = {}
         self.counts: Counter[str] = Counter()
         if beside is not None:
-            self.timeline, self.network = beside.timeline, beside.network
+            self.virtual_time, self.network = beside.virtual_time, beside.network
             self.ports = beside.ports
             self.counts, self.problems = beside.counts, beside.problems
         self.trace = trace
@@ -253,7 +253,7 @@ class CheckedCluster(SimulatedCluster):
         """Schedule a member's start, replacing any start that is already scheduled."""
         if machine.restart is not None and machine.restart.active():
             machine.restart.cancel()
-        machine.restart = self.timeline.after(seconds, self._restart, machine)
+        machine.restart = self.virtual_time.after(seconds, self._restart, machine)
 
     def _restart(self, machine: OperatedMachine) -> None:
         if not machine.removed:
@@ -400,16 +400,16 @@ class CheckedCluster(SimulatedCluster):
 
     def run_while(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Advance time while a condition holds. Return False if the time runs out."""
-        until = self.timeline.now + seconds
-        step, problems = self.timeline.step, self.problems
+        until = self.virtual_time.now + seconds
+        step, problems = self.virtual_time.step, self.problems
         while condition():
             self.steps += 1
             if self.steps > STEPS_MAX:
                 raise Violated(
-                    f"no end after {STEPS_MAX} steps, at {self.timeline.now}"
+                    f"no end after {STEPS_MAX} steps, at {self.virtual_time.now}"
                 )
             if not step(until):
-                self.timeline.now = until
+                self.virtual_time.now = until
                 return not condition()
             if problems:
                 raise problems[0]
@@ -434,7 +434,7 @@ class CheckedCluster(SimulatedCluster):
 
     def note(self, what: str) -> None:
         if self.trace is not None:
-            self.trace.append(f"{self.timeline.now:.9f} {what}")
+            self.trace.append(f"{self.virtual_time.now:.9f} {what}")
 
     def _trace_message(self, message: Message) -> None:
         self.note(repr(message))

@@ -96,7 +96,7 @@ class FailoverChecker(AvailabilityChecker):
                 self._renewals[run] = self._start_lease_clock(run)
         snapshots = {run: run.restored_index for run in survivors}
         requests = self._start_requests(survivors)
-        deadline = cluster.timeline.now + ELECTION_SECONDS_MAX
+        deadline = cluster.virtual_time.now + ELECTION_SECONDS_MAX
         if fault == "crash":
             cluster.kill(leader.machine)
         elif fault == "shutdown":
@@ -107,7 +107,7 @@ class FailoverChecker(AvailabilityChecker):
         requests += self._start_requests(survivors)
         self._wait("a leader", lambda: any(run.node.is_leader for run in survivors))
         # More than two survivors can split the vote, which takes another timeout.
-        is_late = cluster.timeline.now > deadline and fault != "shutdown"
+        is_late = cluster.virtual_time.now > deadline and fault != "shutdown"
         if is_late and len(leader.raft.configuration.voters) == 3:
             raise Violated(f"{self._fault}: the election was late")
         cluster.counts["late_election"] += is_late

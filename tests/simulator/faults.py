@@ -75,10 +75,10 @@ class Nemesis:
         self._wait()
         if "frozen_disk" in self._names:
             # One freeze is certain, so that it often overlaps the other faults.
-            self._cluster.timeline.after(4 * self._random.random(), self._freeze)
+            self._cluster.virtual_time.after(4 * self._random.random(), self._freeze)
         if self._forced:
             seconds = FORCED_SECONDS_MAX * self._random.random()
-            self._cluster.timeline.after(seconds, self._force)
+            self._cluster.virtual_time.after(seconds, self._force)
 
     def _freeze(self) -> None:
         if not self.stopped:
@@ -87,7 +87,7 @@ class Nemesis:
     def _force(self) -> None:
         """Force a new cluster once, as soon as it is possible."""
         if not self.stopped and not self.inject(self._forced):
-            self._cluster.timeline.after(TRY_SECONDS, self._force)
+            self._cluster.virtual_time.after(TRY_SECONDS, self._force)
 
     def stop(self) -> None:
         self.stopped = self.operator.stopped = True
@@ -95,7 +95,7 @@ class Nemesis:
 
     def _wait(self) -> None:
         seconds = 0.05 + self._random.expovariate(1 / self._pause_seconds)
-        self._cluster.timeline.after(seconds, self._inject_random)
+        self._cluster.virtual_time.after(seconds, self._inject_random)
 
     def _inject_random(self) -> None:
         if self._names and not self.stopped:
@@ -108,7 +108,7 @@ class Nemesis:
         if self.inject(name) or tries == 1:
             self._wait()
         else:
-            self._cluster.timeline.after(TRY_SECONDS, self._try, name, tries - 1)
+            self._cluster.virtual_time.after(TRY_SECONDS, self._try, name, tries - 1)
 
     def inject(self, name: str) -> bool:
         """Cause one fault of this kind; False if it is not possible now."""
@@ -126,7 +126,7 @@ class Nemesis:
             seconds = 0.2 + 2.5 * self._random.random()
             if name in LASTING and self._random.random() < LONG_SHARE:
                 seconds *= LONG_FACTOR
-            self._cluster.timeline.after(seconds, self._undo, undo)
+            self._cluster.virtual_time.after(seconds, self._undo, undo)
         return True
 
     def _undo(self, undo: Undo) -> None:
@@ -142,7 +142,7 @@ class Nemesis:
         for name in self._random.sample(self._targeted, count):
             seconds = AIMED_SECONDS_MAX * 10 ** (-3 * self._random.random())
             target = machine if self._random.random() < 0.75 else self._machine()
-            self._cluster.timeline.after(seconds, self._inject_at, target, name)
+            self._cluster.virtual_time.after(seconds, self._inject_at, target, name)
 
     def _inject_at(self, target: OperatedMachine | None, name: str) -> None:
         if not self.stopped:

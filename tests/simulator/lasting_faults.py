@@ -185,14 +185,14 @@ class AvailabilityChecker:
         sync_seconds = election * (0.7 if slow is runs else 1.5)
         for run in slow:
             run.machine.disk.sync_seconds = sync_seconds
-        since = cluster.timeline.now
+        since = cluster.virtual_time.now
         while not any(_is_revoked(run, _ABANDONED) for run in runs):
-            run, sent = self._random.choice(runs), cluster.timeline.now
+            run, sent = self._random.choice(runs), cluster.virtual_time.now
             if sent > since + _SHORT_TTL + 2 * election:
                 raise Violated("slow disks: an abandoned lease does not expire")
             self._start_request(run, _PUT)
             self._keep_alive(run, renewals[run])
-            if cluster.timeline.now > sent + election:
+            if cluster.virtual_time.now > sent + election:
                 raise Violated("slow disks: a keep-alive waited for a disk")
             cluster.run(0.1)
         for run in slow:

@@ -427,7 +427,7 @@ class CheckedRun(Run):
                 term_at=self.core.log.term,
             )
             if self.v3.watchers.needs_space:
-                self.needed_space_at = self.owner.timeline.now
+                self.needed_space_at = self.owner.virtual_time.now
             compared = self.node.corruption_check.index
             if compared != self._compared:
                 self._compared = compared

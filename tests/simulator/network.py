@@ -13,7 +13,7 @@ from kvd.base.after_reading import AfterReading
 from kvd.errors import PeerError
 from kvd.raft.messages import InstallSnapshot, Message, Propose
 from kvd.replica.node.interfaces import Persistence, TransportEvents
-from kvd.testing.clock import SimulatedProcess, Timeline
+from kvd.testing.clock import SimulatedProcess, VirtualTime
 from tests.simulator.rpcs import SILENCE_SECONDS, SimulatedRpc
 from tests.simulator.snapshot_streams import Stream
 
@@ -89,8 +89,8 @@ class Endpoint(Protocol):
 class Network:
     """The network between the members; it owns all links."""
 
-    def __init__(self, timeline: Timeline, random: Random) -> None:
-        self.timeline = timeline
+    def __init__(self, virtual_time: VirtualTime, random: Random) -> None:
+        self.virtual_time = virtual_time
         self.random = random
         self.counts = MessageCounts()
         self.endpoints: dict[int, Endpoint] = {}
@@ -158,7 +158,7 @@ class Network:
     ) -> None:
         """Schedule a delivery over a link, in order unless the link reorders."""
         random = self.random.random
-        now = self.timeline.now
+        now = self.virtual_time.now
         arrival = now + link.seconds + link.jitter * random()
         if arrival < link.last:
             if link.swap and random() < link.swap:
@@ -170,11 +170,11 @@ class Network:
                 arrival += link.jitter + link.seconds * 8 * random()
                 # Leave ``link.last`` unchanged, so that later messages overtake this
                 # one.
-                self.timeline.after(arrival - now, function, *args)
+                self.virtual_time.after(arrival - now, function, *args)
                 self.counts.reordered += 1
                 return
             link.last = arrival
-        self.timeline.after(arrival - now, function, *args)
+        self.virtual_time.after(arrival - now, function, *args)
 
 
 class SimulatedTransport:
@@ -203,7 +203,7 @@ class SimulatedTransport:
         Drop outgoing messages briefly after a pause that peers treat as a disconnect.
         """
         if paused_seconds > SILENCE_SECONDS:
-            self._dead_until = self._network.timeline.now + RESET_SECONDS
+            self._dead_until = self._network.virtual_time.now + RESET_SECONDS
 
     def flush(self) -> None:
         """Do nothing, because the simulated transport does not buffer messages."""
@@ -273,7 +273,7 @@ class SimulatedTransport:
         network = self._network
         link = network.link(self._member_id, message.to)
         target = network.endpoints[message.to]
-        if link.cut or network.timeline.now < self._dead_until:
+        if link.cut or network.virtual_time.now < self._dead_until:
             network.counts.cut += 1
             self._unreachable(message.to)
             return
@@ -286,7 +286,7 @@ class SimulatedTransport:
         if link.forward_seconds and type(message) is Propose:
             for _ in range(network.random.randint(1, 2)):
                 seconds = link.forward_seconds * random()
-                network.timeline.after(seconds, self._arrive, target, message)
+                network.virtual_time.after(seconds, self._arrive, target, message)
             return
         network.deliver_after(link, self._arrive, target, message)
         if link.repeat and random() < link.repeat:

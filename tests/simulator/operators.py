@@ -101,7 +101,7 @@ class Operator:
         leader = self._cluster.leader()
         if leader is None or leader.cluster.feature_level < READ_REPLICAS:
             if not self.stopped:
-                self._cluster.timeline.after(RETRY_SECONDS, self.add_read_replica)
+                self._cluster.virtual_time.after(RETRY_SECONDS, self.add_read_replica)
             return
         member_id = self._cluster.free_id()
         machine = self._cluster.add_machine(member_id)
@@ -148,10 +148,10 @@ class Operator:
         self._cluster.lose_disk(machine)
         what = f"start {machine.member_id}"
         self.unfinished.add(what)
-        until = self._cluster.timeline.now + TIMEOUT_SECONDS
+        until = self._cluster.virtual_time.now + TIMEOUT_SECONDS
 
         def poll() -> None:
-            if self._cluster.timeline.now > until:
+            if self._cluster.virtual_time.now > until:
                 self._cluster.destroy(machine)  # all peers that it knows may be gone
             if machine.removed:
                 self.unfinished.discard(what)
@@ -159,7 +159,7 @@ class Operator:
             elif machine.run is not None and _has_data(machine.run):
                 self.unfinished.discard(what)
             else:
-                self._cluster.timeline.after(RETRY_SECONDS, poll)
+                self._cluster.virtual_time.after(RETRY_SECONDS, poll)
 
         poll()
         return True
@@ -270,7 +270,7 @@ class Operator:
             known(outcome)
             if isinstance(outcome.value, MemberRecord) and self._random.random() < 0.5:
                 seconds = WIPE_SECONDS_MAX * self._random.random()
-                self._cluster.timeline.after(seconds, self._wipe, member_id)
+                self._cluster.virtual_time.after(seconds, self._wipe, member_id)
 
         change = ConfigChange(ConfigChangeKind.REMOVE, member_id)
         self._request_change(run, change, "remove", applied=applied, rejected=known)
@@ -299,7 +299,7 @@ class Operator:
         def added(_: object) -> None:
             if record.stays_learner:
                 seconds = PROMOTION_SECONDS_MAX * self._random.random()
-                self._cluster.timeline.after(seconds, self._promote, member_id)
+                self._cluster.virtual_time.after(seconds, self._promote, member_id)
             if machine.addresses.isdisjoint(record.peer_urls):
                 correct_url()
 
@@ -312,7 +312,7 @@ class Operator:
         def corrected(outcome: AppliedResult) -> None:
             if isinstance(outcome.value, RejectedChange):
                 # A delayed request may still add the member with the wrong URL.
-                self._cluster.timeline.after(TIMEOUT_SECONDS, check_url)
+                self._cluster.virtual_time.after(TIMEOUT_SECONDS, check_url)
 
         def check_url() -> None:
             listed = (run.cluster.member(member_id) for run in self._cluster.serving())
@@ -371,7 +371,7 @@ class Operator:
         self.unfinished.add(what)
 
         def again(_: object = None) -> None:
-            self._cluster.timeline.after(RETRY_SECONDS, send_request)
+            self._cluster.virtual_time.after(RETRY_SECONDS, send_request)
 
         def send_request() -> None:
             runs = self._cluster.serving()

@@ -22,7 +22,7 @@ from twisted.internet.interfaces import (
 from twisted.internet.protocol import Factory
 from zope.interface import implementer
 
-from kvd.testing.clock import SimulatedProcess, Timeline
+from kvd.testing.clock import SimulatedProcess, VirtualTime
 from kvd.testing.pipes import OrderedLink, Pipe
 from tests.simulator.network import Link, Network
 
@@ -33,9 +33,9 @@ RETRANSMIT_SECONDS = 0.2
 class Wire(OrderedLink):
     """A one-way TCP path between two members. A cut link only delays its data."""
 
-    def __init__(self, timeline: Timeline, link: Link) -> None:
+    def __init__(self, virtual_time: VirtualTime, link: Link) -> None:
         super().__init__()
-        self._timeline = timeline
+        self._virtual_time = virtual_time
         self._link = link
         self._waiting: deque[Callable[[], object]] = deque()
 
@@ -44,15 +44,15 @@ class Wire(OrderedLink):
     ) -> None:
         self._waiting.append(lambda: process.after(0, function, *args))
         if len(self._waiting) == 1:
-            self._timeline.after(self._link.seconds, self._arrive)
+            self._virtual_time.after(self._link.seconds, self._arrive)
 
     def _arrive(self) -> None:
         if self._link.cut:
-            self._timeline.after(RETRANSMIT_SECONDS, self._arrive)
+            self._virtual_time.after(RETRANSMIT_SECONDS, self._arrive)
             return
         self._waiting.popleft()()
         if self._waiting:
-            self._timeline.after(0, self._arrive)
+            self._virtual_time.after(0, self._arrive)
 
 
 class PeerPort:
@@ -120,8 +120,8 @@ class PeerPort:
             self.process.after(0, attempt.refused)
             return attempt.done
         (port,) = found
-        there = Wire(network.timeline, network.link(self.member_id, port.member_id))
-        back = Wire(network.timeline, network.link(port.member_id, self.member_id))
+        there = Wire(network.virtual_time, network.link(self.member_id, port.member_id))
+        back = Wire(network.virtual_time, network.link(port.member_id, self.member_id))
         attempt.lines = there, back
         if port.process.alive:
             there.carry(port.process, port.arrived, attempt)

@@ -36,7 +36,7 @@ class RandomClient:
 
     def _schedule_next(self) -> None:
         seconds = self._random.expovariate(1 / self.think_seconds)
-        self._cluster.timeline.after(seconds, self._next)
+        self._cluster.virtual_time.after(seconds, self._next)
 
     def _next(self) -> None:
         if self.stopped:

@@ -1,4 +1,4 @@
-"""A simulated cluster: its machines and its network, on one timeline."""
+"""A simulated cluster: its machines and its network, in one virtual time."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from random import Random
 from typing import ClassVar
 
 from kvd.config import Config
-from kvd.testing.clock import Timeline
+from kvd.testing.clock import VirtualTime
 from tests.simulator.network import Network
 from tests.simulator.simulated_member import (
     Factories,
@@ -22,7 +22,7 @@ BCRYPT_COST = 4  # the minimum cost
 
 class SimulatedCluster:
     """
-    Complete members on one timeline, with all randomness derived from the seed.
+    Complete members in one virtual time, with all randomness derived from the seed.
 
     :ivar problems: the unexpected member failures, oldest first.
     """
@@ -41,8 +41,8 @@ class SimulatedCluster:
         self.seed = seed
         self.tuning = tuning or Tuning()
         self.factories = factories or Factories()
-        self.timeline = Timeline()
-        self.network = Network(self.timeline, Random(f"{seed} network"))
+        self.virtual_time = VirtualTime()
+        self.network = Network(self.virtual_time, Random(f"{seed} network"))
         self.problems: list[BaseException] = []
         self.machines: dict[int, Machine] = {}
         for member_id in range(1, members + 1):

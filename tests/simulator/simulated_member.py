@@ -117,7 +117,7 @@ class Machine:
         self.disk = cluster.factories.disk(Random(f"{seed} disk 1 of {member_id}"))
         self.random = Random(f"{seed} member {member_id}")
         self.sequences = Random(f"{seed} sequences of {member_id}")
-        self.clock = DriftingClock(cluster.timeline, epoch_ns=EPOCH_NS)
+        self.clock = DriftingClock(cluster.virtual_time, epoch_ns=EPOCH_NS)
         self.feature_level_max = NEWEST
         self.run: Run | None = None
 
@@ -185,7 +185,7 @@ class Run:
         self.ended: list[Callable[[], object]] = []
         self._network = owner.network
         self.process = SimulatedProcess(
-            owner.timeline,
+            owner.virtual_time,
             machine.clock,
             crashed=lambda: owner.crashed(self),
             after_iteration=self.after_iteration,
@@ -377,13 +377,13 @@ class Run:
 
     def pause(self) -> Callable[[], None]:
         """Pause the process, as SIGSTOP does; returns the function that resumes it."""
-        timeline = self.owner.timeline
-        paused_at = timeline.now
+        virtual_time = self.owner.virtual_time
+        paused_at = virtual_time.now
         self.process.pause()
 
         def resume() -> None:
             if self.ready and self.process.paused:
-                self.transport.resumed(timeline.now - paused_at)
+                self.transport.resumed(virtual_time.now - paused_at)
             self.process.resume()
 
         return resume

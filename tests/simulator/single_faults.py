@@ -128,12 +128,12 @@ class SingleFaultChecker(FailoverChecker):
         runs = [leader, *self._followers(leader)]
         frozen = self._random.choice((leader, self._random.choice(runs)))
         frozen.machine.disk.freeze()
-        until, pause_until = cluster.timeline.now + seconds, 0.0
-        while cluster.timeline.now < until:
+        until, pause_until = cluster.virtual_time.now + seconds, 0.0
+        while cluster.virtual_time.now < until:
             writer = self._random.choice(runs)
             sent = [(writer, self._write(writer))]
             sent += [(run, self._read(run)) for run in runs]
-            sent_at = cluster.timeline.now
+            sent_at = cluster.virtual_time.now
             limit = max(FROZEN_REQUEST_SECONDS_MAX, pause_until - sent_at)
             try:
                 self._expect_all([result for _, result in sent], limit)
@@ -147,7 +147,7 @@ class SingleFaultChecker(FailoverChecker):
                 )
                 self._expect_all(
                     [result for run, result in sent if run is not frozen],
-                    pause_until - cluster.timeline.now,
+                    pause_until - cluster.virtual_time.now,
                 )
             cluster.run(tuning.tick_seconds)
 

@@ -43,7 +43,7 @@ def pair():
 def test_messages_arrive_asynchronously_and_in_order(pair):
     pair.beat(*range(20))
     assert pair.two.recorded == []
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.two.recorded == [beat(number) for number in range(20)]
     assert pair.network.counts.delivered == 20
 
@@ -52,11 +52,11 @@ def test_cut_link_drops_messages_one_way_and_reports_the_peer_unreachable_once(p
     pair.network.cut(1, 2)
     assert pair.one.transport.connected_peers() == frozenset()
     pair.beat(1, 2, 3)
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.two.recorded == []
     assert pair.one.recorded == [("unreachable", 2)]
     pair.two.transport.send([Heartbeat(1, 2, 1, 0, 9)])
-    pair.timeline.run(2)
+    pair.virtual_time.run(2)
     assert pair.one.recorded[1:] == [Heartbeat(1, 2, 1, 0, 9)]
     pair.network.heal()
     assert pair.one.transport.connected_peers() == {2}
@@ -65,7 +65,7 @@ def test_cut_link_drops_messages_one_way_and_reports_the_peer_unreachable_once(p
 def test_link_cut_drops_messages_in_flight(pair):
     pair.beat(1)
     pair.network.cut(1, 2)
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.two.recorded == []
     assert pair.network.counts.cut == 1
 
@@ -74,7 +74,7 @@ def test_messages_to_unknown_members_are_dropped(pair):
     pair.one.transport.send([beat(1, to=9)])
     pair.network.left(2)
     pair.beat(1)
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.one.recorded == [("unreachable", 2)]
     assert pair.network.counts.cut == 1
 
@@ -86,12 +86,12 @@ def test_member_can_respond_over_an_inbound_connection(pair):
     newcomer.transport.send([response])
     pair.one.transport.set_peers({3: (url(3),)})
     newcomer.transport.send([response])
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.one.recorded == [], "unknown members are rejected"
     newcomer.strangers = True
     newcomer.transport.send([response])
     pair.one.transport.send([beat(2, to=3)])
-    pair.timeline.run(2)
+    pair.virtual_time.run(2)
     assert pair.one.recorded == [response]
     assert newcomer.recorded == [beat(2, to=3)]
 
@@ -100,16 +100,16 @@ def test_member_is_reachable_only_at_its_current_address(pair):
     pair.two.addresses = {"http://elsewhere:2380"}
     pair.beat(1)
     assert pair.one.transport.connected_peers() == frozenset()
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.two.recorded == [beat(1)], "the inbound connection is used"
     pair.two.transport.set_peers({1: ("http://wrong:2380",)})
     pair.beat(2)
-    pair.timeline.run(2)
+    pair.virtual_time.run(2)
     assert pair.two.recorded == [beat(1)]
     assert pair.one.recorded == [("unreachable", 2)]
     pair.one.transport.set_peers({2: ("http://elsewhere:2380",)})
     pair.beat(3)
-    pair.timeline.run(3)
+    pair.virtual_time.run(3)
     assert pair.two.recorded == [beat(1), beat(3)]
 
 
@@ -118,7 +118,7 @@ def test_message_in_flight_is_lost_when_receiver_restarts(pair):
     pair.two.process.end()
     pair.network.left(2)
     again = FakeMember(pair.network, 2)
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert again.recorded == []
     assert pair.two.recorded == []
 
@@ -127,12 +127,12 @@ def test_links_drop_and_duplicate_messages_at_the_configured_rates(pair):
     link = pair.network.link(1, 2)
     link.drop = 0.5
     pair.beat(*range(200))
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert 60 < len(pair.two.recorded) < 140
     link.drop, link.repeat = 0.0, 1.0
     pair.two.recorded.clear()
     pair.beat(7)
-    pair.timeline.run(2)
+    pair.virtual_time.run(2)
     assert pair.two.recorded == [beat(7), beat(7)]
 
 
@@ -140,7 +140,7 @@ def test_link_reorders_messages_when_configured_to(pair):
     link = pair.network.link(1, 2)
     link.swap, link.jitter = 0.5, 0.1
     pair.beat(*range(50))
-    pair.timeline.run(9)
+    pair.virtual_time.run(9)
     rounds = [message.round for message in pair.two.recorded]
     assert sorted(rounds) == list(range(50))
     assert rounds != sorted(rounds)
@@ -150,7 +150,7 @@ def test_link_reorders_messages_when_configured_to(pair):
 def test_removed_member_is_notified_and_its_messages_are_dropped(pair):
     pair.two.rejection = "you were removed"
     pair.beat(1)
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.two.recorded == []
     # The notification repeats, because the member keeps reconnecting.
     assert set(pair.one.recorded) == {("removed", 2, "you were removed")}
@@ -163,7 +163,7 @@ def test_network_passes_each_message_through_its_observer_and_serialization_hook
     pair.network.observer = seen.append
     pair.network.wire = encode_and_decode
     pair.beat(5)
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert seen == pair.two.recorded == [beat(5)]
 
 
@@ -173,7 +173,7 @@ def test_snapshot_data_is_stored_before_the_install_snapshot_message_is_delivere
     content = bytes(range(256)) * 300
     pair.one.reader = Reader(content)
     pair.one.transport.send([install(), install()])
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     (writer,) = pair.two.writers
     assert writer.content == content
     assert writer.state == "committed"
@@ -186,10 +186,10 @@ def test_snapshot_transfer_fails_when_receiver_exits(pair):
     pair.one.reader = Reader(bytes(100_000))
     pair.network.link(1, 2).seconds = 0.1
     pair.one.transport.send([install()])
-    pair.timeline.run(0.35)
+    pair.virtual_time.run(0.35)
     pair.two.process.end()
     pair.network.left(2)
-    pair.timeline.run(9)
+    pair.virtual_time.run(9)
     assert pair.one.recorded == [("sent", 2, False)]
     assert pair.one.reader.closed
 
@@ -198,10 +198,10 @@ def test_snapshot_transfer_is_aborted_when_sender_exits(pair):
     pair.one.reader = Reader(bytes(100_000))
     pair.network.link(1, 2).seconds = 0.1
     pair.one.transport.send([install()])
-    pair.timeline.run(0.35)
+    pair.virtual_time.run(0.35)
     pair.one.process.end()
     pair.network.left(1)
-    pair.timeline.run(9)
+    pair.virtual_time.run(9)
     assert pair.two.writers[0].state == "aborted"
     assert pair.two.recorded == []
 
@@ -210,15 +210,15 @@ def test_snapshot_transfer_fails_on_link_cut_and_can_be_retried(pair):
     pair.one.reader = Reader(bytes(100_000))
     pair.network.link(1, 2).seconds = 0.1
     pair.one.transport.send([install()])
-    pair.timeline.run(0.35)
+    pair.virtual_time.run(0.35)
     pair.network.cut(2, 1)
-    pair.timeline.run(9)
+    pair.virtual_time.run(9)
     assert pair.two.writers[0].state == "aborted"
     assert pair.one.recorded == [("sent", 2, False)]
     pair.network.heal()
     pair.one.reader = Reader(b"again")
     pair.one.transport.send([install()])
-    pair.timeline.run(19)
+    pair.virtual_time.run(19)
     assert pair.two.writers[1].content == b"again"
 
 
@@ -227,25 +227,25 @@ def test_snapshot_whose_last_chunk_cannot_be_read_is_not_stored_by_the_receiver(
     pair.one.reader = Reader(b"")
     pair.one.reader.read = lambda size: last
     pair.one.transport.send([install()])
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     pair.two.process.end()
     pair.network.left(2)
     last.callback(b"")
-    pair.timeline.run(2)
+    pair.virtual_time.run(2)
     assert pair.two.writers[0].state == "open"
     assert pair.one.recorded == [("sent", 2, False)]
 
 
 def test_missing_snapshot_is_reported_as_a_failed_transfer(pair):
     pair.one.transport.send([install()])
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.one.recorded == [("sent", 2, False)]
 
 
 def test_snapshot_to_stopped_member_is_reported_as_failed(pair):
     pair.network.left(2)
     pair.one.transport.send([install()])
-    pair.timeline.run(1)
+    pair.virtual_time.run(1)
     assert pair.one.recorded == [("sent", 2, False)]
 
 
@@ -256,8 +256,8 @@ def test_slow_receiver_delays_a_snapshot_without_failing_it(pair):
     writer = Writer()
     writer.commit = lambda: waiting
     pair.one.transport.send([install()])
-    pair.timeline.run(5)
+    pair.virtual_time.run(5)
     assert pair.one.recorded == []
     waiting.callback(None)
-    pair.timeline.run(6)
+    pair.virtual_time.run(6)
     assert pair.one.recorded == [("sent", 2, True)]

@@ -14,7 +14,7 @@ def scenario():
     scenario.request_times = []
 
     def response(body):
-        scenario.request_times.append(scenario.timeline.now)
+        scenario.request_times.append(scenario.virtual_time.now)
         return succeed(body * 2)
 
     for member_id in (1, 2, 3):
@@ -36,11 +36,11 @@ def test_rpc_latency_includes_both_link_delays(scenario):
     follower = scenario.others(leader)[0]
     scenario.network.link(follower.member_id, leader.member_id).seconds = 0.2
     scenario.network.link(leader.member_id, follower.member_id).seconds = 0.1
-    started = scenario.timeline.now
+    started = scenario.virtual_time.now
     responses = call_leader_from(scenario, follower)
     scenario.until(lambda: responses)
     assert scenario.request_times[0] - started >= 0.2
-    assert scenario.timeline.now - started >= 0.3
+    assert scenario.virtual_time.now - started >= 0.3
 
 
 @pytest.mark.parametrize("back", [False, True])

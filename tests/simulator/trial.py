@@ -151,7 +151,7 @@ class Trial:
         leader = cluster.leader()
         status = leader.raft.status() if leader is not None else None
         if leader is None or status is None or status.applied < status.last_index:
-            cluster.timeline.after(0.05, self.start_when_it_serves)
+            cluster.virtual_time.after(0.05, self.start_when_it_serves)
             return
         for key in KEYS:
             found = read_locally(leader.v2, key)
@@ -244,9 +244,9 @@ class Trial:
     ) -> bool:
         """Retry a request at the leader until it gets a definite response."""
         cluster = self.cluster
-        until = cluster.timeline.now + seconds
+        until = cluster.virtual_time.now + seconds
         operations = cluster.histories.operations
-        while cluster.timeline.now < until:
+        while cluster.virtual_time.now < until:
             leader = cluster.leader()
             if leader is not None and leader.process.alive:
                 probe.submit(name, leader, key)
@@ -261,9 +261,9 @@ class Trial:
         self, for_what: str, condition: Callable[[], bool], seconds: float = 30.0
     ) -> None:
         cluster = self.cluster
-        until = cluster.timeline.now + seconds
+        until = cluster.virtual_time.now + seconds
         while condition():
-            if cluster.timeline.now > until:
+            if cluster.virtual_time.now > until:
                 raise Violated(f"liveness: waited {seconds} s for {for_what}")
             cluster.run(0.1)
 

@@ -10,7 +10,7 @@ from kvd.errors import StorageError
 from kvd.raft.messages import (
     Heartbeat,
 )
-from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
+from kvd.testing.clock import MachineClock, SimulatedProcess, VirtualTime
 from tests.simulator.network import Network
 from tests.simulator.peerport import PeerPort
 from tests.simulator.transport import DialingTransport
@@ -68,8 +68,10 @@ class FakeMember:
         self.strangers = False
         self.reader = None
         self.writers = []
-        machine = MachineClock(network.timeline, epoch_ns=0)
-        self.process = SimulatedProcess(network.timeline, machine, crashed=lambda: None)
+        machine = MachineClock(network.virtual_time, epoch_ns=0)
+        self.process = SimulatedProcess(
+            network.virtual_time, machine, crashed=lambda: None
+        )
         self.persistence = self.events = self
         self.after_reading = AfterReading(self.process)
         self.transport = DialingTransport(network, member_id, self.process)
@@ -114,8 +116,8 @@ class MemberPair:
     """Two members and their peer ports on one simulated network."""
 
     def __init__(self, seed=1):
-        self.timeline = Timeline()
-        self.network = Network(self.timeline, Random(seed))
+        self.virtual_time = VirtualTime()
+        self.network = Network(self.virtual_time, Random(seed))
         self.one = FakeMember(self.network, 1)
         self.two = FakeMember(self.network, 2)
         for end in (self.one, self.two):
@@ -145,4 +147,4 @@ class MemberPair:
         return attempt, outcomes
 
     def run(self, seconds):
-        self.timeline.run(self.timeline.now + seconds)
+        self.virtual_time.run(self.virtual_time.now + seconds)

@@ -85,7 +85,7 @@ class Upgrades:
 
     def _wait(self) -> None:
         seconds = self._random.expovariate(1 / PAUSE_SECONDS)
-        self._cluster.timeline.after(seconds, self._next)
+        self._cluster.virtual_time.after(seconds, self._next)
 
     def _next(self) -> None:
         if self.stopped:

@@ -102,7 +102,7 @@ class V3AuthClient(RandomClient):
         Issue a token periodically, and check that members reject it after it expires.
         """
         cluster = self._cluster
-        age = cluster.timeline.now - self._issued_at
+        age = cluster.virtual_time.now - self._issued_at
         if age > 3 * TOKEN_SECONDS:
             self._issued("")
             issuing = run.tokens.issue(V3Identity(ROOT, run.v3.accounts.revision))
@@ -114,7 +114,7 @@ class V3AuthClient(RandomClient):
                 cluster.report_problem(Violated("a token that has ended is known"))
 
     def _issued(self, token: str) -> None:
-        self._token, self._issued_at = token, self._cluster.timeline.now
+        self._token, self._issued_at = token, self._cluster.virtual_time.now
 
     def _write(self) -> pb.Request:
         random = self._random

@@ -106,7 +106,7 @@ class V3Client(RandomClient):
     ) -> None:
         """Call a method of the KV service, and record the response in the history."""
         rpc: Rpc = run.rpcs[f"/etcdserverpb.KV/{name}"]
-        started = self._cluster.timeline.now
+        started = self._cluster.virtual_time.now
         if not run.process.alive:
             return
         self.waiting += 1
@@ -124,7 +124,7 @@ class V3Client(RandomClient):
                 RecordedResponse(
                     f"{name} {request} {response}",
                     started,
-                    self._cluster.timeline.now,
+                    self._cluster.virtual_time.now,
                     revision,
                     writes and _has_written(response),
                     linearizable,
@@ -382,7 +382,7 @@ class V3WatchingClient(WanderingClient):
         restored_index = run.restored_index
         pauses = self._random.random() < 0.5
         may_lag = pauses or 0 < start <= run.v3.revision
-        lags_since = self._cluster.timeline.now if may_lag else inf
+        lags_since = self._cluster.virtual_time.now if may_lag else inf
         outlet = SimulatedOutlet(on_response, self._cluster.report_problem)
         call = open_(ROOT_CALLER, outlet)
         create = WatchCreateRequest(

@@ -39,7 +39,7 @@ class WanderingClient:
         if runs:
             run = self._random.choice(runs)
             run.process.after(HOP_SECONDS, self._start_watch, run, self._generation)
-        self._cluster.timeline.after(0.2 + self._random.random(), self._hop)
+        self._cluster.virtual_time.after(0.2 + self._random.random(), self._hop)
 
     def _cancel_watch(self) -> None:
         """Cancel the current watch, if there is one."""

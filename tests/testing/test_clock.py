@@ -1,4 +1,4 @@
-"""Tests the simulated timeline, machine clock and process."""
+"""Tests virtual time, machine clock and process."""
 
 import pytest
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
@@ -6,46 +6,48 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 from zope.interface.verify import verifyObject
 
-from kvd.testing.clock import SimulatedCrash, SimulatedProcess, Timeline
+from kvd.testing.clock import SimulatedCrash, SimulatedProcess, VirtualTime
 from tests.simulator.clocks import DriftingClock
 
 
 @pytest.fixture
-def timeline():
-    return Timeline()
+def virtual_time():
+    return VirtualTime()
 
 
-def process_on(timeline, rate=1.0, crashed=lambda: None, after_iteration=lambda: None):
-    machine = DriftingClock(timeline, epoch_ns=10**18)
+def process_on(
+    virtual_time, rate=1.0, crashed=lambda: None, after_iteration=lambda: None
+):
+    machine = DriftingClock(virtual_time, epoch_ns=10**18)
     machine.set_rate(rate)
     return SimulatedProcess(
-        timeline, machine, crashed=crashed, after_iteration=after_iteration
+        virtual_time, machine, crashed=crashed, after_iteration=after_iteration
     )
 
 
-def test_simultaneous_calls_run_in_scheduling_order(timeline):
+def test_simultaneous_calls_run_in_scheduling_order(virtual_time):
     calls = []
     for number in (3, 1, 2):
-        timeline.after(1, calls.append, number)
-    timeline.after(0.5, calls.append, 0)
-    timeline.run(2)
+        virtual_time.after(1, calls.append, number)
+    virtual_time.after(0.5, calls.append, 0)
+    virtual_time.run(2)
     assert calls == [0, 3, 1, 2]
-    assert timeline.now == 2
+    assert virtual_time.now == 2
 
 
-def test_timer_can_be_canceled_reset_and_delayed(timeline):
+def test_timer_can_be_canceled_reset_and_delayed(virtual_time):
     calls = []
-    gone = timeline.after(1, calls.append, "gone")
-    moved = timeline.after(1, calls.append, "moved")
-    delayed = timeline.after(1, calls.append, "delayed")
+    gone = virtual_time.after(1, calls.append, "gone")
+    moved = virtual_time.after(1, calls.append, "moved")
+    delayed = virtual_time.after(1, calls.append, "delayed")
     gone.cancel()
     moved.reset(3)
     delayed.delay(1)
     assert verifyObject(IDelayedCall, moved)
-    assert set(timeline.pending_timers()) == {moved, delayed}
-    timeline.run(2)
+    assert set(virtual_time.pending_timers()) == {moved, delayed}
+    virtual_time.run(2)
     assert calls == ["delayed"]
-    timeline.run(3)
+    virtual_time.run(3)
     assert calls == ["delayed", "moved"]
     with pytest.raises(AlreadyCalled):
         moved.cancel()
@@ -53,80 +55,84 @@ def test_timer_can_be_canceled_reset_and_delayed(timeline):
         gone.reset(1)
 
 
-def test_looping_call_fires_twice_as_often_on_a_clock_running_at_double_speed(timeline):
-    process = process_on(timeline, rate=2.0)
+def test_looping_call_fires_twice_as_often_on_a_clock_running_at_double_speed(
+    virtual_time,
+):
+    process = process_on(virtual_time, rate=2.0)
     assert verifyObject(IReactorTime, process)
     calls = []
-    loop = LoopingCall(lambda: calls.append(timeline.now))
+    loop = LoopingCall(lambda: calls.append(virtual_time.now))
     loop.clock = process
     loop.start(1, now=False)
-    timeline.run(3.2)
+    virtual_time.run(3.2)
     assert calls == pytest.approx([0.5, 1.0, 1.5, 2.0, 2.5, 3.0], abs=1e-5)
     assert len(process.getDelayedCalls()) == 1
 
 
-def test_changing_the_clock_rate_does_not_make_the_monotonic_time_jump(timeline):
-    clock = DriftingClock(timeline, epoch_ns=0)
-    timeline.run(10)
+def test_changing_the_clock_rate_does_not_make_the_monotonic_time_jump(virtual_time):
+    clock = DriftingClock(virtual_time, epoch_ns=0)
+    virtual_time.run(10)
     clock.set_rate(0.5)
     assert clock.seconds() == 10
-    timeline.run(20)
+    virtual_time.run(20)
     assert clock.seconds() == 15
 
 
-def test_wall_clock_can_jump_without_affecting_the_monotonic_clock(timeline):
-    clock = DriftingClock(timeline, epoch_ns=10**18)
-    timeline.run(1)
+def test_wall_clock_can_jump_without_affecting_the_monotonic_clock(virtual_time):
+    clock = DriftingClock(virtual_time, epoch_ns=10**18)
+    virtual_time.run(1)
     clock.step_wall(-120)
     assert clock.seconds() == 1
     assert clock.wall_time_ns() == 10**18 - 119 * 10**9
 
 
-def test_paused_process_runs_its_timers_in_order_on_resume(timeline):
-    process = process_on(timeline)
+def test_paused_process_runs_its_timers_in_order_on_resume(virtual_time):
+    process = process_on(virtual_time)
     calls = []
     process.pause()
     process.callLater(2, calls.append, 2)
     process.callLater(1, calls.append, 1)
-    timeline.run(5)
+    virtual_time.run(5)
     assert calls == []
     process.resume()
     process.resume()
-    timeline.run(6)
+    virtual_time.run(6)
     assert calls == [1, 2]
 
 
-def test_a_timer_of_a_paused_process_can_still_be_canceled_or_moved(timeline):
-    process = process_on(timeline)
+def test_a_timer_of_a_paused_process_can_still_be_canceled_or_moved(virtual_time):
+    process = process_on(virtual_time)
     calls = []
     process.pause()
     gone = process.callLater(1, calls.append, "gone")
     moved = process.callLater(1, calls.append, "moved")
-    timeline.run(2)
+    virtual_time.run(2)
     assert gone.active()
     gone.cancel()
     moved.reset(5)
     process.run(calls.append, "called")
     process.resume()
-    timeline.run(3)
+    virtual_time.run(3)
     assert calls == ["called"]
-    timeline.run(8)
+    virtual_time.run(8)
     assert calls == ["called", "moved"]
 
 
-def test_exited_process_runs_no_more_calls(timeline):
-    process = process_on(timeline)
+def test_exited_process_runs_no_more_calls(virtual_time):
+    process = process_on(virtual_time)
     calls = []
     process.callLater(1, calls.append, 1)
     process.end()
-    timeline.run(5)
+    virtual_time.run(5)
     assert calls == []
 
 
-def test_simulated_process_reports_crashes_and_completed_reactor_iterations(timeline):
+def test_simulated_process_reports_crashes_and_completed_reactor_iterations(
+    virtual_time,
+):
     calls = []
     process = process_on(
-        timeline,
+        virtual_time,
         crashed=lambda: calls.append("crashed"),
         after_iteration=lambda: calls.append("turned"),
     )
@@ -136,5 +142,5 @@ def test_simulated_process_reports_crashes_and_completed_reactor_iterations(time
 
     process.callLater(1, list)
     process.callLater(2, crash)
-    timeline.run(5)
+    virtual_time.run(5)
     assert calls == ["turned", "crashed"]

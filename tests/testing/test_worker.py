@@ -5,7 +5,12 @@ from random import Random
 import pytest
 
 from kvd.errors import StorageError
-from kvd.testing.clock import MachineClock, SimulatedCrash, SimulatedProcess, Timeline
+from kvd.testing.clock import (
+    MachineClock,
+    SimulatedCrash,
+    SimulatedProcess,
+    VirtualTime,
+)
 from kvd.testing.worker import SimulatedWorker
 from tests.simulator.disks import FaultyDisk
 
@@ -13,9 +18,9 @@ from tests.simulator.disks import FaultyDisk
 class WorkerHarness:
     def __init__(self):
         self.crashes = 0
-        self.timeline = Timeline()
-        machine = MachineClock(self.timeline, epoch_ns=0)
-        self.process = SimulatedProcess(self.timeline, machine, crashed=self.crash)
+        self.virtual_time = VirtualTime()
+        machine = MachineClock(self.virtual_time, epoch_ns=0)
+        self.process = SimulatedProcess(self.virtual_time, machine, crashed=self.crash)
         self.disk = FaultyDisk(Random(1))
         self.worker = SimulatedWorker(self.process, self.disk, Random(2))
 
@@ -33,7 +38,7 @@ def test_simulated_disk_jobs_run_in_order_in_later_reactor_iterations(harness):
     for number in range(3):
         harness.worker.call(lambda number=number: number).addCallback(results.append)
     assert results == []
-    harness.timeline.run(1)
+    harness.virtual_time.run(1)
     assert results == [0, 1, 2]
 
 
@@ -44,9 +49,9 @@ def test_simulated_fsync_latency_delays_the_job_result(harness):
     harness.worker.call(lambda: harness.disk.sync_directory("/d")).addCallback(
         results.append
     )
-    harness.timeline.run(0.4)
+    harness.virtual_time.run(0.4)
     assert results == []
-    harness.timeline.run(1.6)
+    harness.virtual_time.run(1.6)
     assert results == [None]
 
 
@@ -56,7 +61,7 @@ def test_job_error_fails_its_deferred(harness):
 
     results = []
     harness.worker.call(job).addErrback(lambda failure: results.append(failure.value))
-    harness.timeline.run(1)
+    harness.virtual_time.run(1)
     assert isinstance(results[0], StorageError)
 
 
@@ -68,7 +73,7 @@ def test_simulated_crash_in_a_job_stops_the_machine_without_delivering_a_result(
 
     results = []
     harness.worker.call(job).addBoth(results.append)
-    harness.timeline.run(1)
+    harness.virtual_time.run(1)
     assert results == []
     assert harness.crashes == 1
 
@@ -79,7 +84,7 @@ def test_stop_finishes_queued_jobs_and_rejects_new_ones(harness):
     harness.worker.stop().addCallback(lambda _: results.append("stopped"))
     rejected = harness.worker.call(lambda: "late")
     rejected.addErrback(lambda failure: results.append(failure.type))
-    harness.timeline.run(1)
+    harness.virtual_time.run(1)
     assert results == [StorageError, "job", "stopped"]
     harness.worker.stop().addCallback(lambda _: results.append("again"))
     assert results[-1] == "again"
@@ -89,7 +94,7 @@ def test_idle_worker_can_be_stopped(harness):
     results = []
     harness.worker.stop().addCallback(results.append)
     assert results == []
-    harness.timeline.run(1)
+    harness.virtual_time.run(1)
     assert results == [None]
 
 
@@ -113,7 +118,7 @@ def test_power_loss_after_fsync_keeps_the_write_but_never_delivers_the_job_resul
     harness,
 ):
     results = submit_save(harness)
-    harness.timeline.run(0.76)  # the job runs after 0.25 to 0.75 s
+    harness.virtual_time.run(0.76)  # the job runs after 0.25 to 0.75 s
     assert results == []
     assert harness.disk.job is None
     harness.process.end()
@@ -128,7 +133,7 @@ def test_power_loss_can_leave_a_job_partly_executed():
         harness.disk = FaultyDisk(Random(seed))
         harness.worker = SimulatedWorker(harness.process, harness.disk, Random(2))
         results = submit_save(harness)
-        harness.timeline.run(0.2)
+        harness.virtual_time.run(0.2)
         harness.process.end()
         harness.disk.power_cut()
         assert results == []
@@ -139,7 +144,7 @@ def test_power_loss_can_leave_a_job_partly_executed():
 def test_pending_job_is_interrupted_by_process_exit(harness):
     """Data that the job has written stays readable from the page cache."""
     submit_save(harness)
-    harness.timeline.run(0.2)
+    harness.virtual_time.run(0.2)
     harness.process.end()
     harness.disk.process_exit()
     assert harness.disk.read("/d/f", 0, 9) in {b"", b"a", b"ab"}

@@ -21,14 +21,14 @@ from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 from kvd.net.http_client import BytesProducer
 from kvd.testing.memory.errors import LeftoverWarning, WaitTimeout
+from kvd.testing.memory.event_runner import (
+    describe_await_location,
+    describe_delayed_calls,
+)
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.member import Member
 from kvd.testing.memory.net import MemoryReactor
 from kvd.testing.memory.simulation import MemorySimulation
-from kvd.testing.memory.timeline_runner import (
-    describe_await_location,
-    describe_delayed_calls,
-)
 
 T = TypeVar("T")
 AnyClient = TypeVar("AnyClient", bound=ClusterClient)
@@ -66,7 +66,7 @@ class InMemory:
             SERVING_SECONDS,
         )
         simulation.run_while(
-            simulation.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX
+            simulation.virtual_time.has_work_in_flight, _SETTLE_SECONDS_MAX
         )
 
     # -- Reactor and clients -----------------------------------------------------------
@@ -117,7 +117,7 @@ class InMemory:
     @property
     def seconds(self) -> float:
         """Return the virtual time since the members were first started."""
-        return self._simulation.timeline.now
+        return self._simulation.virtual_time.now
 
     def advance(self, seconds: float) -> None:
         """
@@ -149,7 +149,7 @@ class InMemory:
         simulation = self._simulation
         simulation.run_until(
             "the cluster to become idle",
-            lambda: not simulation.timeline.has_work_in_flight(),
+            lambda: not simulation.virtual_time.has_work_in_flight(),
             seconds,
         )
 
@@ -195,7 +195,7 @@ class InMemory:
         simulation = self._simulation
         try:
             simulation.run_while(
-                simulation.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX
+                simulation.virtual_time.has_work_in_flight, _SETTLE_SECONDS_MAX
             )
             watches = [
                 str(item) for item in simulation.pending_requests() if item.is_watch
@@ -206,7 +206,7 @@ class InMemory:
                 for client in self._clients:
                     client.close()
                 simulation.run_while(
-                    simulation.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX
+                    simulation.virtual_time.has_work_in_flight, _SETTLE_SECONDS_MAX
                 )
             connections = [
                 f"to {item.getPeer().host}:{item.getPeer().port}"

@@ -16,7 +16,7 @@ from kvd.config import Config
 from kvd.frontend.passwords.checks import LowPriorityThreads
 from kvd.server.components import Components, Environment
 from kvd.server.service import KvdService
-from kvd.testing.clock import MachineClock, Timeline
+from kvd.testing.clock import MachineClock, VirtualTime
 from kvd.testing.disk import SimulatedDisk
 from kvd.testing.memory.fault_plan import FaultPlan
 from kvd.testing.memory.net import MemoryNetwork, MemoryReactor
@@ -92,7 +92,7 @@ class MemoryService(KvdService):
 class SharedState(Protocol):
     """What the hosts of a cluster share. ``MemorySimulation`` implements it."""
 
-    timeline: Timeline
+    virtual_time: VirtualTime
     net: MemoryNetwork
     plan: FaultPlan
     hosts: list[Host]
@@ -114,7 +114,7 @@ class Host:
         self.address = f"10.0.0.{number}"
         self.disk = SimulatedDisk(Random(f"{seed} disk of {number}"))
         self.random = Random(f"{seed} member {number}")
-        self.clock = MachineClock(simulation.timeline, epoch_ns=EPOCH_NS)
+        self.clock = MachineClock(simulation.virtual_time, epoch_ns=EPOCH_NS)
         self.service: MemoryService | None = None
         self.is_isolated = False
         self.options: dict[str, Any] = {}  # Each field has its own type.
@@ -177,7 +177,7 @@ class Host:
         )
         config = attrs.evolve(config, **self.options)
         process = MemoryReactor(
-            simulation.timeline, self.clock, simulation.net, self.address
+            simulation.virtual_time, self.clock, simulation.net, self.address
         )
         self.service = MemoryService(self, process, config)
         process.after(0, self.service.startService)

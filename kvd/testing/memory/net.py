@@ -29,7 +29,7 @@ from twisted.internet.interfaces import (
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
+from kvd.testing.clock import MachineClock, SimulatedProcess, VirtualTime
 from kvd.testing.pipes import OrderedLink, Pipe
 
 LOCALHOST = "127.0.0.1"
@@ -47,9 +47,9 @@ class MemoryNetwork:
     :ivar unused_ports: an iterator over ephemeral port numbers.
     """
 
-    def __init__(self, timeline: Timeline) -> None:
+    def __init__(self, virtual_time: VirtualTime) -> None:
         self.kernel = SimulatedProcess(
-            timeline, MachineClock(timeline, epoch_ns=0), crashed=lambda: None
+            virtual_time, MachineClock(virtual_time, epoch_ns=0), crashed=lambda: None
         )
         self.hosts = {"localhost": LOCALHOST, LOCALHOST: LOCALHOST}
         self.ports: dict[tuple[str, int], ListeningPort] = {}
@@ -319,12 +319,12 @@ class MemoryReactor(SimulatedProcess):
 
     def __init__(
         self,
-        timeline: Timeline,
+        virtual_time: VirtualTime,
         clock: MachineClock,
         net: MemoryNetwork,
         address: str = LOCALHOST,
     ) -> None:
-        super().__init__(timeline, clock, crashed=lambda: None)
+        super().__init__(virtual_time, clock, crashed=lambda: None)
         self.address = address
         self._net = net
         self.nameResolver: IHostnameResolver = _NameResolver(net)

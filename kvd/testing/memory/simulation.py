@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import chain
 
-from kvd.testing.clock import MachineClock, Timeline
+from kvd.testing.clock import MachineClock, VirtualTime
 from kvd.testing.memory.errors import WaitTimeout
+from kvd.testing.memory.event_runner import EventRunner, describe_delayed_calls
 from kvd.testing.memory.fault_plan import FaultPlan
 from kvd.testing.memory.host import EPOCH_NS, Host
 from kvd.testing.memory.net import LOCALHOST, MemoryNetwork, MemoryReactor
 from kvd.testing.memory.site import MemorySite, PendingRequest
-from kvd.testing.memory.timeline_runner import TimelineRunner, describe_delayed_calls
 from kvd.testing.pipes import HOP_SECONDS, OrderedLink
 
 MEMBERS_MAX = 9
@@ -37,16 +37,18 @@ class MemorySimulation:
             )
         if iterations_max < 1:
             raise ValueError("iterations_max must be at least 1")
-        self.timeline = Timeline()
+        self.virtual_time = VirtualTime()
         self.plan = FaultPlan()
-        self.net = MemoryNetwork(self.timeline)
+        self.net = MemoryNetwork(self.virtual_time)
         self.problems: list[BaseException] = []
         self.reactor = MemoryReactor(
-            self.timeline, MachineClock(self.timeline, epoch_ns=EPOCH_NS), self.net
+            self.virtual_time,
+            MachineClock(self.virtual_time, epoch_ns=EPOCH_NS),
+            self.net,
         )
         self.hosts = [Host(self, number, seed=seed) for number in range(1, members + 1)]
-        self._runner = TimelineRunner(
-            self.timeline,
+        self._runner = EventRunner(
+            self.virtual_time,
             iterations_max=iterations_max,
             after_each=self._raise_fatal_error,
         )
@@ -80,7 +82,7 @@ class MemorySimulation:
 
     def run_while(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Advance virtual time while a condition holds, for at most ``seconds``."""
-        return self._runner.run_while(condition, self.timeline.now + seconds)
+        return self._runner.run_while(condition, self.virtual_time.now + seconds)
 
     def advance_time(self, seconds: float) -> None:
         """
@@ -89,10 +91,10 @@ class MemorySimulation:
         has_keys_to_expire = self._make_pending_expiry_check(seconds)
         self.run_while(lambda: True, seconds + 1e-6)
         self.run_while(has_keys_to_expire, _EXPIRY_SECONDS_MAX)
-        self.run_while(self.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
+        self.run_while(self.virtual_time.has_work_in_flight, _SETTLE_SECONDS_MAX)
 
     def _make_pending_expiry_check(self, seconds: float) -> Callable[[], bool]:
-        until = self.timeline.now + seconds
+        until = self.virtual_time.now + seconds
 
         def has_keys_to_expire() -> bool:
             leader = self.leader()
@@ -102,7 +104,7 @@ class MemorySimulation:
                 or not leader.is_running_and_not_paused
             ):
                 return False
-            late_ns = int((self.timeline.now - until) * 1_000_000_000)
+            late_ns = int((self.virtual_time.now - until) * 1_000_000_000)
             then_ns = leader.clock.wall_time_ns() - late_ns
             return bool(leader.parts.v2.due_requests(time_ns=then_ns))
 
@@ -145,7 +147,7 @@ class MemorySimulation:
         """
         Describe the pending requests, timers, faults and members for a timeout error.
         """
-        now = self.timeline.now
+        now = self.virtual_time.now
         requests = [
             f"{it}, for {now - it.start_seconds:.3g} s"
             for it in self.pending_requests()

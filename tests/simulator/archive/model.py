@@ -115,7 +115,7 @@ class Worker:
 
     def call(self, job):
         cluster, done = self.member.cluster, Deferred(lambda _: None)
-        now = cluster.timeline.now
+        now = cluster.virtual_time.now
         is_in_flight = self.free_at <= now
         latency = cluster.random.uniform(0.002, cluster.latency_seconds)
         self.free_at = max(self.free_at, now) + latency
@@ -129,11 +129,11 @@ class Worker:
                     result, fire = error, done.errback
                 seconds = min(self.store.busy_seconds - started, _JOB_SECONDS_MAX)
                 self.free_at += seconds
-                cluster.timeline.after(
+                cluster.virtual_time.after(
                     seconds, lambda: done.called or self.process.run(fire, result)
                 )
 
-        cluster.timeline.after(self.free_at - now, run)
+        cluster.virtual_time.after(self.free_at - now, run)
         return done
 
     def stop(self):
@@ -145,13 +145,13 @@ class Member:
 
     def __init__(self, cluster):
         self.cluster, self.cluster_id = cluster, cluster.cluster_id
-        self.clock = MachineClock(cluster.timeline, epoch_ns=EPOCH_NS)
+        self.clock = MachineClock(cluster.virtual_time, epoch_ns=EPOCH_NS)
         self.clock_error_ns, self.store = 0, cluster.store
         self.start()
 
     def start(self):
         cluster, state = self.cluster, self.cluster.state
-        self.process = SimulatedProcess(cluster.timeline, self.clock, crashed=None)
+        self.process = SimulatedProcess(cluster.virtual_time, self.clock, crashed=None)
         self.driver = SimpleNamespace(is_apply_in_progress=False)
         self.compactor = SimpleNamespace(archived_index=None)
         self.disk_space = SimpleNamespace(usage=None)
@@ -225,8 +225,8 @@ class Cluster:
     :ivar history: the true time, revision and checksum after each Raft index.
     """
 
-    def __init__(self, timeline, store, cluster_id, image=None):
-        self.timeline, self.store, self.random = timeline, store, store.random
+    def __init__(self, virtual_time, store, cluster_id, image=None):
+        self.virtual_time, self.store, self.random = virtual_time, store, store.random
         self.cluster_id, self.leader, self.history = cluster_id, None, {}
         self.latency_seconds, self.retention_seconds = 0.01, RETENTION_SECONDS
         self.state = ReplayedState()
@@ -247,7 +247,7 @@ class Cluster:
             run_to_completion(result.value.steps)
         self.state.free_memory()
         self.history[entry.index] = SimpleNamespace(
-            time_ns=EPOCH_NS + int(self.timeline.now * 1e9),
+            time_ns=EPOCH_NS + int(self.virtual_time.now * 1e9),
             revision=self.state.v3.revision,
             checksum=checksum(self.state),
         )

@@ -22,7 +22,7 @@ from kvd.features.backup.retries import RetryingStore
 from kvd.replica.apply import revision_bump
 from kvd.store.protobuf import messages
 from kvd.store.v2.commands import Command, Op, encode_command
-from kvd.testing.clock import Timeline
+from kvd.testing.clock import VirtualTime
 from tests.simulator.archive.model import (
     EPOCH_NS,
     PAGE_NAMES,
@@ -82,7 +82,11 @@ class Simulation:
     """
 
     def __init__(self, seed):
-        self.random, self.timeline, self.counts = Random(seed), Timeline(), Counter()
+        self.random, self.virtual_time, self.counts = (
+            Random(seed),
+            VirtualTime(),
+            Counter(),
+        )
         self.objects, self.written_at, self.violations = {}, {}, []
         self.key = BackupKey(bytes(32)) if seed % 8 else None
         self.suffix = f".key-{self.key.key_id}" if self.key else ""  # of directories
@@ -95,7 +99,7 @@ class Simulation:
     def create_cluster(self, cluster_id, image=None):
         store = FaultyStore(self.objects, self.random, self.key)
         store.on_change = partial(self.check_change, store)
-        cluster = Cluster(self.timeline, store, cluster_id, image)
+        cluster = Cluster(self.virtual_time, store, cluster_id, image)
         if self.week:
             cluster.retention_seconds = 0
             self.restart_members(cluster)
@@ -111,7 +115,7 @@ class Simulation:
             self.violations.append(event["log_failure"].getTraceback())
 
     def advance(self, seconds):
-        self.timeline.run(self.timeline.now + seconds)
+        self.virtual_time.run(self.virtual_time.now + seconds)
         assert not self.violations, self.violations[0]
 
     def run(self):
@@ -186,7 +190,7 @@ class Simulation:
         self.owner.set_leader(None)
         self.advance(self.random.random())
         self.owner.elect()
-        self.calm_since = max(self.calm_since, self.timeline.now)
+        self.calm_since = max(self.calm_since, self.virtual_time.now)
 
     def restart(self, cluster=None):
         cluster = cluster or self.random.choice([self.owner, self.rival or self.owner])
@@ -217,7 +221,7 @@ class Simulation:
         store = self.owner.store
         store.faults, self.owner.latency_seconds = {}, 0.01
         store.latency_seconds, store.bytes_per_second = 0.0, float("inf")
-        self.calm_since = min(self.calm_since, self.timeline.now + 3)
+        self.calm_since = min(self.calm_since, self.virtual_time.now + 3)
 
     def damage(self):
         names = timelines.timeline_names(self.reader)[-2:]
@@ -226,7 +230,7 @@ class Simulation:
         objects[name] = self.random.choice([None, b"?"])
         if self.random.random() < 0.3 and len(objects) > 1:
             del objects[name]
-        self.damaged_at = self.timeline.now
+        self.damaged_at = self.virtual_time.now
 
     def empty_archive(self):
         """Delete all objects. The owner must notice as soon as it checks its claim."""
@@ -242,7 +246,7 @@ class Simulation:
     def stop_stranger(self):
         """Stop a follower of another cluster, which alone has this archive's URL."""
         elsewhere = FaultyStore({}, self.random, self.key)
-        other = Cluster(self.timeline, elsewhere, self.random.choice([1, 9]))
+        other = Cluster(self.virtual_time, elsewhere, self.random.choice([1, 9]))
         follower = Member(other)
         follower.store = FaultyStore(self.objects, self.random, self.key)
         follower.store.on_change = lambda *_: self.violations.append("a stranger wrote")
@@ -316,7 +320,7 @@ class Simulation:
             self.advance(1.1)
             is_current = self.owner.leader.uploader.lag_seconds < 1.1
             if (
-                self.timeline.now > self.calm_since
+                self.virtual_time.now > self.calm_since
                 and is_current
                 and self.check_health()
             ):
@@ -327,7 +331,7 @@ class Simulation:
         """If the owner reports a healthy backup, check that and return True."""
         if self.damaged_at is not None:
             since = max(self.damaged_at, self.calm_since)
-            if self.timeline.now < since + _DETECTION_SECONDS:
+            if self.virtual_time.now < since + _DETECTION_SECONDS:
                 return False
             self.damaged_at = None
         backup = self.owner.leader.uploader
@@ -336,7 +340,7 @@ class Simulation:
         self.counts["healthy"] += 1
         index = backup._current.tip.position.log_index
         # A faulty store may hold a bad upload that has not been replaced yet.
-        is_calm = self.timeline.now > self.calm_since
+        is_calm = self.virtual_time.now > self.calm_since
         target = LATEST if is_calm else RecoveryTarget("log_index", index)
         point = self.check_restore(target, self.owner)
         assert point, "a healthy backup cannot be restored"
@@ -344,7 +348,7 @@ class Simulation:
         return True
 
     def random_target(self):
-        now = self.timeline.now
+        now = self.virtual_time.now
         seconds = self.random.uniform(max(0, now - RETENTION_SECONDS), now)
         if self.week and self.random.random() < 0.3:
             seconds = self.random.uniform(2, _WEEK_SECONDS)
@@ -413,7 +417,7 @@ class Simulation:
         assert found == expected, f"a passing error changed a restore: {found}"
 
     def check_change(self, store, action, directory, name):
-        now, claims_directory = self.timeline.now, claims.DIRECTORY + self.suffix
+        now, claims_directory = self.virtual_time.now, claims.DIRECTORY + self.suffix
         if action == "put":
             self.written_at.setdefault(directory, now)
         elif directory != claims_directory and ".part" not in name:

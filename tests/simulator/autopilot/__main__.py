@@ -31,7 +31,7 @@ def run_seed(seed: int, *, bug: str | None, trace: bool = False):
         if "log_failure" in event:
             failures.append(event["log_failure"].getTraceback())
         if trace:
-            print(f"{cluster.timeline.now:8.3f} {formatEvent(event)}")
+            print(f"{cluster.virtual_time.now:8.3f} {formatEvent(event)}")
 
     globalLogPublisher.addObserver(observe)
     try:

@@ -158,7 +158,9 @@ class Machine(Host):
             "autopilot_secret_file": "/secret",
         }
         config = Config(**options | cluster.options() | self.options)
-        process = MemoryReactor(cluster.timeline, self.clock, cluster.net, self.address)
+        process = MemoryReactor(
+            cluster.virtual_time, self.clock, cluster.net, self.address
+        )
         process._crashed = self._on_power_failure
         process.installNameResolver(self)
         self.service = Service(self, process, config)
@@ -266,8 +268,8 @@ class AutopilotCluster(MemorySimulation):
 
     def settle(self, seconds: float = 60.0) -> bool:
         """Run until :meth:`is_settled`. Return False if that takes too long."""
-        deadline = self.timeline.now + seconds
-        while not self.is_settled() and self.timeline.now < deadline:
+        deadline = self.virtual_time.now + seconds
+        while not self.is_settled() and self.virtual_time.now < deadline:
             self.run(SAMPLE_SECONDS)
         return self.is_settled()
 
@@ -316,7 +318,7 @@ class AutopilotCluster(MemorySimulation):
         parts.raft.propose_config_change = checked
 
     def _check_change(self, leader, change) -> None:
-        own, now = leader.identity.member_id, self.timeline.now
+        own, now = leader.identity.member_id, self.virtual_time.now
         target = leader.cluster.member(change.member_id)
         if target is None or change.kind is ConfigChangeKind.ADD_VOTER:
             self.counts["added" if target is None else "promoted"] += 1
@@ -357,7 +359,7 @@ class AutopilotCluster(MemorySimulation):
 
     def _record_reachability(self) -> dict[int, Machine]:
         """Record who can reach whom now. Return the running members by ID."""
-        now = self.timeline.now
+        now = self.virtual_time.now
         running = {m.parts.identity.member_id: m for m in self.hosts if m.parts}
         for one, other in combinations(self.directory_ids, 2):
             is_reachable = {one, other} <= running.keys() and not self.net.link_between(
@@ -370,8 +372,8 @@ class AutopilotCluster(MemorySimulation):
 
     def _sample(self) -> None:
         """Check the volumes, record who can reach whom, and supervise and write."""
-        now = self.timeline.now
-        self.timeline.after(SAMPLE_SECONDS, self._sample)
+        now = self.virtual_time.now
+        self.virtual_time.after(SAMPLE_SECONDS, self._sample)
         running = self._record_reachability()
         for machine in running.values():
             machine.disk.used_at = now

@@ -80,7 +80,7 @@ class AutopilotTrial:
         joining = [machine for machine in cluster.enabled() if not machine.parts]
         if chance < 0.15:
             cluster.counts["leader_killed_during_change"] += 1
-            cluster.timeline.after(self.random.uniform(0, 0.01), leader.kill)
+            cluster.virtual_time.after(self.random.uniform(0, 0.01), leader.kill)
         elif chance < 0.3 and joining:
             cluster.counts["joining_process_cut_off"] += 1
             cluster.partition(joining)

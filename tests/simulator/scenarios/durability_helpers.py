@@ -57,8 +57,8 @@ def slow_fsync(whose, factories=None):
         got = scenario.begin(leader, Op.SET, "/k", str(number))
         results.append(got)
         scenario.run(0.05)
-    deadline = scenario.timeline.now + 20.0
-    while scenario.timeline.now < deadline:
+    deadline = scenario.virtual_time.now + 20.0
+    while scenario.virtual_time.now < deadline:
         scenario.run(0.1)
         for number, got in enumerate(results):
             if got and number not in order:

@@ -35,12 +35,12 @@ class LeaseChecker:
     """
     Tracks until when each lease is guaranteed, and when it was revoked.
 
-    Both use the timeline's time. A guarantee counts from when the client sent its
+    Both use virtual time. A guarantee counts from when the client sent its
     request.
     """
 
-    def __init__(self, timeline):
-        self.timeline = timeline
+    def __init__(self, virtual_time):
+        self.virtual_time = virtual_time
         self.until, self.ended = {}, {}
         self.broken = []
         self.kept = 0
@@ -69,7 +69,7 @@ class LeaseChecker:
     def end(self, lease_id):
         """Record the first time that any member applied a lease's revocation."""
         if lease_id not in self.ended:
-            self.ended[lease_id] = self.timeline.now
+            self.ended[lease_id] = self.virtual_time.now
             self._check(lease_id)
 
     def _check(self, lease_id):
@@ -107,7 +107,7 @@ class LeaseScenario(Scenario):
         self.random = Random(f"leases {options.get('seed')}")
         factories = Factories(applier=self._applier, node=self._node)
         super().__init__(members, factories=factories, **options)
-        self.promises = LeaseChecker(self.timeline)
+        self.promises = LeaseChecker(self.virtual_time)
         self._first_applied = self.cluster.first_applied
         self.cluster.first_applied = self._applied
 
@@ -148,7 +148,7 @@ class LeaseScenario(Scenario):
         return coroutine_rpcs(NAME, self.services[run.member_id])[SERVICE + name]
 
     def grant(self, run, ttl, lease_id=0):
-        requested = self.timeline.now
+        requested = self.virtual_time.now
         response = self.result(run, "LeaseGrant", TTL=ttl, ID=lease_id)
         self.promises.promise(response.ID, requested=requested, ttl=response.TTL)
         return response.ID
@@ -156,7 +156,7 @@ class LeaseScenario(Scenario):
     def keep_alive(self, run, lease_id):
         """Renew a lease once, and return a list that will hold the TTL or the error."""
         results = []
-        requested = self.timeline.now
+        requested = self.virtual_time.now
 
         def ended(responses, rejection):
             for response in responses:
@@ -206,7 +206,7 @@ class Client:
         self._later(self._grant)
 
     def _later(self, function, *args, seconds=0.3):
-        self.scenario.timeline.after(seconds, function, *args)
+        self.scenario.virtual_time.after(seconds, function, *args)
 
     def _any(self):
         runs = self.scenario.cluster.serving()
@@ -219,7 +219,7 @@ class Client:
         if run is None:
             self._later(self._grant)
             return
-        scenario, requested = self.scenario, self.scenario.timeline.now
+        scenario, requested = self.scenario, self.scenario.virtual_time.now
         ttl = self.random.randrange(2, 6)
         lease_id = self.random.randrange(1, 2**63)
         request = LeaseGrantRequest(TTL=ttl, ID=lease_id)

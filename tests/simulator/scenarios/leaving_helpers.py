@@ -60,7 +60,7 @@ class RemovalScenario:
         def responded(outcome):
             done = isinstance(outcome, AppliedResult)
             if done and isinstance(outcome.value, MemberRecord) and then is not None:
-                self.scenario.timeline.after(0, then)
+                self.scenario.virtual_time.after(0, then)
 
         def begin():
             requested = self.requester.node.reconfigure(change)
@@ -100,7 +100,7 @@ def survives_loss_after_removal(seed, members, **how):
             if machine.up:
                 cluster.power_cut(machine)
             else:
-                cluster.timeline.after(0.5, cluster.start, machine)
+                cluster.virtual_time.after(0.5, cluster.start, machine)
 
     scenario.submit(then=strike)
     scenario.scenario.run(10.0)

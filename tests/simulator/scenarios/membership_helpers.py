@@ -138,9 +138,11 @@ def two_changes_at_once():
                 run, lambda run, requested=requested: run.node.reconfigure(requested)
             )
         )
-    started = scenario.timeline.now
+    started = scenario.virtual_time.now
     scenario.until(lambda: all(results))
-    assert scenario.timeline.now - started < scenario.cluster.tuning.election_seconds
+    assert (
+        scenario.virtual_time.now - started < scenario.cluster.tuning.election_seconds
+    )
     rejected = [a[0] for a in results if isinstance(a[0], ReconfigurationRejected)]
     assert len(rejected) == 1
     assert len(scenario.lead().cluster.members()) == 4

@@ -22,7 +22,7 @@ class Scenario:
             factories=factories,
         )
         self.network = self.cluster.network
-        self.timeline = self.cluster.timeline
+        self.virtual_time = self.cluster.virtual_time
         self.cluster.start_all()
 
     # -- time ----------------------------------------------------------------
@@ -32,10 +32,10 @@ class Scenario:
 
     def until(self, condition, seconds=15.0):
         """Run until ``condition`` returns a true value, and return that value."""
-        until = self.timeline.now + seconds
+        until = self.virtual_time.now + seconds
         while not (value := condition()):
-            assert self.timeline.now < until, "timed out waiting for the condition"
-            assert self.timeline.step(until), "the simulation has no more events"
+            assert self.virtual_time.now < until, "timed out waiting for the condition"
+            assert self.virtual_time.step(until), "the simulation has no more events"
             if self.cluster.problems:
                 raise self.cluster.problems[0]
         return value

@@ -73,9 +73,9 @@ def test_slow_disk_at_the_leader_delays_no_write_and_causes_no_election():
     term = leader.raft.term
     leader.machine.disk.sync_seconds = 0.35
     for _ in range(50):
-        started_at = scenario.timeline.now
+        started_at = scenario.virtual_time.now
         scenario.put(leader, "/load", "")
-        assert scenario.timeline.now - started_at < 0.02
+        assert scenario.virtual_time.now - started_at < 0.02
         scenario.run(0.1)
     assert leader.node.is_leader
     assert leader.raft.term == term
@@ -129,7 +129,7 @@ def test_write_succeeds_although_the_leader_is_paused_repeatedly():
     scenario.lead()
     scenario.settle()
     leader = scenario.lead()
-    scenario.timeline.after(0.5, scenario.begin, leader, Op.SET, "/k")
+    scenario.virtual_time.after(0.5, scenario.begin, leader, Op.SET, "/k")
     for _ in range(4):
         resume = leader.pause()
         scenario.run(1.15)

@@ -140,7 +140,7 @@ def test_member_rejects_requests_beyond_the_bound_until_its_disk_recovers(role):
         assert isinstance(write(scenario, healthy, "x" * 100), AppliedResult)
         scenario.run(0.02)
     size = frozen.raft.log.bytes_between(frozen.raft.log.stable, frozen.raft.log.last)
-    started_at = scenario.timeline.now
+    started_at = scenario.virtual_time.now
     error = write(scenario, frozen)
     assert (error.reason, error.may_take_effect) == (
         UnavailableReason.DISK_STALLED,
@@ -148,7 +148,7 @@ def test_member_rejects_requests_beyond_the_bound_until_its_disk_recovers(role):
     )
     with pytest.raises(type(error), match="stalled"):
         scenario.read(frozen, "/key")
-    assert scenario.timeline.now == started_at
+    assert scenario.virtual_time.now == started_at
     for _ in range(20):
         write(scenario, healthy, "x" * 100)
     log = frozen.raft.log
@@ -252,9 +252,9 @@ def longest_write_seconds(scenario, run):
     """Write for four seconds, and return the highest latency."""
     longest = 0
     for _ in range(40):
-        started_at = scenario.timeline.now
+        started_at = scenario.virtual_time.now
         assert isinstance(write(scenario, run), AppliedResult)
-        longest = max(longest, scenario.timeline.now - started_at)
+        longest = max(longest, scenario.virtual_time.now - started_at)
         scenario.run(0.1)
     return longest
 

@@ -159,7 +159,7 @@ def test_abandoned_lease_expires_although_elections_recur(scenario, fault):
         leader = scenario.lead()
         term = leader.raft.term
         if fault == "pause":
-            scenario.timeline.after(2, leader.pause())
+            scenario.virtual_time.after(2, leader.pause())
         elif fault == "no quorum":
             for run in scenario.others(leader):
                 scenario.isolate(run.member_id)

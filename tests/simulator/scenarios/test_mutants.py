@@ -1050,7 +1050,7 @@ def test_simulator_finds_fsync_that_blocks_the_reactor():  # S19
             seconds = disk.sync_seconds * (disk.syncs - syncs)
             if seconds > 1:
                 process.pause()
-                process.timeline.after(seconds, process.resume)
+                process.virtual_time.after(seconds, process.resume)
 
     with pytest.raises(AssertionError):
         slow_fsync("leader", factories=Factories(worker=Blocking))

@@ -46,7 +46,7 @@ def test_term_and_vote_are_fsynced_before_the_vote_response():
         voter = scenario.machine(message.sender)
         # Cut the power right after the vote, which must survive the restart.
         if len(votes) % 2:
-            scenario.timeline.after(0, scenario.cluster.power_cut, voter)
+            scenario.virtual_time.after(0, scenario.cluster.power_cut, voter)
 
     scenario.network.observer = observe
     for machine in scenario.cluster.machines.values():
@@ -132,7 +132,7 @@ def test_read_stays_linearizable_when_leader_is_paused_at_any_step():
         scenario.put(leader, "/k", "old")
         first = scenario.submit(leader, lambda run: run.node.read_index())
         for _ in range(steps):
-            scenario.timeline.step(scenario.timeline.now + 1)
+            scenario.virtual_time.step(scenario.virtual_time.now + 1)
         leader.process.pause()
         second = scenario.submit(leader, lambda run: run.node.read_index())
         others = [run.member_id for run in scenario.others(leader)]

@@ -67,10 +67,10 @@ def test_slow_read_replica_delays_no_write_and_catches_up_afterward(fault):
     replica, leader = scenario.member(REPLICA), scenario.lead()
 
     def seconds_for_writes():
-        started = scenario.timeline.now
+        started = scenario.virtual_time.now
         for number in range(100):
             scenario.put(leader, "/k", str(number))
-        return scenario.timeline.now - started
+        return scenario.virtual_time.now - started
 
     usual = seconds_for_writes()
     if fault == "slow disk":

@@ -49,7 +49,7 @@ def read_at_a_leader_that_cannot_commit_in_its_term():
     successor = scenario.until(scenario.cluster.leader)
     for run in others:
         run.machine.disk.freeze()
-        scenario.timeline.after(0.2, run.machine.disk.heal)
+        scenario.virtual_time.after(0.2, run.machine.disk.heal)
     return read(scenario, successor)
 
 

@@ -40,7 +40,7 @@ def test_keys_expire_exactly_once_and_never_early():
     leader = scenario.lead()
     for number in range(30):
         scenario.put(leader, f"/t{number}", "v", ttl=3 + number * 0.2)
-    started = scenario.timeline.now
+    started = scenario.virtual_time.now
     scenario.cluster.kill(leader.machine)
     leader = scenario.lead()
     leader.machine.clock.step_wall(-2)
@@ -54,7 +54,7 @@ def test_keys_expire_exactly_once_and_never_early():
     scenario.run(2.0)
     leader.machine.clock.correct(1_700_000_000 * 10**9)
     scenario.heal()
-    scenario.run(max(0.0, started + 14.0 - scenario.timeline.now))
+    scenario.run(max(0.0, started + 14.0 - scenario.virtual_time.now))
     scenario.settle()
     for number in range(30):
         assert scenario.actions(f"/t{number}") == ["set", "expire"]

@@ -61,7 +61,7 @@ def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():
         for run in (old, follower):
             scenario.call(run, "Range", key=b"k")
         for _ in range(steps):
-            scenario.timeline.step(scenario.timeline.now + 1)
+            scenario.virtual_time.step(scenario.virtual_time.now + 1)
         old.process.pause()
         new = scenario.lead(among=[run.member_id for run in scenario.others(old)])
         scenario.result(new, "Put", key=b"k", value=b"%d" % steps)

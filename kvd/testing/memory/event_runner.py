@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.base.twisted_compat import awaiting_coroutines
-from kvd.testing.clock import SimulatedProcess, Timeline, Timer
+from kvd.testing.clock import SimulatedProcess, Timer, VirtualTime
 from kvd.testing.memory.errors import TooManyIterations
 
 _SHOWN_MAX = 5
@@ -48,7 +48,7 @@ def describe_await_location(coroutine: object) -> str:
 
 
 @attrs.define(eq=False, repr=False)
-class TimelineRunner:
+class EventRunner:
     """
     Runs the simulation's timers, and rejects reentrant use and infinite loops.
 
@@ -57,7 +57,7 @@ class TimelineRunner:
         run.
     """
 
-    _timeline: Timeline
+    _virtual_time: VirtualTime
     _iterations_max: int
     _after_each: Callable[[], None]
     _second: float = attrs.field(default=0.0, init=False)
@@ -72,7 +72,7 @@ class TimelineRunner:
         :raises TooManyIterations: the reactor is in an infinite loop.
         :raises RuntimeError: the method was called reentrantly.
         """
-        timeline = self._timeline
+        virtual_time = self._virtual_time
         if self.is_running:
             raise RuntimeError(
                 "cannot advance virtual time from a callback that runs while it is "
@@ -82,8 +82,8 @@ class TimelineRunner:
         try:
             while condition():
                 self._count_iteration()
-                if not timeline.step(until):
-                    timeline.now = max(timeline.now, until)
+                if not virtual_time.step(until):
+                    virtual_time.now = max(virtual_time.now, until)
                     return not condition()
                 self._after_each()
         finally:
@@ -91,7 +91,7 @@ class TimelineRunner:
         return True
 
     def _count_iteration(self) -> None:
-        now = self._timeline.now
+        now = self._virtual_time.now
         if now >= self._second + 1:
             self._second, self._iterations = now, 0
         self._iterations += 1
@@ -107,11 +107,11 @@ class TimelineRunner:
         """Run a few more timers, and name the functions that are called most often."""
         calls: Counter[str] = Counter()
         for _ in range(_SAMPLED_CALLS):
-            pending = self._timeline.pending_timers()
+            pending = self._virtual_time.pending_timers()
             if not pending:
                 break
             calls[describe_timer(pending[0])] += 1
-            self._timeline.step(pending[0].time)
+            self._virtual_time.step(pending[0].time)
         return ", ".join(
             f"{count} x {name}" for name, count in calls.most_common(_SHOWN_MAX)
         )
@@ -120,6 +120,6 @@ class TimelineRunner:
 def describe_delayed_calls(process: SimulatedProcess) -> list[str]:
     """Describe a process's pending ``callLater`` timers, soonest first."""
     return [
-        f"{describe_timer(timer)} in {timer.time - process.timeline.now:.3g} s"
+        f"{describe_timer(timer)} in {timer.time - process.virtual_time.now:.3g} s"
         for timer in process.getDelayedCalls()
     ]
