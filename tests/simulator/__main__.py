@@ -36,21 +36,21 @@ COUNTED = (
     "failover_checked",
     "quota_checked",
     "watch_resumed",
-    "stopped",
+    "graceful_shutdown",
     "crash_at_write",
     "torn_write",
-    "undone_folder_step",
-    "stopped_by_disk",
+    "directory_change_lost",
+    "fatal_storage_error",
     "corruption_detected",
     "message_dropped",
-    "message_repeated",
+    "message_duplicated",
     "message_reordered",
-    "snapshot_made",
+    "snapshot_saved",
     "snapshot_streamed",
     "snapshot_restored",
     "wal_read",
     "states_compared",
-    "transfer_done",
+    "transfer_completed",
     "add_learner",
     "add_voter",
     "read_replica",
@@ -58,9 +58,9 @@ COUNTED = (
     "remove",
     "wipe",
     "update",
-    "not_joined",
-    "refused_without_data",
-    "left",
+    "join_rejected",
+    "data_loss_detected",
+    "exit_after_removal",
     "expired",
     "upgrade",
     "downgrade",
@@ -98,9 +98,9 @@ class Tally:
         return [name for name in COUNTED if self.reached[name] < SHARE_MIN * self.seeds]
 
     def table(self) -> str:
-        lines = [f"{'fault or event':<22}{'seeds':>8}{'share':>8}{'times':>9}"]
+        lines = [f"{'fault or event':<26}{'seeds':>8}{'share':>8}{'times':>9}"]
         lines += [
-            f"{name:<22}{self.reached[name]:>8}"
+            f"{name:<26}{self.reached[name]:>8}"
             f"{self.reached[name] / max(1, self.seeds):>8.1%}{self.happened[name]:>9}"
             for name in sorted(self.reached)
         ]

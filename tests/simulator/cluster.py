@@ -204,7 +204,7 @@ class CheckedCluster(SimulatedCluster):
         torn, undone = disk.torn, disk.undone
         super().power_cut(machine)
         self.counts["torn_write"] += disk.torn - torn
-        self.counts["undone_folder_step"] += disk.undone - undone
+        self.counts["directory_change_lost"] += disk.undone - undone
         self._restart_later(machine)
 
     def kill(self, machine: OperatedMachine) -> None:
@@ -241,7 +241,7 @@ class CheckedCluster(SimulatedCluster):
         run.stop().addCallback(self._stopped, run)
 
     def _stopped(self, _: object, run: CheckedRun) -> None:
-        self.counts["stopped"] += 1
+        self.counts["graceful_shutdown"] += 1
         self.kill(run.machine)
 
     def _restart_later(self, machine: OperatedMachine) -> None:
@@ -286,7 +286,7 @@ class CheckedCluster(SimulatedCluster):
             run.machine.disk.repair()
             self.kill(run.machine)
         elif isinstance(error, StorageError) and run.machine.storage_may_fail:
-            self.counts["stopped_by_disk"] += 1
+            self.counts["fatal_storage_error"] += 1
             self.kill(run.machine)
         elif self.upgrades and _is_too_old(error):
             self.note(f"too old {run.member_id}: {error}")
@@ -294,7 +294,7 @@ class CheckedCluster(SimulatedCluster):
             run.machine.feature_level_max = NEW
             self.kill(run.machine)
         elif isinstance(error, ConfigError | DataLost) and run.machine.disks > 1:
-            self.counts["refused_without_data"] += 1
+            self.counts["data_loss_detected"] += 1
             self.destroy(run.machine)
         elif isinstance(error, EntriesLost) and run.machine.lost_disk_while_joining:
             self.destroy(run.machine)  # only the leader's commit index reveals the loss
@@ -302,7 +302,7 @@ class CheckedCluster(SimulatedCluster):
             self.left(run, str(error))  # it was removed before its first start
         elif isinstance(error, ConfigError) and not run.machine.initial_members:
             self.note(f"not joined {run.member_id}: {error}")
-            self.counts["not_joined"] += 1
+            self.counts["join_rejected"] += 1
             self._end_process(run.machine)
             if run.has_joined and not run.config.force_new_cluster:
                 self.report_problem(
@@ -323,7 +323,7 @@ class CheckedCluster(SimulatedCluster):
 
     def left(self, run: CheckedRun, reason: str) -> None:
         self.note(f"left {run.member_id}: {reason}")
-        self.counts["left"] += 1
+        self.counts["exit_after_removal"] += 1
         run.machine.removed = True
         self.leaving(run)
         run.process.after(0, self._leave, run)

@@ -133,7 +133,7 @@ class AvailabilityChecker:
         if len(leader.raft.status().configuration.voters) > 2:
             self._check_hung_member(self._random.choice(self._cluster.serving()))
         self._check_full_disks()
-        self._cluster.counts["judged_meanwhile"] += 1
+        self._cluster.counts["availability_checked"] += 1
 
     def check_delays(self) -> None:
         """
@@ -163,7 +163,7 @@ class AvailabilityChecker:
         }
         self._check_slow_disks(leader, renewals)
         self._check_pause(self._random.choice(runs), renewals)
-        cluster.counts["judged_delays"] += 1
+        cluster.counts["delays_checked"] += 1
 
     def _check_slow_disks(
         self, leader: CheckedRun, renewals: dict[CheckedRun, LeaseRequestBatcher]

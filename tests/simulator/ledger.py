@@ -98,7 +98,7 @@ class LedgerClient(RandomClient):
         if isinstance(applied.value, RequestError):
             # an old member forwarded it without checking the level
             self._never.add(line)
-            self._cluster.counts["ledger_refused"] += 1
+            self._cluster.counts["ledger_rejected"] += 1
         else:
             self.written[line] = applied.index
             self._cluster.counts["ledger_written"] += 1

@@ -68,7 +68,7 @@ class ObservedApplier:
             run.owner.first_applied(entry, outcome.value)
 
     def snapshot(self) -> Iterator[bytes]:
-        self._run.owner.count_event("snapshot_made")
+        self._run.owner.count_event("snapshot_saved")
         return self._inner.snapshot()
 
     def prepare_restore(self, chunks: Iterable[bytes]) -> RestoreSteps:

@@ -65,7 +65,7 @@ class Operator:
         return True
 
     def _transferred(self, done: bool) -> None:
-        self._cluster.counts["transfer_done"] += done
+        self._cluster.counts["transfer_completed"] += done
 
     # -- Membership changes ------------------------------------------------------------
 
@@ -307,7 +307,7 @@ class Operator:
             right = ConfigChange(
                 ConfigChangeKind.UPDATE, member_id, encode_record(record_of(member_id))
             )
-            self._retry_until_applied(f"put right {member_id}", right, corrected)
+            self._retry_until_applied(f"correct_url {member_id}", right, corrected)
 
         def corrected(outcome: AppliedResult) -> None:
             if isinstance(outcome.value, RejectedChange):
@@ -332,7 +332,7 @@ class Operator:
         runs = self._cluster.serving()
         if runs:
             change = ConfigChange(ConfigChangeKind.ADD_VOTER, member_id)
-            self._request_change(self._random.choice(runs), change, "promote_asked")
+            self._request_change(self._random.choice(runs), change, "promote_requested")
 
     def _move(self, run: CheckedRun, member_id: int) -> None:
         """Change the address at which a member listens."""
@@ -433,7 +433,7 @@ class Operator:
         def failed(failure: Failure) -> None:
             error = failure.value
             if isinstance(error, ReconfigurationRejected):
-                self._cluster.counts["change_refused"] += 1
+                self._cluster.counts["config_change_rejected"] += 1
                 once(lambda: rejected(error))
             elif isinstance(error, Unavailable):
                 callback = unknown if error.may_take_effect else rejected

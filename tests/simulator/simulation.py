@@ -279,7 +279,7 @@ class Simulation:
         network = self.cluster.network.counts
         counts["snapshot_streamed"] += network.snapshots
         counts["message_dropped"] += network.dropped
-        counts["message_repeated"] += network.repeated
+        counts["message_duplicated"] += network.repeated
         counts["message_reordered"] += network.reordered
         return Report(
             seed=self.plan.seed,

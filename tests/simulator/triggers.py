@@ -62,12 +62,12 @@ def _is_saving(run: CheckedRun) -> bool:
 
 
 TRIGGERS: Mapping[str, Trigger] = {
-    "while_beginning": Trigger(_is_starting, "kill"),
+    "while_booting": Trigger(_is_starting, "kill"),
     "while_restoring": Trigger(_is_restoring, "add_member"),
     "while_leaving": Trigger(_is_leaving, "remove_leader"),
-    "while_changing": Trigger(_has_pending_change, "reconfigure"),
+    "while_changing_config": Trigger(_has_pending_change, "reconfigure"),
     "while_transferring": Trigger(_is_transferring, "transfer"),
-    "while_holding": Trigger(_holds_requests, "transfer"),
+    "while_holding_requests": Trigger(_holds_requests, "transfer"),
     "while_campaigning": Trigger(_is_campaigning, "kill"),
     "while_saving": Trigger(_is_saving),
 }

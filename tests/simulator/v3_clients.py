@@ -116,7 +116,7 @@ class V3Client(RandomClient):
             response: Response = rpc.method.response.FromString(join_chunks(encoded))
             revision: int = response.header.revision
             self._revision = max(self._revision, revision)
-            self._cluster.counts["v3_answered"] += 1
+            self._cluster.counts["v3_responded"] += 1
             if isinstance(response, RangeResponse):
                 for found in response.kvs:
                     self._seen[found.key] = found.mod_revision
@@ -443,7 +443,7 @@ class V3WatchingClient(WanderingClient):
                     before = event.prev_kv.SerializeToString()
                 session.events.append((change, before))
             self.next_revision = response.events[-1].kv.mod_revision + 1
-            self._cluster.counts["v3_watch_told"] += 1
+            self._cluster.counts["v3_watch_notified"] += 1
         else:
             session.promises.append((revision, len(session.events)))
             self.next_revision = max(self.next_revision, revision + 1)

@@ -82,7 +82,7 @@ class AutopilotTrial:
             cluster.counts["leader_killed_during_change"] += 1
             cluster.virtual_time.after(self.random.uniform(0, 0.01), leader.kill)
         elif chance < 0.3 and joining:
-            cluster.counts["joining_process_cut_off"] += 1
+            cluster.counts["joining_member_isolated"] += 1
             cluster.partition(joining)
 
     # -- Faults. One that returns False did not occur. ---------------------------------
@@ -209,7 +209,7 @@ class AutopilotTrial:
         cluster.start(cluster.size)
         if not cluster.settle(25):
             if cluster.leader() is None:
-                cluster.counts["needed_operator"] += 1
+                cluster.counts["operator_intervened"] += 1
                 self._restore_quorum()
             if not cluster.settle(60):
                 raise Violated(f"no recovery; voters: {cluster.voters()}")

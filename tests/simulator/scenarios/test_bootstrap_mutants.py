@@ -52,7 +52,7 @@ def test_simulator_finds_restart_of_a_joined_member_rejected_as_a_duplicate_join
     monkeypatch.setattr(ClusterJoiner, "_find_own_member", compare)
     expect(
         "a member that had joined was refused",
-        faults=("reconfigure", "replace", "while_beginning", "while_restoring"),
+        faults=("reconfigure", "replace", "while_booting", "while_restoring"),
     )
 
 

@@ -206,7 +206,7 @@ def test_low_disk_causes_no_snapshot_if_all_old_files_must_be_kept():
     reduce_free_space(scenario, run.machine)
     delete_large_keys(scenario, run)
     scenario.run(10.0)
-    assert not scenario.cluster.counts["snapshot_made"]
+    assert not scenario.cluster.counts["snapshot_saved"]
 
 
 def test_low_disk_causes_no_snapshots_that_would_free_nothing():
@@ -221,7 +221,7 @@ def test_low_disk_causes_no_snapshots_that_would_free_nothing():
         scenario.begin(run, Op.DELETE, "/nothing")
     scenario.run(5.0)
     assert run.node.disk_space.is_low
-    assert not scenario.cluster.counts["snapshot_made"]
+    assert not scenario.cluster.counts["snapshot_saved"]
 
 
 def separate_wal_disk(run, *, wal_bytes, data_bytes):
@@ -242,7 +242,7 @@ def test_small_wal_disk_holds_no_writes_back_while_snapshots_fit(snapshot_count)
         scenario.result(run, "Put", key=b"%d" % number, value=bytes(RESERVE_BYTES // 8))
         scenario.run(0.2)
         assert not run.node.disk_space.is_low
-    assert scenario.cluster.counts["snapshot_made"] <= 21
+    assert scenario.cluster.counts["snapshot_saved"] <= 21
 
 
 def test_low_wal_disk_causes_no_snapshot_that_would_make_the_data_disk_lower():
@@ -255,7 +255,7 @@ def test_low_wal_disk_causes_no_snapshot_that_would_make_the_data_disk_lower():
     )
     scenario.run(10.0)
     assert run.node.disk_space.is_low
-    assert not scenario.cluster.counts["snapshot_made"]
+    assert not scenario.cluster.counts["snapshot_saved"]
     delete_large_keys(scenario, run)
     scenario.until(lambda: not run.node.disk_space.is_low, 70.0)
 

@@ -224,7 +224,7 @@ def test_follower_behind_the_compacted_log_receives_a_snapshot(seconds):
     scenario.isolate(slow.member_id)
     for number in range(60):
         scenario.put(leader, f"/k{number % 7}", str(number))
-    made = scenario.cluster.counts["snapshot_made"]
+    made = scenario.cluster.counts["snapshot_saved"]
     assert made >= 5
     scenario.heal()
     scenario.network.link(leader.member_id, slow.member_id).seconds = seconds

@@ -35,8 +35,8 @@ def test_all_seeds_pass_and_every_fault_kind_occurs():
     assert tally.operations > 20 * SEEDS
     if SEEDS >= ENOUGH_TO_COUNT:
         assert tally.rare() == []
-        assert tally.reached["judged_meanwhile"]
-        assert tally.reached["judged_delays"]
+        assert tally.reached["availability_checked"]
+        assert tally.reached["delays_checked"]
 
 
 @pytest.mark.parametrize("seed", [3, 16, 1005])

@@ -48,7 +48,7 @@ def test_keys_expire_exactly_once_and_never_early():
     for machine in scenario.cluster.machines.values():
         scenario.cluster.power_cut(machine)
     leader = scenario.lead()
-    assert scenario.cluster.counts["snapshot_made"] > 0
+    assert scenario.cluster.counts["snapshot_saved"] > 0
     slow = scenario.others(leader)[0]
     scenario.isolate(slow.member_id)
     scenario.run(2.0)
