@@ -85,16 +85,16 @@ class RemovalScenario:
 
 
 def survives_loss_after_removal(seed, members, **how):
-    scenario = RemovalScenario(seed, members, **how)
-    cluster = scenario.scenario.cluster
+    removal = RemovalScenario(seed, members, **how)
+    cluster = removal.scenario.cluster
     struck = []
 
     def strike():
         """Cut the power; only a majority of the remaining members ever comes back."""
         struck.append(True)
-        cluster.destroy(scenario.victim)
-        rest = [m for m in cluster.machines.values() if m is not scenario.victim]
-        needed = scenario.random.sample(rest, majority(len(rest)))
+        cluster.destroy(removal.victim)
+        rest = [m for m in cluster.machines.values() if m is not removal.victim]
+        needed = removal.random.sample(rest, majority(len(rest)))
         for machine in rest:
             machine.removed = machine not in needed
             if machine.up:
@@ -102,18 +102,18 @@ def survives_loss_after_removal(seed, members, **how):
             else:
                 cluster.virtual_time.after(0.5, cluster.start, machine)
 
-    scenario.submit(then=strike)
-    scenario.scenario.run(10.0)
-    return not struck or scenario.becomes_available()
+    removal.submit(then=strike)
+    removal.scenario.run(10.0)
+    return not struck or removal.becomes_available()
 
 
 def survives_faults_during_removal(seed, members, **how):
-    scenario = RemovalScenario(seed, members, **how)
-    random, cluster = scenario.random, scenario.scenario.cluster
+    removal = RemovalScenario(seed, members, **how)
+    random, cluster = removal.random, removal.scenario.cluster
     slow = max(
         m.disk.job_seconds + m.disk.sync_seconds for m in cluster.machines.values()
     )
-    scenario.submit()
+    removal.submit()
     # Aim the faults at the removal itself, which follows its barrier.
     cluster.run_while(
         lambda: (
@@ -122,12 +122,12 @@ def survives_faults_during_removal(seed, members, **how):
         2.0,
     )
     for _ in range(random.choice((1, 1, 2))):
-        scenario.scenario.run(random.random() * 4 * slow)
+        removal.scenario.run(random.random() * 4 * slow)
         machine = random.choice(
-            [scenario.victim, scenario.victim, scenario.requester.machine]
+            [removal.victim, removal.victim, removal.requester.machine]
         )
         strike(random, cluster, machine)
-    return scenario.becomes_available()
+    return removal.becomes_available()
 
 
 def strike(random, cluster, machine):
