@@ -77,7 +77,7 @@ def run(
     directories = parse_directory_flags(context, keep=keep)
     parent_dir = context.string_flag("backup-dir") if keep else ""
     if parent_dir:
-        os.makedirs(parent_dir, mode=0o700, exist_ok=True)
+        RealDisk().make_directory(os.path.abspath(parent_dir))
         date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now()))
         directories["backup-dir"] += f"/{date}"
     if context.is_set("with-v3"):

@@ -19,6 +19,7 @@ from kvd.cli.kvctl.streams import Streams
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
 from tests.replica.storage.disk_helpers import opened
 from tests.replica.storage.fakes import entries, meta_at, state
+from tests.support.fsyncs import not_durable, record_fsyncs
 
 
 class BackupRunner:
@@ -309,6 +310,15 @@ def test_keep_flag_limits_the_number_of_timestamped_backups(shell, running_membe
     # A failed backup deletes nothing.
     assert shell.backup("--keep=1", data="nothing") == 1
     assert len(os.listdir(shell.path("b"))) == 3
+
+
+def test_first_backup_with_the_keep_flag_is_durable(
+    shell, running_member, tmp_path, monkeypatch
+):
+    synced = record_fsyncs(monkeypatch)
+    assert shell.backup("--keep=1", to="new/b", now=lambda: 0.0) == 0
+    identity = tmp_path / "new/b/19700101T000000Z/member/identity"
+    assert not_durable(identity, tmp_path, synced) == []
 
 
 def test_keep_flag_deletes_backups_with_future_timestamps_first(shell, running_member):

@@ -13,6 +13,7 @@ import attrs
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from kvd.base.atomic_file import replace_file
 from kvd.base.disk import RealDisk
 from kvd.base.reactor import Reactor
 from kvd.bootstrap.directories import storage_settings
@@ -24,7 +25,7 @@ from kvd.features.backup.restore import Source, create_data_dir, load_backup
 from kvd.features.backup.stores import DirectoryStore, ObjectStore, open_store
 from kvd.features.backup.timelines import archive_exists
 from kvd.features.backup.uploader import HEARTBEAT_SECONDS, Uploader
-from kvd.replica.storage.data_dir import replace_file, storage_error_from, take_lock
+from kvd.replica.storage.data_dir import storage_error_from, take_lock
 from kvd.replica.storage.worker import ThreadWorker
 
 _log: Final = Logger(__name__)

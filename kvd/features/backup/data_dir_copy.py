@@ -16,12 +16,12 @@ from typing import Final, TypeAlias
 
 import attrs
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk
 from kvd.errors import StorageError
 from kvd.raft.messages import NOBODY, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.contents import BackupChecksum, DataDirContents, read_contents
 from kvd.replica.storage.data_dir import (
-    TEMPORARY,
     DataDir,
     Identity,
     StorageSettings,

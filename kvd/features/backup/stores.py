@@ -5,7 +5,6 @@ from __future__ import annotations
 import configparser
 import os
 import re
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -15,8 +14,8 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from kvd.base.atomic_file import atomic_writer
 from kvd.base.disk import RealDisk
-from kvd.base.fsync import fsync
 from kvd.errors import ArchiveError
 
 if TYPE_CHECKING:
@@ -108,25 +107,6 @@ def _convert_file_errors() -> Iterator[None]:
         raise ArchiveUnreachable(str(error)) from None
 
 
-def write_atomically(path: Path, chunks: Iterator[bytes]) -> None:
-    """
-    Durably write a file that only its owner can read. A failure leaves no file.
-
-    :raises OSError: the file cannot be written.
-    """
-    descriptor, temporary = tempfile.mkstemp(".tmp", dir=path.parent)
-    try:
-        with open(descriptor, "wb") as file:
-            file.writelines(chunks)
-            file.flush()
-            fsync(descriptor)
-        os.rename(temporary, path)
-    except BaseException:
-        os.unlink(temporary)
-        raise
-    RealDisk().sync_directory(str(path.parent))
-
-
 class DirectoryStore:
     """
     An :class:`ObjectStore` in a directory, which is created on the first write.
@@ -175,7 +155,9 @@ class DirectoryStore:
             if not (self.root / directory).exists():
                 self._check_mounted()
                 RealDisk().make_directory(str(self.root / directory))
-            write_atomically(self.root / directory / name, iter([data]))
+            path = str(self.root / directory / name)
+            with atomic_writer(RealDisk(), path, is_shared=True) as write:
+                write(data)
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
         with _convert_file_errors():

@@ -12,13 +12,15 @@ import attrs
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from twisted.internet.interfaces import IStreamClientEndpoint
 
+from kvd.base.atomic_file import replace_file
 from kvd.base.class_logger import ClassLogger
+from kvd.base.disk import RealDisk
 from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.listeners import CONNECT_SECONDS, endpoint
-from kvd.net.tls.certificates import BOTH, issue, write_private_file
+from kvd.net.tls.certificates import BOTH, issue
 from kvd.net.tls.material import days_left, utc_now
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.rotation import WARN_DAYS, CertificateReloader
@@ -209,11 +211,12 @@ class TlsManager:
             days=_SELF_SIGNED_DAYS,
             key=key,
         )
+        disk = RealDisk()
         try:
-            os.makedirs(settings.auto_tls_dir, mode=0o700, exist_ok=True)
+            disk.make_directory(os.path.abspath(settings.auto_tls_dir))
             if key is None:
-                write_private_file(settings.key_file, issued.key_pem)
-            write_private_file(settings.cert_file, issued.certificate_pem)
+                replace_file(disk, settings.key_file, issued.key_pem)
+            replace_file(disk, settings.cert_file, issued.certificate_pem)
         except OSError as error:
             reason = error.strerror or str(error)
             option = settings.option_name("auto-tls")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import os
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Final
@@ -13,8 +12,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-
-from kvd.base.fsync import fsync
 
 SERVER: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
 CLIENT: Final = (ExtendedKeyUsageOID.CLIENT_AUTH,)
@@ -129,16 +126,6 @@ def revoke(
         builder = builder.add_revoked_certificate(entry)
     signed = builder.sign(authority.key, hashes.SHA256())
     return signed.public_bytes(serialization.Encoding.PEM)
-
-
-def write_private_file(path: str, data: bytes) -> None:
-    """Atomically write a file that only its owner can read."""
-    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
-    with open(os.open(f"{path}.tmp", flags, 0o600), "wb") as file:
-        file.write(data)
-        file.flush()
-        fsync(file.fileno())
-    os.replace(f"{path}.tmp", path)
 
 
 def _build_certificate(

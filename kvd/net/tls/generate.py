@@ -24,6 +24,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
+from kvd.base.atomic_file import replace_file
+from kvd.base.disk import RealDisk
 from kvd.net.certificate_names import certificate_hosts
 from kvd.net.tls.certificates import (
     BOTH,
@@ -33,7 +35,6 @@ from kvd.net.tls.certificates import (
     issue,
     make_ca,
     revoke,
-    write_private_file,
 )
 
 _HOSTS: Final = ("localhost", "127.0.0.1", "::1")
@@ -168,7 +169,7 @@ class _CertificateDirectory:
             return x509.load_pem_x509_certificate(file.read())
 
     def write(self, name: str, data: bytes) -> None:
-        write_private_file(self._path(name), data)
+        replace_file(RealDisk(), self._path(name), data)
         if name.endswith(".pem"):
             self.written.append(name)
 

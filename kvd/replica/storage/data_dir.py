@@ -22,6 +22,7 @@ from zlib import crc32
 
 import attrs
 
+from kvd.base.atomic_file import replace_file
 from kvd.base.disk import Disk, FileLock
 from kvd.errors import CorruptionError, Quarantined, StorageError, invariant
 from kvd.replica.storage.directory_identity import (
@@ -39,7 +40,6 @@ The marker that a start with ``force-new-cluster`` stores in the data directory.
 next start without that option removes it.
 """
 
-TEMPORARY = ".tmp"
 _IDENTITY_BYTES_MAX = 4096
 _LOCK_BYTES_MAX = 64
 _BACKUP = b"backup of "
@@ -264,21 +264,6 @@ class DataDir:
         except ValueError as error:
             raise CorruptionError(str(error), path=self.identity_path) from error
         return identity
-
-
-def replace_file(disk: Disk, path: str, data: bytes) -> None:
-    """Replace a file atomically and durably, using a temporary file and a rename."""
-    temporary = path + TEMPORARY
-    if disk.exists(temporary):
-        disk.remove(temporary)
-    file = disk.create(temporary)
-    try:
-        file.append(data)
-        file.sync()
-    finally:
-        file.close()
-    disk.rename(temporary, path)
-    disk.sync_directory(path.rpartition("/")[0])
 
 
 def remove_files(disk: Disk, directory: str, suffixes: tuple[str, ...]) -> None:

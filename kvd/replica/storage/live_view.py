@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk, OpenFile
-from kvd.replica.storage.data_dir import TEMPORARY, DataDir, storage_error_from
+from kvd.replica.storage.data_dir import DataDir, storage_error_from
 from kvd.replica.storage.segments import list_segments
 from kvd.replica.storage.snapshots import durable_snapshot_names
 

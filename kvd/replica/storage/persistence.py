@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 from zlib_ng.zlib_ng import crc32
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import DISK_FULL, AppendFile, Disk
 from kvd.errors import (
     InsufficientDiskSpace,
@@ -24,7 +25,6 @@ from kvd.raft.messages import Entry, HardState, SnapshotMeta
 from kvd.replica.node.disk_budget import DiskUsage, snapshot_spare_bytes
 from kvd.replica.node.interfaces import SnapshotReader
 from kvd.replica.storage.data_dir import (
-    TEMPORARY,
     DataDir,
     Identity,
     StorageSettings,

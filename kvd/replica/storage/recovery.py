@@ -6,11 +6,11 @@ from collections.abc import Callable, Generator
 
 import attrs
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk
 from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import Configuration, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.data_dir import (
-    TEMPORARY,
     DataDir,
     Identity,
     StorageSettings,

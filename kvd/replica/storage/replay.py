@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator, Sequence
 from typing import Final
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk, ReadableDisk
 from kvd.errors import CorruptionError, InvariantViolated
 from kvd.raft.messages import Entry, HardState
-from kvd.replica.storage.data_dir import TEMPORARY, Identity
+from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.records import RaftStateRecord, SegmentHeader
 from kvd.replica.storage.segments import Segment, SegmentReader, segment_name

@@ -16,10 +16,11 @@ from typing import Final
 import attrs
 from zlib_ng.zlib_ng import crc32
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import ReadableDisk
 from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import HardState
-from kvd.replica.storage.data_dir import TEMPORARY, Identity, storage_error_from
+from kvd.replica.storage.data_dir import Identity, storage_error_from
 from kvd.replica.storage.records import (
     EMPTY_SAVE_BYTES,
     RANDOM_BYTES,

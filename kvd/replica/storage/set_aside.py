@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk
 from kvd.replica.storage.data_dir import (
-    TEMPORARY,
     DataDir,
     StorageSettings,
     decode_identity,

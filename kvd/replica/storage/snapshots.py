@@ -17,10 +17,11 @@ from struct import Struct, error
 import attrs
 from zlib_ng.zlib_ng import crc32
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import AppendFile, Disk, ReadableDisk
 from kvd.errors import StorageError, invariant
 from kvd.raft.messages import Configuration, SnapshotMeta
-from kvd.replica.storage.data_dir import TEMPORARY, Identity
+from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.records import FORMAT_VERSION, CorruptDataError, check_magic
 from kvd.replica.storage.segments import BufferedFile
 

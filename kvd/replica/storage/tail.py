@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from zlib_ng.zlib_ng import crc32
 
-from kvd.replica.storage.data_dir import TEMPORARY
+from kvd.base.atomic_file import TEMPORARY
 
 SECTOR_BYTES: Final = 512
 """The smallest unit that a disk writes atomically."""

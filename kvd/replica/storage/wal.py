@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import DISK_FULL, AppendFile, Disk
 from kvd.base.histogram import Histogram, Peak, exponential_bounds
 from kvd.errors import (
@@ -21,7 +22,7 @@ from kvd.errors import (
 )
 from kvd.raft.messages import HardState
 from kvd.replica.node.settings import required_free_bytes
-from kvd.replica.storage.data_dir import TEMPORARY, Identity, StorageSettings
+from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.records import (
     EMPTY_SAVE,

@@ -9,9 +9,10 @@ The proxy's data directory, which stores the members' peer URLs across restarts.
 
 from __future__ import annotations
 
+from kvd.base.atomic_file import replace_file
 from kvd.base.disk import Disk, FileLock
 from kvd.errors import StorageError
-from kvd.replica.storage.data_dir import replace_file, storage_error_from, take_lock
+from kvd.replica.storage.data_dir import storage_error_from, take_lock
 from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.server.proxy.documents import BYTES_MAX, decode_peer_urls, encode_peer_urls
 

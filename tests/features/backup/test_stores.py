@@ -6,24 +6,14 @@ import pytest
 
 from kvd.config.setting import quote_for_log
 from kvd.errors import ArchiveError
-from kvd.features.backup.stores import open_store, write_atomically
+from kvd.features.backup.stores import open_store
 from tests.features.backup.stores_helpers import check_store_contract
+from tests.support.fsyncs import not_durable, record_fsyncs
 
 
 def test_directory_store_makes_objects_readable_only_by_their_owner(tmp_path):
     check_store_contract(open_store(f"file://{tmp_path}/new/archive"))
     assert not any(path.stat().st_mode & 0o077 for path in tmp_path.rglob("*"))
-
-
-def test_interrupted_atomic_write_keeps_the_old_file(tmp_path):
-    def chunks():
-        yield b"new"
-        raise KeyboardInterrupt
-
-    (tmp_path / "file").write_bytes(b"old")
-    with pytest.raises(KeyboardInterrupt):
-        write_atomically(tmp_path / "file", chunks())
-    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"old"]
 
 
 @pytest.mark.parametrize(
@@ -80,3 +70,11 @@ def test_s3_error_names_the_credential_variables_only_if_none_were_found(
     with pytest.raises(ArchiveError, match=r"127\.0\.0\.1:9") as caught:
         open_store("s3://bucket").list_directories()
     assert ("set AWS_ACCESS_KEY_ID" in str(caught.value)) != has_key
+
+
+def test_directory_store_fsyncs_an_object_and_the_directories_that_lead_to_it(
+    tmp_path, monkeypatch
+):
+    synced = record_fsyncs(monkeypatch)
+    open_store(f"file://{tmp_path}/archive").put("timeline", "object", b"data")
+    assert not_durable(tmp_path / "archive/timeline/object", tmp_path, synced) == []

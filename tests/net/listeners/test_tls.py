@@ -137,10 +137,10 @@ def test_failed_auto_tls_renewal_is_logged_and_keeps_old_certificate(
     lines = []
     globalLogPublisher.addObserver(lines.append)
 
-    def full(path, data):
+    def full(disk, path, data):
         raise OSError(28, "No space left on device", path)
 
-    monkeypatch.setattr("kvd.net.listeners.tls.write_private_file", full)
+    monkeypatch.setattr("kvd.net.listeners.tls.replace_file", full)
     now[0] += timedelta(days=360)
     secured._reactor.advance(86_400)
     globalLogPublisher.removeObserver(lines.append)
@@ -276,3 +276,14 @@ def test_member_names_its_own_unusable_certificate_at_startup(
         make_port_tls(attrs.evolve(config, **options)).start()
     lines = [formatEvent(event) for event in events]
     assert [warning in line for line in lines] == ([True] if warning else []), lines
+
+
+def test_auto_tls_creates_only_private_files_and_directories(config, tmp_path):
+    """This includes the data directory, if the certificate is its first file."""
+    assert not (tmp_path / "data").exists()
+    secured = make_port_tls(attrs.evolve(config, auto_tls=True))
+    secured.start()
+    secured.stop()
+    created = [tmp_path / "data", *(tmp_path / "data").rglob("*")]
+    assert len(created) == 5
+    assert [path for path in created if path.stat().st_mode & 0o077] == []

@@ -156,3 +156,10 @@ def test_generated_files_are_ignored_by_git(tmp_path):
         ["git", "ls-files"], cwd=tmp_path, check=True, capture_output=True
     )
     assert listed.stdout == b""
+
+
+def test_private_key_does_not_inherit_the_mode_of_a_leftover_temporary_file(tmp_path):
+    (tmp_path / "ca.key.tmp").touch()
+    (tmp_path / "ca.key.tmp").chmod(0o666)
+    make_certificates([str(tmp_path)])
+    assert (tmp_path / "ca.key").stat().st_mode & 0o777 == 0o600

@@ -15,11 +15,12 @@ from contextlib import contextmanager
 from functools import cache, partial
 from itertools import takewhile
 from os.path import exists, isfile, islink
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import attrs
 
+from kvd.base.atomic_file import atomic_writer
+from kvd.base.disk import RealDisk
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.connection.transport import ClientRequest, EndpointResponse
 from kvd.cli.kvctl.errors import CommandError
@@ -35,7 +36,7 @@ from kvd.features.backup.restore import (
     load_backup,
 )
 from kvd.features.backup.retries import RetryingStore
-from kvd.features.backup.stores import ArchiveUnreachable, ObjectStore, write_atomically
+from kvd.features.backup.stores import ArchiveUnreachable, ObjectStore
 from kvd.features.backup.timelines import (
     OBJECT_BYTES,
     BackupTimeline,
@@ -130,7 +131,9 @@ def save(context: Context) -> None:
         if store is None:
             try:
                 chunks = encode_saved_backup(upload_parts(), point.time_ns, source.key)
-                write_atomically(Path(where), chunks)
+                with atomic_writer(RealDisk(), where, is_shared=True) as write:
+                    for chunk in chunks:
+                        write(chunk)
             except OSError as error:
                 raise CommandError(f"{where}: {error.strerror}") from None
         else:

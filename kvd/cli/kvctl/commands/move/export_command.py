@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager, suppress
-from typing import BinaryIO, Final
+from contextlib import contextmanager
+from typing import Final
 
 import attrs
 
-from kvd.base.fsync import fsync
+from kvd.base.atomic_file import atomic_writer
+from kvd.base.disk import RealDisk
 from kvd.cli.kvctl.apis.gateway import as_bytes
 from kvd.cli.kvctl.apis.other_api import warn_about_unexported_keys
 from kvd.cli.kvctl.command import Context
@@ -148,28 +148,7 @@ def _open_output(context: Context, path: str) -> Iterator[Write]:
             with open(path, "wb") as special:
                 yield special.write
             return
-        with _atomic_file(os.path.realpath(path)) as file:
-            yield file.write
+        with atomic_writer(RealDisk(), os.path.realpath(path), is_shared=True) as write:
+            yield write
     except OSError as error:
         raise CommandError(f"cannot write {path}: {error_text(error)}") from None
-
-
-@contextmanager
-def _atomic_file(path: str) -> Iterator[BinaryIO]:
-    """
-    Yield a temporary file that atomically replaces ``path`` on success.
-
-    :raises OSError: if writing fails. ``path`` is then unchanged.
-    """
-    # Values may be secret, so create a new file that only its owner can read.
-    opened, unfinished = tempfile.mkstemp(".tmp", ".export-", os.path.dirname(path))
-    try:
-        with open(opened, "wb") as file:
-            yield file
-            file.flush()
-            fsync(file.fileno())
-        os.replace(unfinished, path)
-    except BaseException:
-        with suppress(OSError):
-            os.unlink(unfinished)
-        raise

@@ -13,6 +13,7 @@ from kvd.cli.kvctl.commands.move.v2_store import normalize_prefix
 from kvd.cli.kvctl.errors import CommandError
 from kvd.client import Limits
 from kvd.client.v3 import Put
+from tests.support.fsyncs import not_durable, record_fsyncs
 
 
 @pytest.fixture
@@ -212,3 +213,9 @@ def test_export_prefix_is_normalized(text, prefix):
 def test_invalid_prefix_is_rejected(text):
     with pytest.raises(CommandError, match="--prefix"):
         normalize_prefix(text)
+
+
+def test_export_fsyncs_the_file_and_its_directory(tree, tmp_path, monkeypatch):
+    synced = record_fsyncs(monkeypatch)
+    assert tree.run(f"export {tmp_path / 'x'}").status == 0
+    assert not_durable(tmp_path / "x", tmp_path, synced) == []
