@@ -346,11 +346,13 @@ class LeaseClock:
             return
         self._discard_old_deadlines()
         self._apply_grants_and_revocations()
-        outage_since = (
-            None if self._member.is_transferring_leadership else self._confirmed_at
-        )
         self._final = FormerLeaderDeadlines(
-            self._term, self._deadlines, self._unapplied, self._now, outage_since
+            self._term,
+            self._deadlines,
+            self._unapplied,
+            self._now,
+            outage_since=self._confirmed_at,
+            is_transfer=self._member.is_transferring_leadership,
         )
         self._term = 0
         self._machine.lessor.changes = None
@@ -370,7 +372,7 @@ class LeaseClock:
     def _serve_deadline_transfer(self, body: bytes) -> Deferred[bytes]:
         if self._final is None:
             raise PeerError("this member has no lease deadlines to hand over")
-        return self._final.respond(body)
+        return self._final.respond(body, self._member.term)
 
     def _call_former_leader(self, body: bytes) -> Deferred[bytes]:
         if self._former_leader == self._member.member_id:

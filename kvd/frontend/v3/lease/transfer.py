@@ -37,9 +37,10 @@ class FormerLeaderDeadlines:
 
     :param unapplied: the lease requests that were unapplied when the term ended.
     :param now: returns the time of the clock that the deadlines refer to.
-    :param outage_since: when clients may have lost access to the leader, or None after
-        a leadership transfer. The time from then until the successor's first request
-        does not count against the leases.
+    :param outage_since: when clients may have lost access to the leader. The time from
+        then until the successor's first request does not count against the leases.
+    :param is_transfer: True if there was no outage, provided that the next term's
+        leader is the successor.
     """
 
     def __init__(
@@ -48,17 +49,22 @@ class FormerLeaderDeadlines:
         deadlines: LeaseDeadlines,
         unapplied: UnappliedLeases,
         now: Callable[[], float],
-        outage_since: float | None,
+        *,
+        outage_since: float,
+        is_transfer: bool,
     ) -> None:
         self.term: Final = term
         self._outage_since = outage_since
         self._outage_seconds = 0.0
+        # The term whose leader ended the outage. A request in a later term shows that
+        # this leader committed nothing, so the outage has in fact continued.
+        self._recovery_term = term + 1 if is_transfer else 0
         self._unapplied = unapplied
         self._now = now
         self.deadlines: Final = deadlines
         self.retain_until: Final = now() + RETAIN_SECONDS
 
-    def respond(self, body: bytes) -> Deferred[bytes]:
+    def respond(self, body: bytes, current_term: int) -> Deferred[bytes]:
         """
         Serve a new leader's request for the remaining lease TTLs.
 
@@ -67,8 +73,9 @@ class FormerLeaderDeadlines:
         if decode_int64_list(body[:_TERM_BYTES]) != [self.term]:
             raise PeerError("this member has no lease deadlines of that term")
         now, lease_ids = self._now(), decode_int64_list(body[_TERM_BYTES:])
-        if self._outage_since is not None:
-            self._outage_seconds, self._outage_since = now - self._outage_since, None
+        if current_term > self._recovery_term:
+            self._recovery_term = current_term
+            self._outage_seconds = now - self._outage_since
         left = [self._milliseconds_left(lease_id, now) for lease_id in lease_ids]
         return succeed(encode_int64_list(left))
 

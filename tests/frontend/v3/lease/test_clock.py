@@ -414,6 +414,19 @@ def test_time_without_a_quorum_does_not_count_against_an_inherited_lease():
     assert remaining_ttl(new, 7) in {20, 21}
 
 
+@pytest.mark.parametrize("transfer", [False, True])
+def test_outage_continues_if_the_successor_commits_nothing(transfer, monkeypatch):
+    old, new = change_leader(transfer=transfer)
+    new.run(0.2)
+    monkeypatch.setattr(FakeMember, "previous_term", new.previous_term)
+    new.lead(is_leader=False)
+    new.run(30)
+    new.lead()
+    old.term = new.term
+    new.run(0.2)
+    assert remaining_ttl(new, 7) in {20, 21}
+
+
 @pytest.mark.parametrize("is_renewed", [False, True])
 def test_repeated_request_for_deadlines_shortens_only_unrenewed_leases(is_renewed):
     _, new = change_leader(transfer=False)
