@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from threading import Event, Thread
 from typing import Final
 
 from kvd.cli.kvctl.connection import documents
@@ -39,6 +40,7 @@ ENDPOINTS_MAX: Final = 1024
 _PROBE_SECONDS: Final = 0.5
 _SEARCH_SECONDS_MAX: Final = 2.0
 _LEADER_POLL_SECONDS: Final = 0.25
+_WATCH_PROBE_SECONDS: Final = 2.0
 # The paths that every v2 server has. /v2/import, for example, exists only in kvd.
 _V2_PATHS: Final = ("/v2/keys", "/v2/auth", MEMBERS_PATH)
 
@@ -157,6 +159,8 @@ class Cluster:
                     raise V2Disabled
                 if request.streamed:  # A stream ends when its member fails.
                     self._probed_for.clear()
+                if request.is_watch and len(self._endpoints) > 1:
+                    return response._replace(lines=self._monitor(response, index))
                 return response
         self._explain_timeout([*failures.values()])
         is_write = once or request.method in {"PUT", "DELETE"}
@@ -171,6 +175,23 @@ class Cluster:
             found = self._find_member(order, seconds, request.needs_leader)
             self._preferred_index = endpoints.index(found)
         self._probed_for |= {False, request.needs_leader}
+
+    def _monitor(self, response: EndpointResponse, index: int) -> Iterator[bytes]:
+        """Yield a watch's lines, and fail once another member wins a race of probes."""
+        order = self._endpoints[index:] + self._endpoints[:index]
+        is_over = Event()
+
+        def probe() -> None:
+            while not is_over.wait(_WATCH_PROBE_SECONDS):
+                found = self._find_member(order, _SEARCH_SECONDS_MAX, True)
+                if found != order[0] and response.interrupt is not None:
+                    response.interrupt()
+
+        Thread(target=probe, daemon=True).start()
+        try:
+            yield from response.lines
+        finally:
+            is_over.set()
 
     def _explain_timeout(self, failures: Sequence[EndpointFailed]) -> None:
         """

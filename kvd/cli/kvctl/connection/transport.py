@@ -102,6 +102,11 @@ class ClientRequest(NamedTuple):
         """True if a member without a leader cannot serve this request."""
         return needs_leader(self.method, self.target, self.body or b"")
 
+    @property
+    def is_watch(self) -> bool:
+        """True for a v3 watch, which its caller can resume at another member."""
+        return self.streamed and self.may_idle and self.needs_leader
+
 
 class EndpointResponse(NamedTuple):
     """
@@ -111,6 +116,7 @@ class EndpointResponse(NamedTuple):
     :ivar headers: the headers, keyed by lowercase name.
     :ivar lines: the lines of a streamed body. Iterating raises the same errors as
         :meth:`BlockingTransport.send`.
+    :ivar interrupt: makes ``lines`` fail. Any thread may call it.
     """
 
     endpoint: str
@@ -118,6 +124,7 @@ class EndpointResponse(NamedTuple):
     headers: dict[str, str]
     body: bytes
     lines: Iterable[bytes] = ()
+    interrupt: Callable[[], None] | None = None
 
 
 class TransportSettings(NamedTuple):
@@ -181,6 +188,13 @@ class BlockingConnection(HTTPConnection):
         self.timeout = seconds
         if self._connected is not None:
             self._connected.settimeout(seconds)
+
+    def interrupt(self) -> None:
+        """End a read that blocks another thread, as if the server had disconnected."""
+        if self._connected is not None:
+            # SSLSocket.shutdown would discard the TLS state that the reader is using.
+            with suppress(OSError):
+                socket.socket.shutdown(self._connected, socket.SHUT_RDWR)
 
 
 def error_text(error: Exception) -> str:
@@ -331,7 +345,9 @@ class BlockingTransport:
                 else:
                     self._apply_deadline(connection, due)
                 lines = self._stream_lines(endpoint, connection, response)
-                return EndpointResponse(endpoint.url, response.status, {}, b"", lines)
+                return EndpointResponse(
+                    endpoint.url, response.status, {}, b"", lines, connection.interrupt
+                )
             body = self._read_body(connection, response, due)
         if response.isclosed() and not (response.will_close or self._is_closed):
             self._idle.setdefault(endpoint.url, []).append(connection)

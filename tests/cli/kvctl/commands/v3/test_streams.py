@@ -85,6 +85,21 @@ def test_watch_reconnects_when_the_heartbeats_stop(gateway, monkeypatch):
     assert kvctl(gateway, "watch", "a")[:2] == (5, "PUT\na\n1\n")
 
 
+def test_watch_reconnects_when_its_member_loses_a_race_of_probes(gateway, monkeypatch):
+    def find_member(_transport, order, *_):
+        races.append(order)
+        return order[len(races) >= 3]  # The first one precedes the watch.
+
+    races, package = [], "kvd.cli.kvctl.connection"
+    monkeypatch.setattr(f"{package}.transport._SILENCE_SECONDS_MAX", None)
+    monkeypatch.setattr(f"{package}.failover._WATCH_PROBE_SECONDS", 0.01)
+    monkeypatch.setattr("kvd.cli.kvctl.apis.endpoints.find_member", find_member)
+    gateway.lines, gateway.hangs = [[], [put_event(9), {"canceled": True}]], True
+    both = ",".join(f"127.0.0.1:{gateway.server_port}/{path}" for path in "ab")
+    result = run_kvctl("--api", "3", "--endpoints", both, "watch", "a")
+    assert result[:2] == (5, "PUT\na\n1\n")
+
+
 def test_watch_runs_a_command_for_each_event_until_it_fails(gateway, capfd):
     deleted = {"events": [{"type": "DELETE", "kv": {"key": "YQ=="}}]}
     gateway.lines = [[{"created": True}, put_event(7), deleted]]
