@@ -96,11 +96,11 @@ def summarize_health(
     if spare < 0:
         return _quorum_lost_summary(len(voters), missing, -spare)
     stuck = [seen.member.name_or_address for seen in voters if seen.disk_problem]
-    spare -= len(stuck)
-    if spare < 0:
+    if len(stuck) > spare:
         title = f"Writes are failing: {join_names(stuck)} cannot save to disk."
         advice = f"{capitalize_sentence(REPAIR_DISKS)}."
         return HealthSummary(Level.PROBLEM, title, advice)  # No member is missing.
+    spare = max(0, sum(seen.is_healthy for seen in voters) - quorum_size(voters))
     if any(found.level is Level.PROBLEM for found in check_links(observations)):
         spare = 0
     if leaderless_seconds:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 import attrs
 
 from kvd.health.member import Member
+from kvd.raft.quorum import counts_toward_quorum, majority
 
 Labels = tuple[tuple[str, str], ...]
 Metrics = Mapping[tuple[str, Labels], float]
@@ -20,7 +21,11 @@ NOTHING: Final = "-"
 LAG_ENTRIES_MAX: Final = 5_000
 
 SAVE_SECONDS_MAX: Final = 5.0
-"""A member whose WAL write takes longer no longer counts toward a quorum."""
+"""
+Reports stop counting a member toward a quorum once its WAL write has taken this long.
+
+The leader waits only an election timeout, but a report must not flap on a slow disk.
+"""
 
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 # Members that still run kvd 1.0 during a rolling upgrade report these names.
@@ -31,8 +36,10 @@ _NAMES_IN_1_0: Final = {
 
 
 def describe_stuck_save(save_seconds: float) -> str:
-    """Describe a WAL write that exceeds ``SAVE_SECONDS_MAX``, or return ""."""
-    if save_seconds <= SAVE_SECONDS_MAX:
+    """Describe a WAL write that keeps a member out of the quorum, or return ""."""
+    if counts_toward_quorum(
+        responds=True, unsaved_for=save_seconds, grace=SAVE_SECONDS_MAX
+    ):
         return ""
     return f"its disk has not responded for {save_seconds:.0f} s"
 
@@ -81,12 +88,20 @@ class Observation:
     @property
     def is_healthy(self) -> bool:
         """Whether the member counts toward a quorum: it serves, and its disk works."""
-        return self.is_reachable and self.healthy is not False and not self.disk_problem
+        return counts_toward_quorum(
+            responds=self.is_reachable and self.healthy is not False,
+            unsaved_for=self._save_seconds,
+            grace=SAVE_SECONDS_MAX,
+        )
 
     @property
     def disk_problem(self) -> str:
         """Why the member cannot save entries or votes, or "" if it can."""
-        return describe_stuck_save(self.metric("kvd_save_seconds") or 0.0)
+        return describe_stuck_save(self._save_seconds)
+
+    @property
+    def _save_seconds(self) -> float:
+        return self.metric("kvd_save_seconds") or 0.0
 
     @property
     def is_learner(self) -> bool | None:
@@ -146,7 +161,7 @@ class Observation:
 
 def quorum_size(voters: Sequence[Observation]) -> int:
     """Return how many of these voting members a write needs."""
-    return len(voters) // 2 + 1
+    return majority(len(voters))
 
 
 def unreachable_observation(

@@ -25,6 +25,7 @@ from typing import Final
 from kvd.errors import InvariantViolated
 from kvd.raft.log import Log
 from kvd.raft.messages import WalRead
+from kvd.raft.quorum import counts_toward_quorum
 
 # Positions in an item of ``Progress.inflight``. Each append builds one, so it is a
 # plain tuple (see docs/design/native-build.rst).
@@ -122,12 +123,14 @@ class Progress:
 
     def can_save(self, election_ticks: int) -> bool:
         """
-        True if the member counts toward a quorum: it responds, and its disk works.
+        True if the member counts toward a quorum, judging by its responses.
 
         A member that is low on disk space is not writable, but still saves entries.
         """
-        return self.recently_active and (
-            self.writable or self.unsaved_ticks < election_ticks
+        return counts_toward_quorum(
+            responds=self.recently_active,
+            unsaved_for=0 if self.writable else self.unsaved_ticks,
+            grace=election_ticks,
         )
 
     def _reset_state(self, state: ProgressState) -> None:

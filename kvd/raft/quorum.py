@@ -19,6 +19,19 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
+def counts_toward_quorum(*, responds: bool, unsaved_for: float, grace: float) -> bool:
+    """
+    Return whether a member counts toward a quorum: it responds, and it can save.
+
+    Membership changes, leadership transfers, ``/readyz``, kvctl and the web UI all
+    apply this rule (``docs/design/failover.rst``).
+
+    :param unsaved_for: how long the member has been waiting for its disk.
+    :param grace: the wait that is too long, in the same unit.
+    """
+    return responds and unsaved_for < grace
+
+
 def highest_value_on_quorum(values: list[int]) -> int:
     """
     Given one value per voter, return the highest that a majority has reached.

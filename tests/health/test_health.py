@@ -145,6 +145,16 @@ def test_advice_states_how_many_more_failures_are_tolerated(members, spare, advi
 
 
 @pytest.mark.parametrize(
+    "state",
+    [{"reachable": False}, {"healthy": False}, {"metrics": {"kvd_save_seconds": 9}}],
+)
+def test_summary_and_quorum_check_count_the_same_voters(state):
+    members = cluster(5, **state)
+    assert summarize_health(members).spare == 1
+    assert check_cluster(members)[0].message.endswith("are healthy; 1 more can fail")
+
+
+@pytest.mark.parametrize(
     ("size", "advice"),
     [
         (1, "The cluster cannot tolerate a failure."),

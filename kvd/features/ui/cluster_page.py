@@ -139,8 +139,11 @@ class ClusterPage:
             "index": self._member.v2.index,
             "revision": self._member.v3.revision,
             "members": len(overview.records),
+            # No member is healthy without a leader, so show how many could elect one.
             "well": sum(
-                seen.is_reachable and not seen.disk_problem
+                seen.is_healthy
+                if leader
+                else seen.is_reachable and not seen.disk_problem
                 for seen in overview.observations
             ),
             "leader": leader and leader["name"],

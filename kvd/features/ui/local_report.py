@@ -64,6 +64,7 @@ class LocalReportBuilder:
         raft = status.raft
         alarms = {ALARMS.get(kind, "") for _, kind in self._member.v3.alarms}
         now = self._member.now_ms
+        serves = bool(status.leader) and not self._member.node.is_stalled
         return MemberReport(
             now=now,
             began=self._sampler.history.began,
@@ -74,7 +75,7 @@ class LocalReportBuilder:
             commit=raft.commit,
             applied=raft.applied,
             restoring=self._member.node.driver.is_restoring_snapshot,
-            healthy=bool(status.leader) and ALARMS[CORRUPT] not in alarms,
+            healthy=serves and ALARMS[CORRUPT] not in alarms,
             store_is_full=ALARMS[NO_SPACE] in alarms or status.out_of_space,
             version=self._member.config.reported_etcd_version,
             own_version=version_string(),

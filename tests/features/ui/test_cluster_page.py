@@ -206,6 +206,15 @@ def test_status_summary_polls_peers_only_every_five_seconds():
     }
 
 
+def test_stalled_member_is_not_counted_as_healthy(monkeypatch):
+    pages = UiCluster()
+    stalled, observer = pages.cluster.followers
+    is_stalled = property(lambda node: node is stalled.node)
+    monkeypatch.setattr(type(stalled.node), "is_stalled", is_stalled)
+    assert pages.get_cluster_page(observer.member_id)["verdict"]["spare"] == 0
+    assert pages.pages[observer.member_id].status_summary()["well"] == 2
+
+
 def test_unstarted_learner_does_not_count_toward_fault_tolerance():
     pages = UiCluster(2)
     cluster = pages.cluster
