@@ -42,14 +42,14 @@ class HealthSummary:
 
     :ivar level: a warning if the cluster is degraded, and a problem if writes fail.
     :ivar advice: what the operator should do or expect. May be empty.
-    :ivar spare: the number of further failures that the cluster tolerates. If negative,
-        the number of members missing from a quorum.
+    :ivar failure_tolerance: the number of further failures that are tolerated.
+        If negative, the number of members missing from a quorum.
     """
 
     level: Level
     title: str
     advice: str = ""
-    spare: int = 0
+    failure_tolerance: int = 0
 
 
 def check_cluster(observations: Sequence[Observation]) -> list[Finding]:
@@ -83,44 +83,48 @@ def summarize_health(
     """
     voters = [seen for seen in observations if not seen.is_learner]
     missing = sum(not seen.is_reachable for seen in voters)
-    spare = len(voters) - missing - quorum_size(voters)
+    failure_tolerance = len(voters) - missing - quorum_size(voters)
     if skipped := [seen.member.name for seen in observations if seen.is_skipped]:
         checked = [seen for seen in observations if not seen.is_skipped]
         if all(seen.is_healthy for seen in checked):
             title = f"Could not check {join_names(skipped)}."
             advice = f"{capitalize_sentence(NAME_ENDPOINTS)}."
             return HealthSummary(Level.WARNING, title, advice)
-    if spare < 0 and up_seconds < START_SECONDS:
+    if failure_tolerance < 0 and up_seconds < START_SECONDS:
         title = "This member has just started and is connecting to its peers."
-        return HealthSummary(Level.WARNING, title, "", spare)
-    if spare < 0:
-        return _quorum_lost_summary(len(voters), missing, -spare)
+        return HealthSummary(Level.WARNING, title, "", failure_tolerance)
+    if failure_tolerance < 0:
+        return _quorum_lost_summary(len(voters), missing, -failure_tolerance)
     stuck = [seen.member.name_or_address for seen in voters if seen.disk_problem]
-    if len(stuck) > spare:
+    if len(stuck) > failure_tolerance:
         title = f"Writes are failing: {join_names(stuck)} cannot save to disk."
         advice = f"{capitalize_sentence(REPAIR_DISKS)}."
         return HealthSummary(Level.PROBLEM, title, advice)  # No member is missing.
-    spare = max(0, sum(seen.is_healthy for seen in voters) - quorum_size(voters))
+    failure_tolerance = max(
+        0, sum(seen.is_healthy for seen in voters) - quorum_size(voters)
+    )
     if any(found.level is Level.PROBLEM for found in check_links(observations)):
-        spare = 0
+        failure_tolerance = 0
     if leaderless_seconds:
         return _no_leader_summary(leaderless_seconds)
     if full := [seen for seen in observations if seen.is_disk_full]:
-        return _disk_full_summary(full, len(observations), spare)
-    if summary := _failed_check_summary(observations, spare):
+        return _disk_full_summary(full, len(observations), failure_tolerance)
+    if summary := _failed_check_summary(observations, failure_tolerance):
         return summary
     if unreachable := [seen for seen in observations if not seen.is_reachable]:
-        return _unreachable_members_summary(unreachable, spare)
+        return _unreachable_members_summary(unreachable, failure_tolerance)
     for seen in sorted(observations, key=lambda seen: seen.applied or 0):
         if progress := catch_up_progress(seen, observations):
             done = f"{progress.done:,} of {progress.of:,} entries"
             title = f"{seen.member.name_or_address} is catching up: {done}."
-            return HealthSummary(Level.WARNING, title, "No action is needed.", spare)
-    return _healthy_summary(len(voters), spare)
+            return HealthSummary(
+                Level.WARNING, title, "No action is needed.", failure_tolerance
+            )
+    return _healthy_summary(len(voters), failure_tolerance)
 
 
 def _failed_check_summary(
-    observations: Sequence[Observation], spare: int
+    observations: Sequence[Observation], failure_tolerance: int
 ) -> HealthSummary | None:
     """
     Describe the first problem or cut link that the checks find, if there is one.
@@ -147,7 +151,7 @@ def _failed_check_summary(
         Level.PROBLEM if is_outage else Level.WARNING,
         f"{capitalize_sentence(first.message, names)}.",
         f"{capitalize_sentence(first.advice)}.",
-        spare,
+        failure_tolerance,
     )
 
 
@@ -176,7 +180,7 @@ def _no_leader_summary(for_seconds: float) -> HealthSummary:
 
 
 def _disk_full_summary(
-    full: Sequence[Observation], members: int, spare: int
+    full: Sequence[Observation], members: int, failure_tolerance: int
 ) -> HealthSummary:
     left = (
         f"{format_size(full[0].metric('kvd_disk_free_bytes') or 0)} free, "
@@ -188,17 +192,20 @@ def _disk_full_summary(
             Level.PROBLEM,
             f"Out of disk space, rejecting writes: {left}.",
             advice,
-            spare,
+            failure_tolerance,
         )
     names = join_names([seen.member.name_or_address for seen in full])
     verb = "is" if len(full) == 1 else "are"
     return HealthSummary(
-        Level.WARNING, f"{names} {verb} rejecting writes: {left}.", advice, spare
+        Level.WARNING,
+        f"{names} {verb} rejecting writes: {left}.",
+        advice,
+        failure_tolerance,
     )
 
 
 def _unreachable_members_summary(
-    unreachable: Sequence[Observation], spare: int
+    unreachable: Sequence[Observation], failure_tolerance: int
 ) -> HealthSummary:
     names = join_names([seen.member.name_or_address for seen in unreachable])
     if not any(seen.member.has_started for seen in unreachable):
@@ -206,19 +213,23 @@ def _unreachable_members_summary(
         title = f"{names} {verb} never been started."
     else:
         title = f"{names} {'is' if len(unreachable) == 1 else 'are'} unreachable."
-    if spare:
-        advice = f"The cluster can tolerate {pluralize(spare, 'more failure')}."
+    if failure_tolerance:
+        advice = (
+            f"The cluster can tolerate {pluralize(failure_tolerance, 'more failure')}."
+        )
     else:
         advice = "Another failure would lose the quorum."
-    return HealthSummary(Level.WARNING, title, f"Writes still succeed. {advice}", spare)
+    return HealthSummary(
+        Level.WARNING, title, f"Writes still succeed. {advice}", failure_tolerance
+    )
 
 
-def _healthy_summary(voters: int, spare: int) -> HealthSummary:
+def _healthy_summary(voters: int, failure_tolerance: int) -> HealthSummary:
     title = {1: "The only member is healthy.", 2: "Both members are healthy."}.get(
         voters, f"All {voters} members are healthy."
     )
-    if spare:
-        advice = f"The cluster can tolerate {pluralize(spare, 'failure')}."
+    if failure_tolerance:
+        advice = f"The cluster can tolerate {pluralize(failure_tolerance, 'failure')}."
     else:
         advice = "The cluster cannot tolerate a failure."
-    return HealthSummary(Level.OK, title, advice, spare)
+    return HealthSummary(Level.OK, title, advice, failure_tolerance)

@@ -17,20 +17,20 @@ def members(make_members):
     return make_members(3)
 
 
-def lane(page: Page, member: Server):
-    """Locate a member's timeline on the page."""
+def state_history(page: Page, member: Server):
+    """Locate a member's state history on the page."""
     return page.get_by_role("img", name=re.compile(f"^{member.name} "))
 
 
-def test_cluster_screen_shows_summary_timelines_charts_and_member_table(visit, members):
+def test_cluster_screen_shows_summary_histories_charts_and_member_table(visit, members):
     put(members[0], "/written", "1")
     leader = members[0].leader_name()
     opened = visit(members[0].url, "#/cluster")
     page = opened.page
-    verdict = page.get_by_role("heading", level=1)
-    expect(verdict).to_have_text("All 3 members are healthy.")
+    headline = page.get_by_role("heading", level=1)
+    expect(headline).to_have_text("All 3 members are healthy.")
     for member in members:
-        expect(lane(page, member)).to_be_visible()
+        expect(state_history(page, member)).to_be_visible()
     for chart in (
         "Requests",
         "Request latency",
@@ -81,13 +81,13 @@ def test_restarted_member_shows_its_earlier_downtime_as_recorded_by_its_peers(
     page = visit(members[0].url, "#/cluster").page
     member.kill()
     expect(page.locator(".health")).to_have_text("2 of 3 healthy")
-    # Wait for the outage to be noticed, or the timeline would not show it.
+    # Wait for the outage to be noticed, or the state history would not show it.
     silence = re.compile("unreachable")
-    expect(lane(page, member)).to_have_attribute("aria-label", silence)
+    expect(state_history(page, member)).to_have_attribute("aria-label", silence)
     member.start()
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
     own = visit(member.url, "#/cluster").page
-    expect(lane(own, member)).to_have_attribute(
+    expect(state_history(own, member)).to_have_attribute(
         "aria-label",
         re.compile("(follower|leader) .* unreachable .* follower"),
     )
@@ -101,8 +101,8 @@ def test_member_started_without_a_quorum_shows_the_cluster_status(visit, members
     opened = visit(members[0].url, "#/cluster")
     opened.expected.append("503")
     page = opened.page
-    verdict = page.get_by_role("heading", level=1)
-    expect(verdict).to_have_text("Quorum lost: 2 of 3 members are unreachable.")
+    headline = page.get_by_role("heading", level=1)
+    expect(headline).to_have_text("Quorum lost: 2 of 3 members are unreachable.")
     opened.go("#/keys/written")
     expect(page.locator("#keys")).to_contain_text("elected a leader")
     members[1].start()

@@ -49,7 +49,7 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     assert not opened.accessibility()
 
     other.kill()
-    expect(page.locator(".health")).to_have_class("health trouble")
+    expect(page.locator(".health")).to_have_class("health critical")
     expect(cluster).to_contain_text("Quorum lost")
     expect(cluster).to_contain_text(other.name)
     assert not opened.accessibility()
@@ -102,8 +102,8 @@ def test_member_that_was_added_but_not_started_is_shown_as_never_started(
     (port,) = free_ports(1)
     added = json.dumps({"name": "m2", "peerURLs": [f"http://{HOST}:{port}"]})
     write(first, "POST", "/v2/members", added, {"Content-Type": "application/json"})
-    verdict = page.get_by_role("heading", level=1)
-    expect(verdict).to_contain_text("has never been started")
+    headline = page.get_by_role("heading", level=1)
+    expect(headline).to_contain_text("has never been started")
     expect(page.get_by_role("region", name="Members")).to_contain_text(HOST)
 
 
@@ -115,4 +115,4 @@ def test_ui_reports_a_full_disk(visit, make_members):
     start_without_health(member)
     page = visit(member.url, "#/cluster").page
     expect(page.locator("main#cluster")).to_contain_text("rejecting writes")
-    expect(page.locator(".health")).to_have_class("health trouble")
+    expect(page.locator(".health")).to_have_class("health critical")

@@ -33,7 +33,7 @@ def cluster(size=3, *, silent=0, **last):
 
 
 @pytest.mark.parametrize(
-    ("members", "other", "verdict"),
+    ("members", "other", "expected_summary"),
     [
         (cluster(1), {}, "ok: The only member is healthy."),
         (cluster(2), {}, "ok: Both members are healthy."),
@@ -104,13 +104,13 @@ def cluster(size=3, *, silent=0, **last):
         ),
     ],
 )
-def test_health_summary_describes_each_cluster_state(members, other, verdict):
-    judged = summarize_health(members, **other)
-    assert f"{judged.level.value}: {judged.title}" == verdict
+def test_health_summary_describes_each_cluster_state(members, other, expected_summary):
+    summary = summarize_health(members, **other)
+    assert f"{summary.level.value}: {summary.title}" == expected_summary
 
 
 @pytest.mark.parametrize(
-    ("members", "spare", "advice"),
+    ("members", "failure_tolerance", "advice"),
     [
         (
             cluster(5, silent=1),
@@ -139,9 +139,11 @@ def test_health_summary_describes_each_cluster_state(members, other, verdict):
         ),
     ],
 )
-def test_advice_states_how_many_more_failures_are_tolerated(members, spare, advice):
-    judged = summarize_health(members)
-    assert (judged.spare, judged.advice) == (spare, advice)
+def test_advice_states_how_many_more_failures_are_tolerated(
+    members, failure_tolerance, advice
+):
+    summary = summarize_health(members)
+    assert (summary.failure_tolerance, summary.advice) == (failure_tolerance, advice)
 
 
 @pytest.mark.parametrize(
@@ -150,7 +152,7 @@ def test_advice_states_how_many_more_failures_are_tolerated(members, spare, advi
 )
 def test_summary_and_quorum_check_count_the_same_voters(state):
     members = cluster(5, **state)
-    assert summarize_health(members).spare == 1
+    assert summarize_health(members).failure_tolerance == 1
     assert check_cluster(members)[0].message.endswith("are healthy; 1 more can fail")
 
 

@@ -89,9 +89,9 @@ def enable_ui(cluster):
     cluster.advance(1)
 
 
-def ui_verdict(cluster, member):
+def ui_headline(cluster, member):
     response = cluster.result_of(cluster.http.get(f"{member.url}/ui/api/status"))
-    return cluster.result_of(response.json())["verdict"]["title"]
+    return cluster.result_of(response.json())["health"]["title"]
 
 
 @pytest.mark.parametrize("is_idle", [False, True])
@@ -116,9 +116,9 @@ def test_stuck_disk_fails_readyz_only_if_the_others_commit_without_it(
         assert failed_checks(cluster, first) == (["disk"] if has_quorum else [])
         assert not any(failed_checks(cluster, member) for member in others)
         assert not failed_checks(cluster, first, "livez")
-        verdict = ui_verdict(cluster, cluster.members[-1])
-        assert "cannot save" in verdict
-        assert verdict.startswith("Writes are failing") != has_quorum
+        headline = ui_headline(cluster, cluster.members[-1])
+        assert "cannot save" in headline
+        assert headline.startswith("Writes are failing") != has_quorum
 
 
 def test_leaders_web_ui_reports_followers_that_cannot_reach_each_other(firewall):
@@ -129,7 +129,7 @@ def test_leaders_web_ui_reports_followers_that_cannot_reach_each_other(firewall)
             if member is not leader:
                 firewall.add(("outbound", f"10.0.0.{number}"))
                 restart(cluster, member)
-        assert f"the quorum depends on {leader.name}" in ui_verdict(cluster, leader)
+        assert f"the quorum depends on {leader.name}" in ui_headline(cluster, leader)
         firewall.clear()
         cluster.advance(11)
-        assert ui_verdict(cluster, leader) == "All 3 members are healthy."
+        assert ui_headline(cluster, leader) == "All 3 members are healthy."

@@ -9,7 +9,7 @@ import attrs
 
 from kvd.features.ui.member_history import Incident, IncidentRecord
 from kvd.features.ui.metric_rings import SampledMetric, Samples
-from kvd.features.ui.timelines import LeadershipPeriod, TimelineSpan, TimelineState
+from kvd.features.ui.state_history import LeadershipPeriod, MemberState, StateSpan
 from kvd.health.formatting import (
     format_seconds,
     format_size,
@@ -51,7 +51,7 @@ def build_cluster_events(
     names: Mapping[int, str],
     former: Mapping[int, str],
     leaderships: Sequence[LeadershipPeriod],
-    timelines: Mapping[int, Sequence[TimelineSpan]],
+    state_histories: Mapping[int, Sequence[StateSpan]],
     notes: Iterable[IncidentRecord],
 ) -> list[ClusterEvent]:
     """
@@ -75,13 +75,13 @@ def build_cluster_events(
         found.append(
             ClusterEvent(time, f"{gone} was removed from the cluster.", "lost")
         )
-    for member_id, timeline in timelines.items():
+    for member_id, history in state_histories.items():
         lags = [
             note
             for note in noted
             if note.incident is Incident.RECONNECTED and note.member_id == member_id
         ]
-        found += _reachability_events(names[member_id], timeline, lags)
+        found += _reachability_events(names[member_id], history, lags)
     for note in noted:
         if note.incident in _INCIDENT_MESSAGES:
             kind, text = _INCIDENT_MESSAGES[note.incident]
@@ -92,10 +92,10 @@ def build_cluster_events(
 
 _INCIDENT_MESSAGES: Final = {
     Incident.LOW_SPACE: (
-        "room",
+        "disk-space",
         "{0} is rejecting writes: only {1} of disk space is free.",
     ),
-    Incident.SPACE_RECOVERED: ("room", "{0} has enough disk space again."),
+    Incident.SPACE_RECOVERED: ("disk-space", "{0} has enough disk space again."),
     Incident.NO_VOTES: ("votes", "{0} is campaigning but receives no votes."),
     Incident.CAUGHT_UP: ("back", "{0} has caught up."),
     Incident.DATA_SET_ASIDE: (
@@ -129,7 +129,7 @@ def _election_events(
         yield ClusterEvent(
             leadership.begin,
             f"{name} became leader in term {leadership.term}{without}.",
-            "leads",
+            "election",
         )
         before = leadership
 
@@ -182,13 +182,16 @@ def _longest_stall_or_fsync_near(
 
 
 def _reachability_events(
-    name: str, timeline: Sequence[TimelineSpan], lags: Sequence[IncidentRecord]
+    name: str, history: Sequence[StateSpan], lags: Sequence[IncidentRecord]
 ) -> Iterable[ClusterEvent]:
-    for number, span in enumerate(timeline):
-        before = timeline[number - 1].state if number else TimelineState.UNKNOWN
-        if span.state is TimelineState.SILENT and number:
+    for number, span in enumerate(history):
+        before = history[number - 1].state if number else MemberState.UNKNOWN
+        if span.state is MemberState.UNREACHABLE and number:
             yield ClusterEvent(span.begin, f"{name} became unreachable.", "lost")
-        elif span.state is not TimelineState.SILENT and before is TimelineState.SILENT:
+        elif (
+            span.state is not MemberState.UNREACHABLE
+            and before is MemberState.UNREACHABLE
+        ):
             behind = [
                 f", {pluralize(note.number, 'entry')} behind"
                 for note in lags

@@ -22,7 +22,7 @@ from kvd.features.ui.local_report import LocalReportBuilder
 from kvd.features.ui.metric_rings import SampleWindow
 from kvd.features.ui.overview import ClusterOverview
 from kvd.features.ui.series import build_chart_series, choose_sample_window
-from kvd.features.ui.timelines import clip_timeline
+from kvd.features.ui.state_history import clip_state_history
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.health.findings import Finding, Level, problem, warning
 from kvd.health.formatting import capitalize_sentence
@@ -39,7 +39,11 @@ SURVEY_SECONDS: Final = 5.0
 BASELINE_AGE_SECONDS: Final = 60.0
 """Maximum period over which the round-trip times between members are averaged."""
 CLUSTER_EVENTS_MAX: Final = 50
-_STATES: Final = {Level.OK: "well", Level.WARNING: "watch", Level.PROBLEM: "broken"}
+_STATES: Final = {
+    Level.OK: "healthy",
+    Level.WARNING: "warning",
+    Level.PROBLEM: "critical",
+}
 _QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
 """Health check topics whose failures merely follow from a loss of quorum."""
 
@@ -72,7 +76,7 @@ class ClusterPage:
         overview = self._build_overview(responses)
         if self._member.clock.seconds() - self._before[_TIME] >= BASELINE_AGE_SECONDS:
             self._before = self._member.clock.seconds(), responses
-        verdict = overview.health_summary()
+        health = overview.health_summary()
         own = overview.reports[self._member.node.member_id]
         samples = {id_: item.samples for id_, item in responses.items() if item.samples}
         events = [
@@ -85,16 +89,16 @@ class ClusterPage:
             "now": overview.now,
             "from": begin,
             "to": end,
-            "verdict": {
-                "state": _STATES[verdict.level],
-                "title": verdict.title,
-                "advice": verdict.advice,
-                "spare": verdict.spare,
+            "health": {
+                "state": _STATES[health.level],
+                "title": health.title,
+                "advice": health.advice,
+                "failure_tolerance": health.failure_tolerance,
                 "since": overview.leaderless_since,
             },
             "leader": overview.leader_json(),
             "members": overview.member_table_rows(),
-            "lanes": _member_timelines_json(overview, begin, end),
+            "state_histories": _member_state_histories_json(overview, begin, end),
             "series": build_chart_series(window, samples, overview.names),
             "findings": [
                 {
@@ -104,9 +108,9 @@ class ClusterPage:
                     ),
                     "text": capitalize_sentence(item.advice),
                 }
-                for item in _findings_to_show(overview, verdict)
+                for item in _findings_to_show(overview, health)
             ],
-            "happened": [attrs.asdict(item) for item in events[:CLUSTER_EVENTS_MAX]],
+            "events": [attrs.asdict(item) for item in events[:CLUSTER_EVENTS_MAX]],
             "cluster": {
                 "id": f"{self._member.node.cluster_id:x}",
                 "keys": self._keys.count(),
@@ -132,7 +136,7 @@ class ClusterPage:
         starts when the last one is too old.
         """
         overview = self._cached_overview()
-        verdict = overview.health_summary()
+        health = overview.health_summary()
         leader = overview.leader_json()
         return {
             "time": overview.now,
@@ -140,16 +144,16 @@ class ClusterPage:
             "revision": self._member.v3.revision,
             "members": len(overview.records),
             # No member is healthy without a leader, so show how many could elect one.
-            "well": sum(
+            "healthy": sum(
                 seen.is_healthy
                 if leader
                 else seen.is_reachable and not seen.disk_problem
                 for seen in overview.observations
             ),
             "leader": leader and leader["name"],
-            "verdict": {
-                "state": _STATES[verdict.level],
-                "title": verdict.title,
+            "health": {
+                "state": _STATES[health.level],
+                "title": health.title,
                 "since": overview.leaderless_since,
             },
         }
@@ -206,7 +210,7 @@ def _findings_to_show(
         # reaches members through their peer URLs.
         if found.level is not Level.OK and found.advice != NOT_REACHED
     ]
-    if summary.spare < 0:
+    if summary.failure_tolerance < 0:
         findings = [
             *_quorum_loss_advice(cluster),
             *(found for found in findings if found.about not in _QUORUM_LOSS_SYMPTOMS),
@@ -250,7 +254,7 @@ def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:
     return {"lag": min(lags), "last": max(times, default=0)} if lags else None
 
 
-def _member_timelines_json(
+def _member_state_histories_json(
     overview: ClusterOverview, begin: int, end: int
 ) -> list[dict[str, object]]:
     return [
@@ -261,11 +265,11 @@ def _member_timelines_json(
                 {
                     "from": span.begin,
                     "to": span.end,
-                    "what": span.state.value,
+                    "state": span.state.value,
                     "term": span.term,
                 }
-                for span in clip_timeline(timeline, begin, end)
+                for span in clip_state_history(history, begin, end)
             ],
         }
-        for member_id, timeline in overview.timelines.items()
+        for member_id, history in overview.state_histories.items()
     ]

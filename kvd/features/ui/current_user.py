@@ -126,22 +126,25 @@ def describe_current_user(
     patterns = viewer.v2_patterns() if config.enable_v2 else []
     ranges = viewer.v3_ranges() if config.enable_grpc_gateway else []
     roots = ["v2"] * config.enable_v2 + ["v3"] * (bool(ranges) or not config.enable_v2)
-    by = "password" if headers.authorization else request.client.login or "certificate"
+    method = (
+        "password" if headers.authorization else request.client.login or "certificate"
+    )
     return {
         "member": config.name,
         "member_id": f"{member.node.member_id:x}",
         "title": config.ui_title,
         "ui": config.ui,
         "user": viewer.user,
-        "by": by if viewer.user else "nobody",
-        # The address of the reverse proxy, if there is one.
-        "through": request.client.address if headers.get(b"x-forwarded-for") else None,
+        "auth_method": method if viewer.user else "nobody",
+        "proxy_address": request.client.address
+        if headers.get(b"x-forwarded-for")
+        else None,
         "authentication": port.is_auth_enabled,
         # Which APIs accept the password. Each accepts the other's root for writes
         # while it has no authentication of its own.
         "v2_login": bool(viewer.v2.user) if member.auth.enabled else viewer.is_root,
         "v3_login": bool(viewer.v3) if has_v3_auth else viewer.is_root,
-        "v3_needs_token": has_v3_auth and by == "password",
+        "v3_needs_token": has_v3_auth and method == "password",
         "read": {
             "v2": patterns,
             "v3": [
@@ -152,14 +155,16 @@ def describe_current_user(
                 for start, end in ranges
             ],
         },
-        "writes": viewer.may_write,
+        "may_write": viewer.may_write,
         "serving": port.is_open,
         "access": access_version(port),
         "index": member.v2.index,
         "revision": member.v3.revision,
         "roots": roots,
-        "home": _default_api(member, viewer, has_patterns=bool(patterns), roots=roots),
-        "hidden": "" if ranges else _hidden_v3_keys_notice(member, viewer),
+        "default_api": _default_api(
+            member, viewer, has_patterns=bool(patterns), roots=roots
+        ),
+        "hidden_keys_notice": "" if ranges else _hidden_v3_keys_notice(member, viewer),
         # The browser compares this with its own time, to correct for clock skew.
         "time": member.now_ms,
     }

@@ -162,7 +162,7 @@ class MetricSampler:
     def record_incident(
         self, incident: Incident, number: int = 0, *, about: int = 0
     ) -> None:
-        """Add an event to the timeline, about this member unless ``about`` is an ID."""
+        """Record a cluster event, about this member unless ``about`` is an ID."""
         member_id = about or self._node.member_id
         self.history.record_incident(
             IncidentRecord(self._member.now_ms, incident, member_id, number)

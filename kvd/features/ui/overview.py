@@ -12,7 +12,11 @@ from kvd.features.ui.cluster_events import ClusterEvent, build_cluster_events
 from kvd.features.ui.cluster_survey import MemberStatusResponse
 from kvd.features.ui.member_history import IncidentRecord
 from kvd.features.ui.member_report import MemberReport
-from kvd.features.ui.timelines import TimelineState, build_timelines, merge_leaderships
+from kvd.features.ui.state_history import (
+    MemberState,
+    build_state_histories,
+    merge_leaderships,
+)
 from kvd.health.health import HealthSummary, summarize_health
 from kvd.health.member import Member
 from kvd.health.observations import (
@@ -95,7 +99,7 @@ class ClusterOverview:
             id_ for id_, item in responses.items() if item.declined
         )
         self.leaderships = merge_leaderships(self.reports.values())
-        self.timelines = build_timelines(
+        self.state_histories = build_state_histories(
             {member_id: member_id in self.declined for member_id in self.names},
             self.reports,
             self.leaderships,
@@ -161,7 +165,7 @@ class ClusterOverview:
                 for item, record in self._former.items()
             },
             leaderships=self.leaderships,
-            timelines=self.timelines,
+            state_histories=self.state_histories,
             notes=notes,
         )
 
@@ -195,14 +199,14 @@ class ClusterOverview:
         self, record: MemberRecord, seen: Observation
     ) -> dict[str, object]:
         member_id = record.member_id
-        timeline = self.timelines[member_id]
+        history = self.state_histories[member_id]
         row: dict[str, object] = {
             "id": f"{member_id:x}",
             "name": self.names[member_id],
             "address": member_address(record),
             "client_urls": list(record.client_urls),
             "state": self._display_state(record),
-            "since": timeline[-1].begin if timeline else None,
+            "since": history[-1].begin if history else None,
         }
         report = self.reports.get(member_id)
         if report is None:
@@ -213,30 +217,30 @@ class ClusterOverview:
         return {
             **row,
             "applied": report.applied,
-            "behind": replication_lag(seen, self.observations),
-            "sync_ms": report.sync_ms,
+            "lag": replication_lag(seen, self.observations),
+            "fsync_ms": report.sync_ms,
             "round_trip_ms": self._round_trip_ms(member_id),
             "watches": report.watch_count,
             "memory": report.memory,
             "disk_free": report.int_metric("kvd_disk_free_bytes"),
-            "up": (self.now - report.began) / 1000,
+            "uptime": (self.now - report.began) / 1000,
             "version": report.own_version,
         }
 
     def _display_state(self, record: MemberRecord) -> str:
         member_id = record.member_id
         if not self.is_reachable(member_id):
-            return TimelineState.SILENT.value
+            return MemberState.UNREACHABLE.value
         if member_id == self._status.leader:
-            return TimelineState.LEADS.value
+            return MemberState.LEADER.value
         report = self.reports.get(member_id)
         if report is not None and report.restoring:
-            return "starts"
+            return "starting"
         if record.learner:
-            return "learns"
+            return "learner"
         if report is not None and not report.leader:
-            return "waits"
-        return TimelineState.FOLLOWS.value
+            return "leaderless"
+        return MemberState.FOLLOWER.value
 
     def _round_trip_ms(self, member_id: int) -> float | None:
         """

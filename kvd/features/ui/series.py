@@ -63,8 +63,8 @@ def build_chart_series(
     peaks: dict[str, object] = {}
     for key, metric in (
         ("request_ms", SampledMetric.REQUEST_MS),
-        ("sync_ms", SampledMetric.SYNC_MS),
-        ("behind", SampledMetric.BEHIND),
+        ("fsync_ms", SampledMetric.SYNC_MS),
+        ("lag", SampledMetric.BEHIND),
         ("loop_ms", SampledMetric.LOOP_MS),
     ):
         known = {

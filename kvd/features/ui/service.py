@@ -91,7 +91,7 @@ class WebUi:
         self._metric_sampler.start()
 
     def record_data_set_aside(self) -> None:
-        """Show in the timeline that autopilot has replaced this member's data."""
+        """Record the cluster event that autopilot has replaced this member's data."""
         self._metric_sampler.record_incident(Incident.DATA_SET_ASIDE)
 
     def stop(self) -> None:

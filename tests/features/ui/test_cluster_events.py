@@ -5,7 +5,7 @@ from math import nan
 from kvd.features.ui.cluster_events import build_cluster_events, explain_lost_leadership
 from kvd.features.ui.member_history import Incident, IncidentRecord
 from kvd.features.ui.metric_rings import SampledMetric, Samples
-from kvd.features.ui.timelines import build_timelines, merge_leaderships
+from kvd.features.ui.state_history import build_state_histories, merge_leaderships
 from tests.features.ui.reports import CONNECTED, DISCONNECTED, LEADS, ago, report
 
 NAMES = {1: "etcd-1", 2: "etcd-2", 3: "etcd-3"}
@@ -18,7 +18,7 @@ def texts(*reports, notes=()):
         names=NAMES,
         former={8: "etcd-8"},
         leaderships=led,
-        timelines=build_timelines(dict.fromkeys(NAMES, False), known, led),
+        state_histories=build_state_histories(dict.fromkeys(NAMES, False), known, led),
         notes=notes,
     )
     assert found == sorted(found, key=lambda item: item.time)

@@ -23,13 +23,13 @@ def states(result):
     return {row["name"]: row["state"] for row in result["members"]}
 
 
-def timeline_states(result, name):
-    (lane,) = (item for item in result["lanes"] if item["name"] == name)
-    return [item["what"] for item in lane["spans"]]
+def past_states(result, name):
+    (history,) = (item for item in result["state_histories"] if item["name"] == name)
+    return [item["state"] for item in history["spans"]]
 
 
-def verdict(result):
-    return f"{result['verdict']['state']}: {result['verdict']['title']}"
+def headline(result):
+    return f"{result['health']['state']}: {result['health']['title']}"
 
 
 def titles(result):
@@ -37,7 +37,7 @@ def titles(result):
 
 
 def texts(result):
-    return [item["text"] for item in result["happened"]]
+    return [item["text"] for item in result["events"]]
 
 
 def test_every_member_reports_a_healthy_cluster_as_healthy():
@@ -49,40 +49,44 @@ def test_every_member_reports_a_healthy_cluster_as_healthy():
     for member_id in pages.pages:
         result = pages.get_cluster_page(member_id)
         json.dumps(result, allow_nan=False)
-        assert verdict(result) == ("well: All 3 members are healthy.")
+        assert headline(result) == ("healthy: All 3 members are healthy.")
         assert result["leader"]["name"] == f"m{leader}"
-        assert sorted(states(result).values()) == ["follows", "follows", "leads"]
+        assert sorted(states(result).values()) == ["follower", "follower", "leader"]
         assert titles(result) == []
         rows = {int(row["id"], 16): row for row in result["members"]}
-        assert rows[2]["sync_ms"] == 3.4
+        assert rows[2]["fsync_ms"] == 3.4
         assert rows[2]["watches"] == 4 + 3  # v2 and v3
         assert rows[leader]["round_trip_ms"] is None
         (follower,) = {1, 2, 3} - {leader, 2} or {3}
-        assert (rows[follower]["round_trip_ms"], rows[follower]["behind"]) == (0.5, 0)
+        assert (rows[follower]["round_trip_ms"], rows[follower]["lag"]) == (0.5, 0)
         series = result["series"]
         assert sum(sample or 0 for sample in series["writes"]) * 10 >= 30
-        assert series["peaks"]["sync_ms"]["member"] == "m2"
-        assert timeline_states(result, f"m{leader}")[-1] == "leads"
+        assert series["peaks"]["fsync_ms"]["member"] == "m2"
+        assert past_states(result, f"m{leader}")[-1] == "leader"
 
 
-def test_member_outage_and_recovery_appear_in_timeline_and_events():
+def test_member_outage_and_recovery_appear_in_state_history_and_events():
     pages = UiCluster()
     gone, one = (item.member_id for item in pages.cluster.followers)
     pages.stop(gone)
     pages.write(50)
     pages.cluster.run(10)
     result = pages.get_cluster_page(one)
-    assert verdict(result) == f"watch: m{gone} is unreachable."
-    assert states(result)[f"m{gone}"] == "silent"
-    assert timeline_states(result, f"m{gone}")[-2:] == ["follows", "silent"]
+    assert headline(result) == f"warning: m{gone} is unreachable."
+    assert states(result)[f"m{gone}"] == "unreachable"
+    assert past_states(result, f"m{gone}")[-2:] == ["follower", "unreachable"]
     assert titles(result) == [
         "2 of 3 voting members are healthy; another failure would lose the quorum"
     ]
     pages.restart(gone)
     pages.cluster.run(5)
     result = pages.get_cluster_page(gone)
-    assert result["verdict"]["state"] == "well"
-    assert timeline_states(result, f"m{gone}")[-3:] == ["follows", "silent", "follows"]
+    assert result["health"]["state"] == "healthy"
+    assert past_states(result, f"m{gone}")[-3:] == [
+        "follower",
+        "unreachable",
+        "follower",
+    ]
     assert f"m{gone} became unreachable." in texts(result)
     assert any(item.startswith(f"m{gone} is reachable again") for item in texts(result))
 
@@ -96,13 +100,13 @@ def test_lost_quorum_is_reported_with_recovery_advice():
     pages.stop(leader)
     pages.cluster.run(10)
     result = pages.get_cluster_page(one)
-    assert verdict(result) == "broken: Quorum lost: 2 of 3 members are unreachable."
+    assert headline(result) == "critical: Quorum lost: 2 of 3 members are unreachable."
     assert result["leader"] is None
-    assert 8_000 < result["now"] - result["verdict"]["since"] <= 10_100
+    assert 8_000 < result["now"] - result["health"]["since"] <= 10_100
     assert states(result) == {
-        f"m{one}": "waits",
-        f"m{leader}": "silent",
-        f"m{other}": "silent",
+        f"m{one}": "leaderless",
+        f"m{leader}": "unreachable",
+        f"m{other}": "unreachable",
     }
     rows = {row["name"]: row for row in result["members"]}
     assert rows[f"m{leader}"]["applied"] == before["members"][0]["applied"]
@@ -111,24 +115,24 @@ def test_lost_quorum_is_reported_with_recovery_advice():
         "If the missing members' data is permanently lost",
     ]
     assert f"m{one} is campaigning but receives no votes." in texts(result)
-    assert pages.pages[one].status_summary()["verdict"]["state"] == "broken"
+    assert pages.pages[one].status_summary()["health"]["state"] == "critical"
 
 
 def test_single_member_cluster_is_healthy_with_a_size_warning():
     result = UiCluster(1).get_cluster_page(1)
-    assert verdict(result) == "well: The only member is healthy."
+    assert headline(result) == "healthy: The only member is healthy."
     assert titles(result) == [
         "The cluster has 1 voting member and cannot tolerate a failure"
     ]
-    assert timeline_states(result, "m1")[-1] == "leads"
+    assert past_states(result, "m1")[-1] == "leader"
 
 
 def test_member_that_declines_status_requests_is_shown_with_incomplete_status():
     pages = UiCluster(older={3})
     result = pages.get_cluster_page(1)
-    assert result["verdict"]["state"] == "well"
-    assert set(timeline_states(result, "m3")) <= {"unknown", "leads"}
-    assert states(result)["m3"] in {"follows", "leads"}
+    assert result["health"]["state"] == "healthy"
+    assert set(past_states(result, "m3")) <= {"unknown", "leader"}
+    assert states(result)["m3"] in {"follower", "leader"}
     assert titles(result) == [
         "m3 returned an incomplete status: it sent no status report"
     ]
@@ -139,11 +143,11 @@ def test_hanging_member_delays_the_cluster_page_by_two_seconds_at_most():
     hanging, one = (follower.member_id for follower in pages.cluster.followers)
     pages.cluster[hanging].node.register_peer_rpc("page-report", lambda _: Deferred())
     started = pages.cluster.clock.seconds()
-    assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "silent"
+    assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "unreachable"
     assert pages.cluster.clock.seconds() - started < 2.1
     pages.cluster.run(2)
     started = pages.cluster.clock.seconds()
-    assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "silent"
+    assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "unreachable"
     assert pages.cluster.clock.seconds() - started < 0.1
 
 
@@ -153,7 +157,7 @@ def test_full_disk_appears_in_health_summary_and_events():
     pages.more_metrics[1] = {("kvd_disk_reserve_bytes", ()): 64e6}
     pages.cluster.run(5)
     result = pages.get_cluster_page(1)
-    assert result["verdict"]["title"].startswith(
+    assert result["health"]["title"].startswith(
         "Out of disk space, rejecting writes: 61 MB free, 64 MB needed"
     )
     assert "m1 is rejecting writes: only 61 MB of disk space is free." in texts(result)
@@ -164,10 +168,10 @@ def test_peer_timestamps_are_corrected_for_clock_skew():
     pages.syncs[2].observe(0.5)
     pages.cluster.run(2)
     result = pages.get_cluster_page(1)
-    peak = result["series"]["peaks"]["sync_ms"]
+    peak = result["series"]["peaks"]["fsync_ms"]
     assert (peak["member"], peak["value"]) == ("m2", 500)
     assert abs(result["now"] - peak["time"]) < 20_000
-    assert all(item["time"] <= result["now"] for item in result["happened"])
+    assert all(item["time"] <= result["now"] for item in result["events"])
 
 
 @pytest.mark.parametrize(
@@ -198,9 +202,9 @@ def test_status_summary_polls_peers_only_every_five_seconds():
         pages.cluster.run(1)
     assert len(requested) == 2 * 2  # two peers, polled twice
     assert brief["leader"] == f"m{leader.member_id}"
-    assert (brief["members"], brief["well"]) == (3, 3)
-    assert brief["verdict"] == {
-        "state": "well",
+    assert (brief["members"], brief["healthy"]) == (3, 3)
+    assert brief["health"] == {
+        "state": "healthy",
         "title": "All 3 members are healthy.",
         "since": None,
     }
@@ -211,8 +215,10 @@ def test_stalled_member_is_not_counted_as_healthy(monkeypatch):
     stalled, observer = pages.cluster.followers
     is_stalled = property(lambda node: node is stalled.node)
     monkeypatch.setattr(type(stalled.node), "is_stalled", is_stalled)
-    assert pages.get_cluster_page(observer.member_id)["verdict"]["spare"] == 0
-    assert pages.pages[observer.member_id].status_summary()["well"] == 2
+    assert (
+        pages.get_cluster_page(observer.member_id)["health"]["failure_tolerance"] == 0
+    )
+    assert pages.pages[observer.member_id].status_summary()["healthy"] == 2
 
 
 def test_unstarted_learner_does_not_count_toward_fault_tolerance():
@@ -225,9 +231,9 @@ def test_unstarted_learner_does_not_count_toward_fault_tolerance():
     )
     cluster.result(cluster.leader.node.reconfigure(change))
     result = pages.get_cluster_page(1)
-    assert verdict(result) == "watch: p9:1 has never been started."
-    assert states(result)["p9:1"] == "silent"
-    assert result["verdict"]["spare"] == 0
+    assert headline(result) == "warning: p9:1 has never been started."
+    assert states(result)["p9:1"] == "unreachable"
+    assert result["health"]["failure_tolerance"] == 0
     assert titles(result) == [
         "9 was added and has never been started (http://p9:1)",
         "2 voting members tolerate no more failures than 1",
@@ -265,12 +271,12 @@ def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging()
     )
     first, second, third = seen.member_table_rows()
     assert [item["state"] for item in (first, second, third)] == [
-        "leads",
-        "starts",
-        "learns",
+        "leader",
+        "starting",
+        "learner",
     ]
-    assert (first["address"], first["behind"]) == ("10.0.0.1", 0)
-    assert second["behind"] == 3  # the leader's lag metric is preferred
+    assert (first["address"], first["lag"]) == ("10.0.0.1", 0)
+    assert second["lag"] == 3  # the leader's lag metric is preferred
     assert third["catching_up"] == {"done": 412_000, "of": 900_000}
     title = seen.health_summary().title
     assert title == "m3 is catching up: 412,000 of 900,000 entries."
@@ -281,15 +287,15 @@ def test_disk_space_warning_on_one_member_appears_in_the_health_summary():
     full = ("kvd_snapshot_out_of_space", ())
     pages.more_metrics[2] = {full: 1.0}
     result = pages.get_cluster_page(1)
-    assert verdict(result) == (
-        "watch: m2 lacks the disk space for a snapshot, which it may need to catch "
+    assert headline(result) == (
+        "warning: m2 lacks the disk space for a snapshot, which it may need to catch "
         "up with the leader."
     )
     del pages.more_metrics[2]
     for _ in range(8):
         brief = pages.pages[1].status_summary()
         pages.cluster.run(1)
-    assert brief["verdict"]["state"] == "well"
+    assert brief["health"]["state"] == "healthy"
 
 
 def test_unstarted_member_is_named_by_its_peer_address_or_id():
@@ -312,5 +318,5 @@ def test_live_summary_includes_problems_from_this_members_last_full_report():
     pages = UiCluster()
     pages.more_metrics[1] = {("kvd_snapshot_out_of_space", ()): 1.0}
     pages.get_cluster_page(1)
-    title = pages.pages[1].status_summary()["verdict"]["title"]
+    title = pages.pages[1].status_summary()["health"]["title"]
     assert title.startswith("m1 lacks the disk space")

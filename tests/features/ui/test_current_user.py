@@ -18,36 +18,36 @@ from tests.support.audit_lines import AuditLines
 
 
 @pytest.mark.parametrize(
-    ("apis_with_keys", "home"),
+    ("apis_with_keys", "default_api"),
     [("", "v3"), ("v2", "v2"), ("v3", "v3"), ("v2 v3", "v3")],
 )
 def test_web_ui_opens_on_v2_or_v3_depending_on_which_store_has_keys(
-    page, apis_with_keys, home
+    page, apis_with_keys, default_api
 ):
     if "v2" in apis_with_keys:
         page.put("/a", "1")
     if "v3" in apis_with_keys:
         page.put_v3("a", "1")
-    assert page.api("me")["home"] == home
+    assert page.api("me")["default_api"] == default_api
 
 
 def test_web_ui_opens_on_v3_for_a_v3_user(users):
-    assert users.api("me", **as_user("bob"))["home"] == "v3"
-    assert users.api("me")["home"] == "v2"  # the only keys that a guest may read
+    assert users.api("me", **as_user("bob"))["default_api"] == "v3"
+    assert users.api("me")["default_api"] == "v2"  # the only keys that a guest may read
     users.delete_now("/v2")
-    assert users.api("me")["home"] == "v3"  # which asks the guest to sign in
+    assert users.api("me")["default_api"] == "v3"  # which asks the guest to sign in
 
 
 @pytest.mark.parametrize("user", ["ann", "root"])
 def test_web_ui_opens_on_v2_for_a_v2_user(guarded, user):
-    assert guarded.api("me", **as_user(user))["home"] == "v2"
+    assert guarded.api("me", **as_user(user))["default_api"] == "v2"
 
 
 def test_web_ui_serves_no_v2_keys_while_v2_is_disabled():
     page = UiPort(enable_v2=False)
     page.put_now("/left", "over")
     me = page.api("me")
-    assert (me["roots"], me["home"]) == (["v3"], "v3")
+    assert (me["roots"], me["default_api"]) == (["v3"], "v3")
     assert me["read"]["v2"] == []
 
 
@@ -79,7 +79,12 @@ def test_password_is_ignored_when_authentication_is_disabled(guarded):
 def test_current_user_endpoint_explains_why_v3_keys_are_hidden(users):
     def reported(**more):
         me = users.api("me", **more)
-        return me["user"], me["roots"], me["writes"], me["hidden"].partition(": ")[2]
+        return (
+            me["user"],
+            me["roots"],
+            me["may_write"],
+            me["hidden_keys_notice"].partition(": ")[2],
+        )
 
     assert reported() == ("", ["v2"], False, "sign in as a v3 user to see them.")
     assert reported(**as_user("dan")) == (
@@ -96,12 +101,16 @@ def test_current_user_endpoint_explains_why_v3_keys_are_hidden(users):
 def test_client_certificate_authenticates_the_viewer(guarded):
     guarded.site._certificate_names_of = lambda _transport: ("nobody", "ann")
     reported = guarded.api("me")
-    assert (reported["user"], reported["by"]) == ("ann", "certificate")
+    assert (reported["user"], reported["auth_method"]) == ("ann", "certificate")
 
 
 def test_v2_user_is_told_the_patterns_of_all_its_roles(guarded):
     ann = guarded.api("me", **as_user("ann"))
-    assert (ann["user"], ann["by"], ann["writes"]) == ("ann", "password", True)
+    assert (ann["user"], ann["auth_method"], ann["may_write"]) == (
+        "ann",
+        "password",
+        True,
+    )
     assert ann["read"]["v2"] == ["/begin*", "/deep/er/key", "/one", "/sl/", "/web/*"]
     assert guarded.api("me")["read"]["v2"] == ["/one"]
     assert guarded.api("me", **as_user("root"))["read"]["v2"] == ["/*"]
@@ -136,4 +145,4 @@ def test_v3_keys_are_not_offered_without_the_gateway():
     page.put_v3("a", "1")
     me = page.api("me")
     assert me["roots"] == ["v2"]
-    assert "enable-grpc-gateway" in me["hidden"]
+    assert "enable-grpc-gateway" in me["hidden_keys_notice"]

@@ -143,13 +143,13 @@ def test_unexpected_exception_is_logged_and_returns_500(page, logged_failures):
 
 
 def test_current_user_endpoint_reports_the_address_of_a_reverse_proxy(page):
-    assert page.api("me")["through"] is None
+    assert page.api("me")["proxy_address"] is None
     client = page.connect("192.0.2.7")
     client.send(
         "GET /ui/api/me HTTP/1.1\r\nHost: k\r\nX-Forwarded-For: 198.51.100.1\r\n\r\n"
     )
     (raw_response,) = page.read(client.output)
-    assert json.loads(raw_response.body)["through"] == "192.0.2.7"
+    assert json.loads(raw_response.body)["proxy_address"] == "192.0.2.7"
 
 
 def test_ui_serves_cluster_status_but_no_keys_before_a_leader_is_elected():

@@ -243,7 +243,7 @@ def test_autopilot_keeps_intact_data_that_the_volume_prevents_it_from_using(numb
     assert not machine.disk.copies()
 
 
-def test_web_ui_timeline_shows_that_a_member_moved_its_corrupt_data_aside():
+def test_web_ui_shows_that_a_member_moved_its_corrupt_data_aside():
     cluster = running_cluster()
     machine = cluster.machines[0]
     machine.options = {"ui": Config().ui}

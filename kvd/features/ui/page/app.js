@@ -50,19 +50,19 @@ function Theme() {
   </button>`;
 }
 
-function Health({ figures }) {
-  if (!figures?.members) return null;
-  const { members, well, leader, verdict } = figures;
-  const look = { broken: "health trouble", watch: "health watch" }[verdict?.state] ?? "health";
-  return html`<a class=${look} href="#/cluster" title=${verdict?.title}>
-    <span class="dots" aria-hidden="true">${Array.from({ length: members }, (_, at) => html`<i class=${at < well ? "" : "gone"}></i>`)}</span>
-    <span>${leader ? `${well} of ${members} healthy` : `${well} of ${members}, no leader`}</span>
+function Health({ status }) {
+  if (!status?.members) return null;
+  const { members, healthy, leader, health } = status;
+  const look = { critical: "health critical", warning: "health warning" }[health?.state] ?? "health";
+  return html`<a class=${look} href="#/cluster" title=${health?.title}>
+    <span class="dots" aria-hidden="true">${Array.from({ length: members }, (_, at) => html`<i class=${at < healthy ? "" : "gone"}></i>`)}</span>
+    <span>${leader ? `${healthy} of ${members} healthy` : `${healthy} of ${members}, no leader`}</span>
   </a>`;
 }
 
 function Changes({ me, until, setUntil }) {
   const seconds = Math.round((until - useNow()) / 1000);
-  if (me.ui !== "edit" || !me.writes) {
+  if (me.ui !== "edit" || !me.may_write) {
     return html`<span class="button plain wide" title="Editing is disabled"><${Icon} name="lock" />Read-only</span>`;
   }
   if (until) {
@@ -80,8 +80,8 @@ function Changes({ me, until, setUntil }) {
 }
 
 function UserMenu({ me, signOut, signIn }) {
-  if (me.by === "certificate" || me.by === "host") {
-    const label = me.by === "host" ? me.user : `${me.user} (client certificate)`;
+  if (me.auth_method === "certificate" || me.auth_method === "host") {
+    const label = me.auth_method === "host" ? me.user : `${me.user} (client certificate)`;
     return html`<span class="user dim" title=${label}>${label}</span>`;
   }
   if (me.user && credentials.get()) {
@@ -171,12 +171,12 @@ function useOthers(me) {
   return others;
 }
 
-function Footer({ me, figures, live }) {
+function Footer({ me, status, live }) {
   const hint = ([key, does]) => html`<span>${key.split(" ").map((name) => html`<kbd>${name}</kbd> `)}${does}</span>`;
-  const [title, field] = me.home === "v3" ? ["Revision", "revision"] : ["Index", "index"];
+  const [title, field] = me.default_api === "v3" ? ["Revision", "revision"] : ["Index", "index"];
   return html`<footer class="foot">
-    <span>Connected to <b>${me.member}</b>${me.through && ` through a proxy at ${me.through}`}</span>
-    <span>${title} <b>${format.number(figures?.[field] ?? me[field])}</b></span>
+    <span>Connected to <b>${me.member}</b>${me.proxy_address && ` through a proxy at ${me.proxy_address}`}</span>
+    <span>${title} <b>${format.number(status?.[field] ?? me[field])}</b></span>
     <span>${live}</span>
     <span class="keys-help">${keyboard.on && [["/", "go to a key"], ["j k", "move"], ["w", "watch"], ["?", "help"]].map(hint)}</span>
   </footer>`;
@@ -186,9 +186,9 @@ function App() {
   const hash = useHash();
   const [me, showMe] = useState(null);
   const setMe = (who) => showMe((session.me = who));
-  const home = me?.home ?? "v2";
+  const home = me?.default_api ?? "v2";
   const route = useMemo(() => readRoute(hash, home), [hash, home]);
-  const [figures, setFigures] = useState(null);
+  const [status, setStatus] = useState(null);
   const [gone, setGone] = useState(null);
   const [signing, setSigning] = useState(null);
   const [until, setUntil] = useState(0);
@@ -220,11 +220,11 @@ function App() {
     let stopped = false;
     const poll = async () => {
       try {
-        const status = await api("status", {}, { signal: AbortSignal.timeout(SILENCE_MS) });
+        const latest = await api("status", {}, { signal: AbortSignal.timeout(SILENCE_MS) });
         if (stopped) return;
-        setFigures((session.status = status));
+        setStatus((session.status = latest));
         setGone(null);
-        if (status.access !== session.me.access) await look();
+        if (latest.access !== session.me.access) await look();
       } catch {
         setGone((since) => since ?? Date.now());
       }
@@ -275,7 +275,7 @@ function App() {
       </nav>
       ${me && [
         html`<${Find} root=${route.root} roots=${me.roots} />`,
-        html`<${Health} figures=${gone ? null : figures} />`,
+        html`<${Health} status=${gone ? null : status} />`,
         html`<div class="account">
           <${Changes} me=${me} until=${until} setUntil=${setUntil} />
           <${UserMenu} me=${me} signOut=${signOut} signIn=${setSigning} />
@@ -284,9 +284,9 @@ function App() {
       <${Theme} />
     </header>
     ${signing === null
-      ? html`<${screen.component} key=${`${screen.name} ${me.user} ${JSON.stringify(me.read)} ${me.serving}`} route=${route} me=${me} figures=${figures} allowed=${until > 0} />`
+      ? html`<${screen.component} key=${`${screen.name} ${me.user} ${JSON.stringify(me.read)} ${me.serving}`} route=${route} me=${me} status=${status} allowed=${until > 0} />`
       : html`<${SignIn} reason=${signing} done=${signedIn} />`}
-    ${me ? html`<${Footer} me=${me} figures=${figures} live=${gone ? "Disconnected" : figures ? "Live" : "Connecting"} />` : html`<footer class="foot" />`}
+    ${me ? html`<${Footer} me=${me} status=${status} live=${gone ? "Disconnected" : status ? "Live" : "Connecting"} />` : html`<footer class="foot" />`}
     ${gone && html`<${UnreachableBanner} me=${me} since=${gone} others=${others} />`}
     ${help && html`<${Help} close=${() => setHelp(false)} />`}
   `;

@@ -25,7 +25,7 @@ function Clients({ me }) {
   const { found, problem } = usePolled("clients", {}, me.user);
   return html`<main class="screen report" id="clients" aria-label="Clients">
     <div class="now scroll">
-      <header class="verdict">
+      <header class="headline">
         <h1>Heaviest clients of ${me.member}</h1>
         <select class="input" aria-label="Sort by" onChange=${(event) => setSort(event.target.value)}>
           ${Object.entries(RANKED).map(([field, name]) => html`<option value=${field}>Sort by ${name}</option>`)}

@@ -1,4 +1,4 @@
-// The Cluster screen: the health summary, timelines, charts and members.
+// The Cluster screen: the health summary, state histories, charts and members.
 import {
   api, format, go, html, link, memberTime, registerScreen, useEffect, useKeys, useMemo, useState,
 } from "./shell.js";
@@ -92,7 +92,7 @@ function readRange({ last, from, to }, now = memberTime()) {
 }
 
 // Poll the cluster endpoint for a time range: {cluster, problem}.
-function useCluster(params, verdict) {
+function useCluster(params, health) {
   const [answer, setAnswer] = useState({});
   const key = `${params.last} ${params.from} ${params.to}`;
   useEffect(() => {
@@ -107,7 +107,7 @@ function useCluster(params, verdict) {
       try {
         const cluster = await api("cluster", asked, { signal: controller.signal });
         // Show a new cluster from its start time.
-        const known = cluster.lanes.flatMap(({ spans }) => spans.filter(({ what }) => what !== "unknown"));
+        const known = cluster.state_histories.flatMap(({ spans }) => spans.filter(({ state }) => state !== "unknown"));
         const first = Math.min(cluster.to - MINUTE, ...known.map((span) => span.from));
         if (last && !since && first > cluster.from) {
           since = first;
@@ -129,7 +129,7 @@ function useCluster(params, verdict) {
       clearTimeout(timer);
       document.removeEventListener("visibilitychange", look);
     };
-  }, [key, verdict]);
+  }, [key, health]);
   return answer;
 }
 
@@ -143,9 +143,9 @@ const CHARTS = [
   { name: "requests", title: "Requests", of: "all members", calm: 10, linear: true, text: perSecond },
   { name: "request_ms", title: "Request latency", of: "mean, slowest member", calm: 100, text: milliseconds },
   { name: "writes", title: "Writes", of: "all members", calm: 10, linear: true, text: perSecond },
-  { name: "sync_ms", title: "fsync latency", of: "slowest member", calm: 100, text: milliseconds },
+  { name: "fsync_ms", title: "fsync latency", of: "slowest member", calm: 100, text: milliseconds },
   {
-    name: "behind",
+    name: "lag",
     title: "Replication lag",
     of: "slowest follower",
     calm: 100,
@@ -167,29 +167,27 @@ function stretch(from, to) {
   return `${link.cluster()}?from=${stamp(from)}&to=${stamp(to)}`;
 }
 
-const WORDS = { follows: "follower", silent: "unreachable", unknown: "unknown" };
-
-// Describe a timeline: "leader in term 6 from 19:25 to 19:41, follower from 19:41 to 20:25".
-const describeTimeline = (spans) =>
+// Describe a state history: "leader in term 6 from 19:25 to 19:41, follower from 19:41 to 20:25".
+const describeStates = (spans) =>
   spans
     .slice(-6)
-    .map(({ from, to, what, term }) => {
-      const words = what === "leads" ? `leader in term ${term}` : (WORDS[what] ?? what);
+    .map(({ from, to, state, term }) => {
+      const words = state === "leader" ? `leader in term ${term}` : state;
       return `${words} from ${minute(from)} to ${minute(to)}`;
     })
     .join(", ");
 
-function MemberTimeline({ name, spans, part }) {
-  const look = { leads: "lead", silent: "gone", unknown: "unknown" };
+function StateHistory({ name, spans, part }) {
+  const look = { leader: "lead", unreachable: "gone", unknown: "unknown" };
   return html`<div class="plot">
     <span><b>${name}</b></span>
-    <div class="lane" role="img" aria-label=${`${name} ${describeTimeline(spans)}`}>
-      ${spans.map(({ from, to, what, term }) => {
+    <div class="state-history" role="img" aria-label=${`${name} ${describeStates(spans)}`}>
+      ${spans.map(({ from, to, state, term }) => {
         const place = { left: percent(part(from)), width: percent(part(to) - Math.max(0, part(from))) };
         const wide = part(to) - Math.max(0, part(from)) > 0.05;
         return [
-          html`<i class=${look[what] ?? ""} style=${place} />`,
-          what === "leads" && wide && html`<em style=${place}>leader, term ${term}</em>`,
+          html`<i class=${look[state] ?? ""} style=${place} />`,
+          state === "leader" && wide && html`<em style=${place}>leader, term ${term}</em>`,
         ];
       })}
     </div>
@@ -198,9 +196,9 @@ function MemberTimeline({ name, spans, part }) {
 }
 
 // The times of leader changes and outages, which are drawn as lines through all charts.
-function transitionTimes(lanes, from, to) {
-  const starts = lanes
-    .flatMap(({ spans }) => spans.filter(({ what }) => what === "leads" || what === "silent"))
+function transitionTimes(histories, from, to) {
+  const starts = histories
+    .flatMap(({ spans }) => spans.filter(({ state }) => state === "leader" || state === "unreachable"))
     .map((span) => span.from)
     .filter((time) => time > from && time < to)
     .sort((a, b) => a - b);
@@ -219,25 +217,25 @@ function describeChart({ title, of, text }, values, peak) {
 }
 
 // Label a chart's peak with the member that caused it.
-function Peak({ figure, peak, part }) {
+function Peak({ chart, peak, part }) {
   const at = peak ? part(peak.time) : -1;
-  if (at < 0 || at > 1 || peak.value < figure.calm / 2) return null;
+  if (at < 0 || at > 1 || peak.value < chart.calm / 2) return null;
   const place = at < 0.7 ? { left: `calc(${percent(at)} + 6px)` } : { right: `calc(${percent(1 - at)} + 6px)` };
-  return html`<em style=${place}>${peak.member}, ${figure.text(peak.value).join(" ")}</em>`;
+  return html`<em style=${place}>${peak.member}, ${chart.text(peak.value).join(" ")}</em>`;
 }
 
-function Chart({ figure, series, part, broken, at, ...line }) {
-  const values = series[figure.name];
-  const height = figure.linear ? (value) => value : Math.sqrt;
+function Chart({ chart, series, part, critical, at, ...line }) {
+  const values = series[chart.name];
+  const height = chart.linear ? (value) => value : Math.sqrt;
   const heights = useMemo(() => values.map((value) => (value == null ? null : height(value))), [values]);
   const value = at == null ? last(values) : values[at];
-  const [number, unit] = value == null ? ["", ""] : figure.text(value);
-  const stopped = broken && at == null && value === 0 && series.times[values.findLastIndex((other) => other > 0) + 1];
+  const [number, unit] = value == null ? ["", ""] : chart.text(value);
+  const stopped = critical && at == null && value === 0 && series.times[values.findLastIndex((other) => other > 0) + 1];
   return html`<div class="plot">
-    <span>${figure.title}<small>${figure.of}</small></span>
-    <figure class="chart" role="img" aria-label=${describeChart(figure, values, series.peaks[figure.name])}>
-      <${Line} times=${series.times} values=${heights} top=${height(figure.calm)} at=${at} ...${line} />
-      <${Peak} figure=${figure} peak=${series.peaks[figure.name]} part=${part} />
+    <span>${chart.title}<small>${chart.of}</small></span>
+    <figure class="chart" role="img" aria-label=${describeChart(chart, values, series.peaks[chart.name])}>
+      <${Line} times=${series.times} values=${heights} top=${height(chart.calm)} at=${at} ...${line} />
+      <${Peak} chart=${chart} peak=${series.peaks[chart.name]} part=${part} />
     </figure>
     <span><b>${number}</b><small>${stopped ? `since ${minute(stopped)}` : unit}</small></span>
   </div>`;
@@ -287,9 +285,9 @@ function Numbers({ series }) {
     return text(linear ? known.reduce((sum, value) => sum + value, 0) / known.length : Math.max(...known)).join(" ");
   };
   const rows = series.times.flatMap((time, at) =>
-    at % size ? [] : [[minute(time), ...CHARTS.map((figure) => cell(figure, at))]],
+    at % size ? [] : [[minute(time), ...CHARTS.map((chart) => cell(chart, at))]],
   );
-  const known = rows.filter(([, ...figures]) => figures.some(Boolean));
+  const known = rows.filter(([, ...cells]) => cells.some(Boolean));
   const names = ["From", ...CHARTS.map(({ title, of }) => [title, html`<small>${of}</small>`])];
   return html`<details class="numbers">
     <summary>Show chart data as a table</summary>
@@ -298,32 +296,32 @@ function Numbers({ series }) {
 }
 
 // `cluster` is the endpoint's response. `live` is true if the range ends now.
-function Timeline({ cluster, live }) {
-  const { from, to, lanes, series, verdict } = cluster;
+function Charts({ cluster, live }) {
+  const { from, to, state_histories: histories, series, health } = cluster;
   const [at, point] = useState(null);
   const part = (time) => (time - from) / (to - from);
   const choose = (...range) => go(stretch(...range));
-  const shared = { at, point, choose, from, to, part, series, broken: verdict.state === "broken" };
+  const shared = { at, point, choose, from, to, part, series, critical: health.state === "critical" };
   const cursor = at == null ? null : series.times[at];
   const known = ({ name }) => series[name].some((value) => value != null);
   return html`<div class="plots">
-      ${lanes.map((lane) => html`<${MemberTimeline} key=${lane.id} ...${lane} part=${part} />`)}
-      ${CHARTS.filter(known).map((figure) => html`<${Chart} key=${figure.name} figure=${figure} ...${shared} />`)}
+      ${histories.map((member) => html`<${StateHistory} key=${member.id} ...${member} part=${part} />`)}
+      ${CHARTS.filter(known).map((chart) => html`<${Chart} key=${chart.name} chart=${chart} ...${shared} />`)}
       <${Axis} from=${from} to=${to} live=${live} part=${part} />
       <div class="cross" aria-hidden="true">
-        ${transitionTimes(lanes, from, to).map((time) => html`<i style=${{ left: percent(part(time)) }} />`)}
+        ${transitionTimes(histories, from, to).map((time) => html`<i style=${{ left: percent(part(time)) }} />`)}
         ${cursor && html`<i class="at" style=${{ left: percent(part(cursor)) }}><span>${format.clock(cursor)}</span></i>`}
       </div>
     </div>`;
 }
 
-function HealthSummary({ cluster: { verdict, leader }, params }) {
+function HealthSummary({ cluster: { health, leader }, params }) {
   const { last } = readRange(params);
   const lead = leader?.since && `${leader.name} has been the leader since ${minute(leader.since)} (term ${leader.term}).`;
-  return html`<header class="verdict">
+  return html`<header class="headline">
     <div aria-live="polite">
-      <h1 class=${verdict.state}>${verdict.title}</h1>
-      <p>${[verdict.advice, lead].filter(Boolean).join(" ")}</p>
+      <h1 class=${health.state}>${health.title}</h1>
+      <p>${[health.advice, lead].filter(Boolean).join(" ")}</p>
     </div>
     <nav class="choice" aria-label="Time range">
       ${LENGTHS.map(
@@ -336,16 +334,16 @@ function HealthSummary({ cluster: { verdict, leader }, params }) {
 const lengthLink = (name) => link.cluster(name === DEFAULT_RANGE ? {} : { last: name });
 
 const STATES = {
-  silent: ["unreachable", "gone"],
-  leads: ["leader", "lead"],
-  follows: ["follower", ""],
-  learns: ["learner", ""],
-  starts: ["starting", ""],
-  waits: ["no leader", ""],
+  unreachable: ["unreachable", "gone"],
+  leader: ["leader", "lead"],
+  follower: ["follower", ""],
+  learner: ["learner", ""],
+  starting: ["starting", ""],
+  leaderless: ["no leader", ""],
 };
 
 function State({ state, since, catching_up: catching, leader }) {
-  const [word, look] = STATES[state === "follows" && !leader ? "waits" : state] ?? [state, ""];
+  const [word, look] = STATES[state === "follower" && !leader ? "leaderless" : state] ?? [state, ""];
   const title = since ? `Since ${format.moment(since)}` : null;
   return html`<span class=${`tag ${look}`} title=${title}>${word}</span>
     ${catching && html` <span class="dim">${format.number(catching.done)} of ${format.number(catching.of)} entries</span>`}`;
@@ -356,13 +354,13 @@ const time = (value) => (value == null ? "" : milliseconds(value).join(" "));
 const COLUMNS = [
   ["Version", ({ version }) => version],
   ["Applied", ({ applied }) => format.number(applied)],
-  ["Lag", ({ behind }) => format.number(behind)],
-  ["fsync", ({ sync_ms: sync }) => time(sync)],
+  ["Lag", ({ lag }) => format.number(lag)],
+  ["fsync", ({ fsync_ms: fsync }) => time(fsync)],
   ["Round trip", ({ round_trip_ms: trip }) => time(trip)],
   ["Watches", ({ watches }) => format.number(watches)],
   ["Memory", ({ memory }) => format.bytes(memory)],
   ["Disk free", ({ disk_free: free }) => format.bytes(free)],
-  ["Uptime", ({ up }) => format.duration(up)],
+  ["Uptime", ({ uptime }) => format.duration(uptime)],
 ];
 
 function Members({ members, leader }) {
@@ -387,7 +385,7 @@ const StoreSize = ({ size, quota }) =>
         <meter aria-label="Quota used" value=${size / quota} low="0.8" high="0.95" optimum="0" />`
     : format.bytes(size);
 
-function Aside({ cluster: { verdict, findings, happened, cluster } }) {
+function Aside({ cluster: { health, findings, events, cluster } }) {
   const facts = [
     ["ID", html`<span class="mono">${cluster.id}</span>`],
     ["Keys", format.number(cluster.keys)],
@@ -402,15 +400,15 @@ function Aside({ cluster: { verdict, findings, happened, cluster } }) {
   return html`<aside class="aside scroll" aria-label="Warnings and cluster events">
     ${findings.length > 0 &&
     html`<section>
-      <h2>${verdict.state === "broken" ? "Recommended actions" : "Warnings"}</h2>
+      <h2>${health.state === "critical" ? "Recommended actions" : "Warnings"}</h2>
       <ul class="advice">
         ${findings.map(({ level, title, text }) => html`<li class=${level === "problem" ? "bad" : ""}><b>${title}</b>${text}</li>`)}
       </ul>
     </section>`}
     <section>
       <h2>Cluster events</h2>
-      ${happened.length > 0
-        ? html`<ol class="story">${happened.map((notice) => html`<${ClusterEvent} ...${notice} />`)}</ol>`
+      ${events.length > 0
+        ? html`<ol class="cluster-events">${events.map((event) => html`<${ClusterEvent} ...${event} />`)}</ol>`
         : html`<p class="dim">No events in this time range.</p>`}
     </section>
     <section>
@@ -420,14 +418,14 @@ function Aside({ cluster: { verdict, findings, happened, cluster } }) {
   </aside>`;
 }
 
-function Cluster({ route, figures }) {
-  const { cluster, live, problem } = useCluster(route.params, figures?.verdict?.title);
+function Cluster({ route, status }) {
+  const { cluster, live, problem } = useCluster(route.params, status?.health?.title);
   useKeys(Object.fromEntries(LENGTHS.map(([name], at) => [String(at + 1), () => go(lengthLink(name))])));
   return html`<main class="screen" id="cluster" aria-label="Cluster">
     <div class="now scroll">
       ${cluster && [
         html`<${HealthSummary} cluster=${cluster} params=${route.params} />`,
-        html`<${Timeline} cluster=${cluster} live=${live} />`,
+        html`<${Charts} cluster=${cluster} live=${live} />`,
         html`<${Members} ...${cluster} />`,
         html`<${Numbers} series=${cluster.series} />`,
       ]}

@@ -368,7 +368,7 @@ function Problem({ problem: { code, message }, root, user }) {
   return html`<div class="apart" role="alert">${code === "forbidden" ? html`<${ReadablePaths} user=${user} root=${root} to=${to} />` : message}</div>`;
 }
 
-function Events({ route, me, figures }) {
+function Events({ route, me, status }) {
   const params = readParams(route.root, route.params);
   const { root, below, kinds, at } = params;
   const question = [root, below, kinds.join(), at];
@@ -379,7 +379,7 @@ function Events({ route, me, figures }) {
   const [pointed, point] = usePointerMoved();
   const scroller = () => document.querySelector(".log");
   const rate = useMemo(() => new Rate(), [...question, back]);
-  const present = (figures ?? me)[root === "v3" ? "revision" : "index"];
+  const present = (status ?? me)[root === "v3" ? "revision" : "index"];
   const latest = useChanges(params, present, back, (count) => rate.add(count));
   const held = Boolean(paused || away || open || at);
   // While held, keep showing the same rows. A new list replaces them regardless.

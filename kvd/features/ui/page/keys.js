@@ -232,7 +232,7 @@ function commands(root, path, dir) {
   return [`kvctl --api 2 ${dir ? "ls" : "get"} ${quoted(path)}`, `curl ${quoted(address)}`];
 }
 
-function About({ root, path, entry, me, figures, reload }) {
+function About({ root, path, entry, me, status, reload }) {
   const now = useNow();
   const point = root === "v3" ? "revision" : "index";
   const facts = [
@@ -243,7 +243,7 @@ function About({ root, path, entry, me, figures, reload }) {
     entry.lease && ["Lease", html`<span class="mono">${entry.lease}</span>`],
     entry.dir ? ["Contents", inside(entry)] : ["Size", format.bytes(entry.size)],
   ].filter((fact) => fact && fact[1]);
-  const lost = figures?.members && !figures.leader;
+  const lost = status?.members && !status.leader;
   return html`<aside class="aside scroll">
     <section>
       <h2>${entry.dir ? "Directory details" : "Key details"}</h2>
@@ -253,7 +253,7 @@ function About({ root, path, entry, me, figures, reload }) {
       <h2>Read consistency</h2>
       <p class="dim">
         ${entry.quorum && !lost ? "Linearizable" : "Serializable (local)"} read from ${me.member}, ${lost
-          ? `as of ${format.clock(figures.verdict?.since ?? entry.at)}. The cluster has no quorum, so this may be stale.`
+          ? `as of ${format.clock(status.health?.since ?? entry.at)}. The cluster has no quorum, so this may be stale.`
           : `at ${point} ${format.number(entry.index)} (${format.clock(entry.at)}). ${entry.quorum ? "Confirmed by a quorum" : "It may be stale"}.`}
       </p>
       ${!entry.quorum && !lost && html`<p class="tools"><button class="button" onClick=${() => reload({ quorum: true })}>Read with quorum</button></p>`}
@@ -326,7 +326,7 @@ function Node({ tree, directory, root, path, state, reload, me, allowed }) {
       </div>
     </header>
     ${entry && html`<p class="note">${entry.dir ? inside(entry) + "." : describeLifetime(entry)}</p>`}
-    ${isTop && me.hidden && html`<p class="note">${me.hidden}</p>`}
+    ${isTop && me.hidden_keys_notice && html`<p class="note">${me.hidden_keys_notice}</p>`}
     ${isTop && me.roots.length > 1 && html`<nav class="choice roots" aria-label="API version">
       ${me.roots.map((name) => html`<a href=${link.keys(name, topOf(name))} aria-current=${name === root ? "true" : null}>${name}</a>`)}
       <span class="dim">v2 and v3 have separate key spaces.</span>
@@ -363,7 +363,7 @@ function NameFilter({ tree, directory }) {
 
 let forest = null;
 
-function Keys({ route, me, figures, allowed }) {
+function Keys({ route, me, status, allowed }) {
   const { root, path } = route;
   const whose = JSON.stringify([me.user, me.roots, me.read, me.serving]);
   if (forest?.whose !== whose) forest = { whose, tree: new KeyTree(me.roots) };
@@ -377,7 +377,7 @@ function Keys({ route, me, figures, allowed }) {
     tree.reveal(root, path);
   }, [tree, root, path]);
   // Reload the open directory periodically while the store changes.
-  const newest = figures?.[root === "v3" ? "revision" : "index"];
+  const newest = status?.[root === "v3" ? "revision" : "index"];
   useEffect(() => {
     if (directory.loading || directory.match || !(Date.now() > directory.staleAt) || path.split("/").length > DEEP) return;
     if (newest <= directory.index || directory.problem?.code === "forbidden") return;
@@ -387,14 +387,14 @@ function Keys({ route, me, figures, allowed }) {
     if (path === topOf(root) && directory.path !== path) {
       for (let at = directory.path; at !== path; ) tree.load(tree.directory(root, (at = parentOf(root, at))));
     }
-  }, [figures]);
+  }, [status]);
   return html`<main class="screen" id="keys" aria-label="Keys">
     <div class="tree">
       <${NameFilter} key=${root + directory.path} tree=${tree} directory=${directory} />
       <${Tree} tree=${tree} route=${route} />
     </div>
     <${Node} key=${root + path} tree=${tree} directory=${directory} root=${root} path=${path} state=${state} reload=${reload} me=${me} allowed=${allowed} />
-    ${state.entry ? html`<${About} root=${root} path=${path} entry=${state.entry} me=${me} figures=${figures} reload=${reload} />` : html`<aside class="aside" />`}
+    ${state.entry ? html`<${About} root=${root} path=${path} entry=${state.entry} me=${me} status=${status} reload=${reload} />` : html`<aside class="aside" />`}
   </main>`;
 }
 

@@ -173,7 +173,7 @@ function Leases({ me }) {
   const label = "Filter by key or lease ID";
   return html`<main class="screen report" id="leases" aria-label="Leases">
     <div class="now scroll">
-      <header class="verdict">
+      <header class="headline">
         <h1>Leases and locks</h1>
         <input class="input" type="search" placeholder=${label} aria-label=${label} onInput=${(event) => setMatch(event.target.value)} />
       </header>

@@ -37,6 +37,6 @@ export function usePolled(name, params, key, delayMs = 0) {
 export const screens = [];
 
 // name: the route after "#/". title: shown in the header. hotkey: pressed after "g". component:
-// gets `route`, `me`, `figures` (latest metrics, or null) and `allowed` (whether editing is
+// gets `route`, `me`, `status` (the latest cluster status, or null) and `allowed` (whether editing is
 // enabled). keys: [[key, description]].
 export const registerScreen = (screen) => screens.push(screen);

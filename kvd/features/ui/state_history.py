@@ -1,6 +1,6 @@
 """
-Merges the members' observations into one timeline per member, which shows when it was
-the leader, a follower or unreachable.
+Merges the members' observations into one state history per member, which shows when it
+was the leader, a follower or unreachable.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ shown as unreachable.
 """
 
 
-class TimelineState(Enum):
+class MemberState(Enum):
     """
     A member's state in the web UI's chart of member states over time.
 
     If members observed conflicting states, the one that is listed first here wins.
     """
 
-    LEADS = "leads"
-    FOLLOWS = "follows"
+    LEADER = "leader"
+    FOLLOWER = "follower"
     UNKNOWN = "unknown"
-    SILENT = "silent"
+    UNREACHABLE = "unreachable"
 
 
-_STATES: Final = tuple(TimelineState)
+_STATES: Final = tuple(MemberState)
 
 
 @attrs.frozen
-class TimelineSpan:
+class StateSpan:
     """
     A period in which a member had one state, in milliseconds since the epoch.
 
@@ -49,7 +49,7 @@ class TimelineSpan:
 
     begin: int
     end: int
-    state: TimelineState
+    state: MemberState
     term: int = 0
 
 
@@ -92,11 +92,11 @@ def merge_leaderships(reports: Iterable[MemberReport]) -> list[LeadershipPeriod]
     ] + ordered[-1:]
 
 
-def build_timelines(
+def build_state_histories(
     members: Mapping[int, bool],
     reports: Mapping[int, MemberReport],
     led: Iterable[LeadershipPeriod],
-) -> dict[int, list[TimelineSpan]]:
+) -> dict[int, list[StateSpan]]:
     """
     Build each member's history of states, such as leader or unreachable, from the
     oldest record until now.
@@ -114,42 +114,40 @@ def build_timelines(
             view = (
                 leadership.begin,
                 leadership.end,
-                TimelineState.LEADS,
+                MemberState.LEADER,
                 leadership.term,
             )
             views[leadership.member_id].append(view)
     for member_id, report in reports.items():
         if member_id in views:
-            views[member_id].append(
-                (report.began, report.now, TimelineState.FOLLOWS, 0)
-            )
+            views[member_id].append((report.began, report.now, MemberState.FOLLOWER, 0))
         for span in report.spans:
             if span.member_id not in views or span.view is PeerState.LEADS:
                 continue
             end = report.now if span.end is None else span.end
             if span.view is PeerState.CONNECTED:
                 is_older = members[span.member_id]
-                state = TimelineState.UNKNOWN if is_older else TimelineState.FOLLOWS
+                state = MemberState.UNKNOWN if is_older else MemberState.FOLLOWER
             elif end < report.began + START_MS:
                 continue
             else:
-                state = TimelineState.SILENT
+                state = MemberState.UNREACHABLE
             views[span.member_id].append((span.begin, end, state, 0))
     return {member_id: _merge_observed_spans(views[member_id]) for member_id in members}
 
 
-def clip_timeline(
-    timeline: Sequence[TimelineSpan], begin: int, end: int
-) -> list[TimelineSpan]:
+def clip_state_history(
+    history: Sequence[StateSpan], begin: int, end: int
+) -> list[StateSpan]:
     """Return the part of a member's state history between ``begin`` and ``end``."""
     return [
         attrs.evolve(span, begin=max(span.begin, begin), end=min(span.end, end))
-        for span in timeline
+        for span in history
         if span.begin < end and span.end > begin
     ]
 
 
-_View: TypeAlias = tuple[int, int, TimelineState, int]
+_View: TypeAlias = tuple[int, int, MemberState, int]
 """
 A period in one member's state history, as observed by one member.
 
@@ -157,7 +155,7 @@ This is a tuple because hundreds of them are created.
 """
 
 
-def _merge_observed_spans(views: Iterable[_View]) -> list[TimelineSpan]:
+def _merge_observed_spans(views: Iterable[_View]) -> list[StateSpan]:
     """
     Merge overlapping observations of one member's state into a sequence of periods.
     Adjacent periods with the same state are joined.
@@ -168,7 +166,7 @@ def _merge_observed_spans(views: Iterable[_View]) -> list[TimelineSpan]:
             key = (_STATES.index(state), term)
             changes.setdefault(begin, []).append((key, 1))
             changes.setdefault(end, []).append((key, -1))
-    timeline: list[TimelineSpan] = []
+    history: list[StateSpan] = []
     present: Counter[tuple[int, int]] = Counter()
     since, shown = 0, None
     for time in sorted(changes):
@@ -178,8 +176,6 @@ def _merge_observed_spans(views: Iterable[_View]) -> list[TimelineSpan]:
         if first != shown:
             if shown is not None:
                 shown_rank, shown_term = shown
-                timeline.append(
-                    TimelineSpan(since, time, _STATES[shown_rank], shown_term)
-                )
+                history.append(StateSpan(since, time, _STATES[shown_rank], shown_term))
             since, shown = time, first
-    return timeline
+    return history

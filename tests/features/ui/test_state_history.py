@@ -1,24 +1,24 @@
-"""Tests for merging member histories into timelines."""
+"""Tests for merging the members' observations into state histories."""
 
-from kvd.features.ui.timelines import (
-    TimelineSpan,
-    TimelineState,
-    build_timelines,
-    clip_timeline,
+from kvd.features.ui.state_history import (
+    MemberState,
+    StateSpan,
+    build_state_histories,
+    clip_state_history,
     merge_leaderships,
 )
 from tests.features.ui.reports import CONNECTED, DISCONNECTED, LEADS, NOW, ago, report
 
 
 def shown(members, reports):
-    """Return each timeline as (state, start, end), with times in seconds ago."""
-    found = build_timelines(members, reports, merge_leaderships(reports.values()))
+    """Return each history as (state, start, end), with times in seconds ago."""
+    found = build_state_histories(members, reports, merge_leaderships(reports.values()))
     return {
         member_id: [
             (item.state.value, (NOW - item.begin) / 1000, (NOW - item.end) / 1000)
-            for item in lane
+            for item in history
         ]
-        for member_id, lane in found.items()
+        for member_id, history in found.items()
     }
 
 
@@ -32,12 +32,12 @@ def test_restarted_member_gets_its_earlier_state_history_from_peers():
         ),
     }
     assert shown({1: False, 2: False}, reports) == {
-        1: [("leads", 3600, 90), ("silent", 90, 60), ("leads", 60, 0)],
-        2: [("follows", 3600, 0)],
+        1: [("leader", 3600, 90), ("unreachable", 90, 60), ("leader", 60, 0)],
+        2: [("follower", 3600, 0)],
     }
 
 
-def test_leaders_period_in_the_timeline_ends_when_the_next_leader_is_elected():
+def test_leaders_period_in_the_state_history_ends_when_the_next_leader_is_elected():
     slow = report((LEADS, 1, 6, 100, 40), (LEADS, 2, 7, 40, None))
     quick = report((LEADS, 1, 6, 100, 52), (LEADS, 2, 7, 50, None))
     first, second = merge_leaderships([slow, quick])
@@ -54,29 +54,35 @@ def test_member_is_unreachable_only_while_no_peer_is_connected_to_it():
         ),
         2: report((CONNECTED, 3, 0, 3600, 45), (DISCONNECTED, 3, 0, 45, None)),
     }
-    lane = shown({3: False}, reports)[3]
-    assert lane == [("follows", 3600, 45), ("silent", 45, 20), ("follows", 20, 0)]
+    history = shown({3: False}, reports)[3]
+    assert history == [
+        ("follower", 3600, 45),
+        ("unreachable", 45, 20),
+        ("follower", 20, 0),
+    ]
 
 
 def test_peers_are_not_marked_unreachable_right_after_startup():
     starting = report((DISCONNECTED, 2, 0, 3600, 3599), (CONNECTED, 2, 0, 3599, None))
-    assert shown({2: False}, {1: starting})[2] == [("follows", 3599, 0)]
+    assert shown({2: False}, {1: starting})[2] == [("follower", 3599, 0)]
 
 
 def test_state_of_a_member_on_an_older_release_is_unknown_unless_it_is_leader():
     seen = report((CONNECTED, 2, 0, 3600, None), (LEADS, 2, 7, 600, 60))
-    lane = shown({2: True}, {1: seen})[2]
-    assert lane == [("unknown", 3600, 600), ("leads", 600, 60), ("unknown", 60, 0)]
+    history = shown({2: True}, {1: seen})[2]
+    assert history == [("unknown", 3600, 600), ("leader", 600, 60), ("unknown", 60, 0)]
 
 
-def test_timeline_is_clipped_to_a_time_range():
-    lane = [
-        TimelineSpan(10, 20, TimelineState.FOLLOWS),
-        TimelineSpan(20, 30, TimelineState.SILENT),
+def test_state_history_is_clipped_to_a_time_range():
+    history = [
+        StateSpan(10, 20, MemberState.FOLLOWER),
+        StateSpan(20, 30, MemberState.UNREACHABLE),
     ]
-    assert clip_timeline(lane, 5, 25) == [
-        TimelineSpan(10, 20, TimelineState.FOLLOWS),
-        TimelineSpan(20, 25, TimelineState.SILENT),
+    assert clip_state_history(history, 5, 25) == [
+        StateSpan(10, 20, MemberState.FOLLOWER),
+        StateSpan(20, 25, MemberState.UNREACHABLE),
     ]
-    assert clip_timeline(lane, 40, 50) == []
-    assert clip_timeline(lane, 12, 14) == [TimelineSpan(12, 14, TimelineState.FOLLOWS)]
+    assert clip_state_history(history, 40, 50) == []
+    assert clip_state_history(history, 12, 14) == [
+        StateSpan(12, 14, MemberState.FOLLOWER)
+    ]
