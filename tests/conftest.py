@@ -18,9 +18,9 @@ from kvd.base.process.logs import is_compiled
 
 # Disable Hypothesis's timing checks, so that a busy machine cannot fail a test.
 settings.register_profile(
-    "patient", deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "no-deadline", deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
-settings.load_profile("patient")
+settings.load_profile("no-deadline")
 
 # A background "make test &" ignores SIGINT. Subprocesses would inherit that, and tests
 # could not stop them with it.

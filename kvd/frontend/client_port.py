@@ -162,7 +162,7 @@ class ClientPort(HttpPort):
         calls = self.services.counts
         return [
             *self.counts.durations.values(),
-            *(one.durations for one in calls if "patient" not in one.method.traits),
+            *(one.durations for one in calls if "blocking" not in one.method.traits),
         ]
 
     def add_certificate_names(

@@ -266,8 +266,10 @@ class Spool:
             self._file, self._is_filling = spooler.node.create_spool_file(), True
             self._queue_fill()
         # Writes may wait for the local disk, but not until they time out.
-        patience = spooler.node.request_timeout_seconds / 2 if self._is_filling else 0
-        if self._is_outdated() and spooler.must_free_history(patience):
+        grace_seconds = (
+            spooler.node.request_timeout_seconds / 2 if self._is_filling else 0
+        )
+        if self._is_outdated() and spooler.must_free_history(grace_seconds):
             self.abort(
                 "it kept a compaction from freeing space below quota-backend-bytes"
             )

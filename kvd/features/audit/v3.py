@@ -56,7 +56,7 @@ _TXN: Final = "/etcdserverpb.KV/Txn"
 _CHANGE_BYTES: Final = 200
 # Calls to RPC methods that have one of these annotations in ``traits.proto`` are
 # written to the audit log only if permission is denied.
-_UNAUDITED_TRAITS: Final = frozenset(("reads", "of-others"))
+_UNAUDITED_TRAITS: Final = frozenset(("reads", "composite"))
 _DENIED_STATUSES: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
 # Authentication failures that etcd reports with the status INVALID_ARGUMENT.
 _AUTHENTICATION_ERRORS: Final = (

@@ -41,7 +41,7 @@ class CallCounts:
         self.failed: dict[int, int] = {}
         self.durations: Final = Histogram(_DURATION_BUCKETS)
         self.failed_durations: Final = Histogram(_DURATION_BUCKETS)
-        self.may_wait_indefinitely: Final = "patient" in method.traits
+        self.may_wait_indefinitely: Final = "blocking" in method.traits
         self._slow_requests: Final = slow_requests
         self.slow_seconds: Final = slow_requests.threshold_seconds
 

@@ -18,7 +18,7 @@ from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from kvd.store.protobuf.messages import METHODS, AlarmRequest, Message, Method
 
-READ_ONLY_TRAITS: Final = frozenset(("reads", "signs-in"))
+READ_ONLY_TRAITS: Final = frozenset(("reads", "login"))
 """
 The annotations (``traits.proto``) that mark an RPC method as read-only.
 

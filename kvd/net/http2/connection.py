@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 WAITING_FRAMES_MAX: Final = 10_000
 """Maximum number of control frames to queue for a client that is not reading."""
 
-DOOR_SECONDS: Final = 0.05
+MEMORY_RETRY_SECONDS: Final = 0.05
 """The interval at which a connection checks whether it may read its next call."""
 
 _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
@@ -119,7 +119,7 @@ class Http2Connection:
         self._clock = clock
         self._last_received_at = clock.seconds()
         self._keepalive_call: IDelayedCall | None = None
-        self._door_call: IDelayedCall | None = None
+        self._memory_retry_call: IDelayedCall | None = None
         self._closing = False
         self._is_lost = False
         self._draining = False
@@ -173,8 +173,10 @@ class Http2Connection:
         layer = self._layer
         layer.receive(data)
         self.flush()
-        if layer.is_at_door:
-            self._door_call = self._clock.callLater(DOOR_SECONDS, self._retry_at_door)
+        if layer.is_blocked_on_memory:
+            self._memory_retry_call = self._clock.callLater(
+                MEMORY_RETRY_SECONDS, self._retry_blocked_input
+            )
         elif layer.has_backlog:
             self._scheduler.queue_task(self._process_buffered_input, self._flow)
         elif self._is_paused:
@@ -229,9 +231,9 @@ class Http2Connection:
         if not self._closing:
             self._receive(b"")
 
-    def _retry_at_door(self) -> None:
+    def _retry_blocked_input(self) -> None:
         """Check again whether the next call may be read, if it is waiting for that."""
-        call, self._door_call = self._door_call, None
+        call, self._memory_retry_call = self._memory_retry_call, None
         if call is not None:
             if call.active():
                 call.cancel()
@@ -359,7 +361,7 @@ class Http2Connection:
     def _drop_streams(self) -> None:
         layer = self._layer
         layer.close()
-        self._retry_at_door()  # This cancels the timer.
+        self._retry_blocked_input()  # This cancels the timer.
         # The streams stay counted against the memory budget until they are dropped.
         self._stream_memory.cancel = None
         self._for_each_stream(list(layer.streams.values()), layer.drop_stream)
@@ -405,8 +407,8 @@ class Http2Connection:
         Deferring the flush combines many small writes when one event notifies thousands
         of watchers on a stream.
         """
-        if self._door_call is not None:
-            self._retry_at_door()
+        if self._memory_retry_call is not None:
+            self._retry_blocked_input()
         if not self._layer.streams:
             self.flush()
         elif not self._is_flush_due:

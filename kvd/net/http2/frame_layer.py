@@ -63,7 +63,8 @@ class FrameLayer(FrameSender):
     :param streams_max: the maximum number of concurrent streams.
     :param seconds: returns the current time.
     :ivar has_backlog: true if buffered frames need another call to :meth:`receive`.
-    :ivar is_at_door: true if that backlog starts with a call that must wait for memory.
+    :ivar is_blocked_on_memory: true if that backlog starts with a call that must wait
+        for memory.
     :ivar fault: the message of a connection error, or "" if there was none.
     :ivar completed: a counter that changes whenever a frame or a multi-frame header
         block is completed.
@@ -99,7 +100,7 @@ class FrameLayer(FrameSender):
         # How far a client may exceed a stream's window, which has been reduced.
         self._tolerated_bytes = 0
         self._busy_bytes: Final = budget_bytes // _BUSY_DIVISOR
-        self.is_at_door = False
+        self.is_blocked_on_memory = False
         self._allowance = OVERHEAD_FRAMES_PER_SECOND
         self._allowed_since = seconds()
         self.has_backlog = False
@@ -160,7 +161,7 @@ class FrameLayer(FrameSender):
     def _read_frames(self, data: bytes) -> None:
         at = 0
         end = len(data)
-        self.has_backlog = self.is_at_door = False
+        self.has_backlog = self.is_blocked_on_memory = False
         if not self._has_preface:
             if not data.startswith(frames.PREFACE[:end]):
                 raise Http2ConnectionError(
@@ -181,8 +182,8 @@ class FrameLayer(FrameSender):
             if begin + size > end:
                 break
             kind = data[at + 3]
-            if kind <= frames.HEADERS and self.streams and self._must_wait_at_door():
-                self.has_backlog = self.is_at_door = True
+            if kind <= frames.HEADERS and self.streams and self._must_wait_for_memory():
+                self.has_backlog = self.is_blocked_on_memory = True
                 break
             flags = data[at + 4]
             stream_id = _uint31_at(data, at + 5)
@@ -220,7 +221,7 @@ class FrameLayer(FrameSender):
             for stream in self.streams.values()
         )
 
-    def _must_wait_at_door(self) -> bool:
+    def _must_wait_for_memory(self) -> bool:
         """
         Return whether request frames, and all input behind them, must stay unread.
 

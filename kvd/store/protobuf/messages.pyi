@@ -47,22 +47,22 @@ def field_tag(message: type[Message], name: str) -> bytes: ...
 
 class Traits(Message):
     reads: bool
-    signs_in: bool
-    patient: bool
-    no_user: bool
-    own_check: bool
-    of_others: bool
+    login: bool
+    blocking: bool
+    unauthenticated: bool
+    checks_own_auth: bool
+    composite: bool
     members: bool
     learner: bool
     def __init__(
         self,
         *,
         reads: bool = ...,
-        signs_in: bool = ...,
-        patient: bool = ...,
-        no_user: bool = ...,
-        own_check: bool = ...,
-        of_others: bool = ...,
+        login: bool = ...,
+        blocking: bool = ...,
+        unauthenticated: bool = ...,
+        checks_own_auth: bool = ...,
+        composite: bool = ...,
         members: bool = ...,
         learner: bool = ...,
     ) -> None: ...

@@ -233,7 +233,7 @@ def test_burst_that_exceeds_the_budget_is_delayed_without_an_error(start_member,
 
 
 @pytest.mark.parametrize("renews", [False, True])
-def test_busy_connection_waits_at_the_door_unless_it_renews_leases(
+def test_busy_connection_reads_no_new_call_unless_it_renews_leases(
     start_member, renews
 ):
     member = start_member(client_memory_bytes=4 * MIB)

@@ -185,7 +185,9 @@ def test_calls_that_differ_only_in_grpc_timeout_each_get_their_own_deadline(
     canceled = []
     port.put_result = Deferred(canceled.append)
     port.range_result = Deferred(canceled.append)
-    patient = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "9S"))
+    long_deadline = client.call(
+        PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "9S")
+    )
     port.put_result = Deferred(canceled.append)
     hasty = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1S"))
     wrong = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1x"))
@@ -193,7 +195,7 @@ def test_calls_that_differ_only_in_grpc_timeout_each_get_their_own_deadline(
     port.clock.advance(1.2)
     client.iterate()
     assert grpc_status(hasty)[0] == 4
-    assert not patient.header_blocks
+    assert not long_deadline.header_blocks
     assert [caller.metadata for caller in port.callers] == [{"a": b"b"}] * 2
     client.client.lose()
 

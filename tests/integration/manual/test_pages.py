@@ -188,7 +188,7 @@ def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
 
 def test_authentication_guide_works_with_etcdctl_instead_of_kvctl(reader):
     needs_clients()
-    patient = "etcdctl --timeout 60s"  # the default is 1 s
+    with_timeout = "etcdctl --timeout 60s"  # the default is 1 s
     replaced = 0
     for step in steps("docs/operations/access-control.rst"):
         if step.chapter == "Using both APIs":  # etcdctl has no "check" for v2
@@ -196,7 +196,9 @@ def test_authentication_guide_works_with_etcdctl_instead_of_kvctl(reader):
         if isinstance(step, Commands):
             replaced += sum(each.command.startswith("kvctl ") for each in step.lines)
             lines = (
-                attrs.evolve(each, command=re.sub(r"^kvctl\b", patient, each.command))
+                attrs.evolve(
+                    each, command=re.sub(r"^kvctl\b", with_timeout, each.command)
+                )
                 for each in step.lines
             )
             step = attrs.evolve(step, lines=tuple(lines))  # noqa: PLW2901

@@ -89,8 +89,8 @@ def configure(tmp_path):
 
 
 def as_root(member, *command):
-    patient = ("--timeout", "60s", "--total-timeout", "60s")
-    return run_kvctl("-C", member.url, "-u", "root:secret", *patient, *command)
+    timeouts = ("--timeout", "60s", "--total-timeout", "60s")
+    return run_kvctl("-C", member.url, "-u", "root:secret", *timeouts, *command)
 
 
 def start_under_attack(members):

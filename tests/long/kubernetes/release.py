@@ -165,9 +165,9 @@ class Release:
             needs_login = "auth token" in str(error) or "user name" in str(error)
             if not (self.password and needs_login):
                 raise
-        with self.connect(connection.host, 30) as patient:
+        with self.connect(connection.host, 30) as slow_connection:
             login = {"name": "root", "password": self.password}
-            self._token = call(patient, "auth/authenticate", **login)["token"]
+            self._token = call(slow_connection, "auth/authenticate", **login)["token"]
         return call(connection, method, self._token, **fields)
 
     def query(self, pod, method, **fields):

@@ -242,7 +242,7 @@ def test_smaller_requests_do_not_starve_a_large_one(member):
 
 
 def test_client_is_not_shed_for_memory_that_it_was_granted(member):
-    request(member, member.flow("patient"), "patient", HUGE)
+    request(member, member.flow("waiting"), "waiting", HUGE)
     for number in range(64):
         member.reserve(member.flow(f"10.0.0.{number}"), "hoarder", MIB)
     member.iterate()

@@ -400,7 +400,7 @@ class Simulation:
         store.faults = {"down": self.random.choice([0, 0.2])}
         start = self.random.uniform(0, 3)
         store.outage = start, start + self.random.choice([3, 30, 200])
-        patient = RetryingStore(
+        retrying = RetryingStore(
             store.archive, lambda _: None, lambda: store.busy_seconds, store.sleep
         )
 
@@ -411,8 +411,8 @@ class Simulation:
                 return str(error)
 
         expected = outcome(partial(replay.restore, self.reader, target))
-        restore = partial(replay.restore, patient, target)
-        found = outcome(partial(patient.confirm_corruption, restore))
+        restore = partial(replay.restore, retrying, target)
+        found = outcome(partial(retrying.confirm_corruption, restore))
         self.counts["bad network"] += 1
         assert found == expected, f"a passing error changed a restore: {found}"
 

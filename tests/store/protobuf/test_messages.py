@@ -67,7 +67,7 @@ def test_protobuf_schema_is_backward_compatible_with_the_released_schema():
     ("path", "traits"),
     [
         ("/etcdserverpb.KV/Compact", set()),
-        ("/etcdserverpb.KV/Range", {"reads", "own-check"}),
+        ("/etcdserverpb.KV/Range", {"reads", "checks-own-auth"}),
         ("/etcdserverpb.Maintenance/Status", {"reads", "learner"}),
     ],
 )

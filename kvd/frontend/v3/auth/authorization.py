@@ -42,7 +42,7 @@ Authorize: TypeAlias = Callable[[Caller, Message], None]
 Checks a caller's permissions against local state; see :meth:`Authorization.check`.
 """
 
-_EXEMPT_TRAITS: Final = frozenset(("no-user", "own-check"))
+_EXEMPT_TRAITS: Final = frozenset(("unauthenticated", "checks-own-auth"))
 # Any authenticated user may make these requests, without further permissions.
 _FOR_ANY_USER: Final = (MemberListRequest, StatusRequest)
 # An auth revision so high that credentials with it are never rejected as outdated.
@@ -94,7 +94,7 @@ class Authorization:
             exempt_traits=_EXEMPT_TRAITS,
         )
         for rpc in protected.values():
-            if "no-user" not in rpc.method.traits:
+            if "unauthenticated" not in rpc.method.traits:
                 rpc.authenticate, rpc.deny = self._authenticate, self._raise_auth_error
         return protected
 
@@ -233,7 +233,7 @@ class Authorization:
     def _intercept_unary(
         self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
     ) -> UnaryResult:
-        if "of-others" in method.traits:
+        if "composite" in method.traits:
             return handler(self.with_principal(caller), request)
         return self.call_if_permitted(caller, request, handler)
 
@@ -246,7 +246,7 @@ class Authorization:
     ) -> RequestStream:
         identified = self.with_principal(caller)
         stream = open_(identified, outlet)
-        if "of-others" in method.traits:
+        if "composite" in method.traits:
             return stream
         return _AuthorizedStream(self, self._member, identified, outlet, stream)
 

@@ -87,8 +87,8 @@ class V2AuthGuard:
             and ("members" in method.traits or not self._context.store.accounts.enabled)
             and not is_alarm_list_request(request)
         ):
-            signs_in = "signs-in" in method.traits
-            check = self._authenticate if signs_in else self._call_as_root
+            is_login = "login" in method.traits
+            check = self._authenticate if is_login else self._call_as_root
             return check(caller, request, handler).addErrback(raise_as_rpc_error)
         return handler(caller, request)
 

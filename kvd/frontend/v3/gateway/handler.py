@@ -96,7 +96,7 @@ class Gateway:
     def _dispatch_call(
         self, method: Method, request: Request, more: MoreInput | None = None
     ) -> AnyResponse | Deferred[AnyResponse]:
-        if request.client.login == "host" and "signs-in" in method.traits:
+        if request.client.login == "host" and "login" in method.traits:
             return _ALREADY_LOGGED_IN
         try:
             served = self._find_served(method)

@@ -319,9 +319,9 @@ def test_only_methods_exempt_from_auth_can_be_called_without_credentials(cluster
             cluster.member.iterate()
             assert isinstance(waiting.result, Failure)
             waiting.addErrback(lambda failure: failure.trap(RequestRejected))
-    made_of_others = {path for path in served if path.startswith("/v3")}
-    assert len(made_of_others) == 6
-    assert {path.rpartition("/")[2] for path in set(served) - made_of_others} == {
+    composite = {path for path in served if path.startswith("/v3")}
+    assert len(composite) == 6
+    assert {path.rpartition("/")[2] for path in set(served) - composite} == {
         "Authenticate",
         "AuthStatus",
         "Check",
