@@ -1,4 +1,4 @@
-"""Helpers that ``test_force.py`` shares with other tests."""
+"""Data directories and backups on which to force a new cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_revision_bump.py`` shares with other tests."""
+"""Gateway requests for the tests of the revision bump."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_restore.py`` shares with other tests."""
+"""A populated v3 store, and its etcd snapshot to restore."""
 
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine

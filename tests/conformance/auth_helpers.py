@@ -1,4 +1,4 @@
-"""Helpers that ``test_auth.py`` shares with other tests."""
+"""The paths of the v2 authentication API."""
 
 from __future__ import annotations
 

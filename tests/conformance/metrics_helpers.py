@@ -1,4 +1,4 @@
-"""Helpers that ``test_metrics.py`` shares with other tests."""
+"""Scrapes and parses a server's Prometheus metrics."""
 
 from __future__ import annotations
 

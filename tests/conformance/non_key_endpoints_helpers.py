@@ -1,4 +1,4 @@
-"""Helpers that ``test_non_key_endpoints.py`` shares with other tests."""
+"""Request sequences that exercise the v2 store's statistics counters."""
 
 from __future__ import annotations
 

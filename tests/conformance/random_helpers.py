@@ -1,4 +1,4 @@
-"""Helpers that ``test_random.py`` shares with other tests."""
+"""The number of random examples to run."""
 
 from __future__ import annotations
 

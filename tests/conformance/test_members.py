@@ -425,7 +425,6 @@ def test_random_membership_changes_match_etcd(drawn, leaders) -> None:
 def test_membership_change_that_would_lose_the_quorum_is_rejected(
     make_clusters,
 ) -> None:
-    """Covers requirement M08."""
     clusters = make_clusters(**{"join-as-voter": True, "election-timeout": 500})
     pair = ServerPair(*sides(clusters, leader=True))
     ids: list[dict[str, str]] = []

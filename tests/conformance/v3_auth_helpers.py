@@ -1,4 +1,4 @@
-"""Helpers that ``test_v3_auth.py`` shares with other tests."""
+"""The paths of the Maintenance methods that the authentication tests call."""
 
 ALARM, DEFRAGMENT, HASH = (
     f"/etcdserverpb.Maintenance/{name}" for name in ("Alarm", "Defragment", "HashKV")

@@ -1,4 +1,4 @@
-"""Helpers that ``test_v3_leases.py`` shares with other tests."""
+"""The paths of the Lease and KV methods that the lease tests call."""
 
 LEASE = "/etcdserverpb.Lease/"
 GRANT, REVOKE, ALIVE, LEFT, ALL = (

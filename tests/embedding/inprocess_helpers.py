@@ -1,4 +1,4 @@
-"""Helpers that ``test_inprocess.py`` shares with other tests."""
+"""An embedded member for tests."""
 
 from __future__ import annotations
 

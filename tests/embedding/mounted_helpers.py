@@ -1,4 +1,4 @@
-"""Helpers that ``test_mounted.py`` shares with other tests."""
+"""A member whose client API is mounted in a Twisted Web site."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_random.py`` shares with other tests."""
+"""Runs a Raft cluster through random faults and membership changes."""
 
 import random
 

@@ -50,7 +50,7 @@ def take_vote_response(member):
 # -- votes and the disk ----------------------------------------------------------------
 
 
-def test_term_and_vote_are_fsynced_before_the_vote_response():  # R02
+def test_term_and_vote_are_fsynced_before_the_vote_response():
     member = start_lone_member(term=1)
     member.saves_at_once = False
     member.step(vote_request(2))
@@ -68,7 +68,7 @@ def test_term_and_vote_are_fsynced_before_the_vote_response():  # R02
     assert not take_vote_response(member).granted
 
 
-def test_term_and_vote_survive_a_restart_of_all_members():  # R03
+def test_term_and_vote_survive_a_restart_of_all_members():
     network = Network([1, 2, 3])
     term = network.until_leader().raft.term
     for member in network:
@@ -135,7 +135,7 @@ def test_sole_voter_becomes_leader_only_after_its_vote_is_durable():
 # -- counting --------------------------------------------------------------------------
 
 
-def test_votes_are_counted_once_per_voter_and_only_for_the_current_term():  # R11
+def test_votes_are_counted_once_per_voter_and_only_for_the_current_term():
     member = start_lone_member(voters=(1, 2, 3, 4, 5), pre_vote=False)
     time_out(member)
     term = member.raft.term
@@ -184,7 +184,7 @@ def test_member_adopts_the_higher_term_of_a_pre_vote_rejection():
     assert (member.raft.role, member.raft.term) == (RaftRole.FOLLOWER, 9)
 
 
-def test_voter_compares_logs_by_last_term_then_last_index():  # R12, raft paper 5.4.1
+def test_voter_compares_logs_by_last_term_then_last_index():  # Raft paper 5.4.1
     for last, granted in (
         ((2, 3), True),  # equal
         ((2, 4), True),  # longer
@@ -215,7 +215,7 @@ def test_member_grants_no_vote_in_a_term_that_already_has_a_leader():
 # -- pre-vote and leases ---------------------------------------------------------------
 
 
-def test_isolated_member_keeps_its_term_with_pre_vote():  # R13, thesis 9.6
+def test_isolated_member_keeps_its_term_with_pre_vote():  # Raft thesis 9.6
     network = Network([1, 2, 3])
     leader = network.elect(1)
     term = leader.raft.term
@@ -231,7 +231,7 @@ def test_isolated_member_keeps_its_term_with_pre_vote():  # R13, thesis 9.6
     assert network[3].raft.leader == 1
 
 
-def test_leader_without_a_quorum_steps_down_with_check_quorum():  # R14, thesis 6.2
+def test_leader_without_a_quorum_steps_down_with_check_quorum():  # Raft thesis 6.2
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.isolate(1)
@@ -257,7 +257,7 @@ def test_isolated_leader_stays_leader_without_check_quorum():
     assert leader.raft.role is RaftRole.LEADER
 
 
-def test_follower_with_an_active_leader_ignores_vote_requests():  # R15, thesis 4.2.3
+def test_follower_with_an_active_leader_ignores_vote_requests():  # Raft thesis 4.2.3
     for pre in (False, True):
         member = start_lone_member(term=1)
         make_follower(member, 2, term=1)
@@ -291,7 +291,7 @@ def test_leader_with_a_quorum_ignores_vote_requests():
         [(2, 1), (3, 1)],
     ],
 )
-def test_partially_connected_cluster_elects_and_keeps_a_leader(cuts):  # R16
+def test_partially_connected_cluster_elects_and_keeps_a_leader(cuts):
     for first in (1, 2, 3):
         network = Network([1, 2, 3], seed=first)
         network.elect(first)
@@ -309,7 +309,7 @@ def test_partially_connected_cluster_elects_and_keeps_a_leader(cuts):  # R16
         network.check()
 
 
-def test_five_members_connected_in_a_ring_keep_one_leader():  # R16, Cloudflare 2020
+def test_five_members_connected_in_a_ring_keep_one_leader():  # Cloudflare's 2020 outage
     network = Network([1, 2, 3, 4, 5])
     network.elect(1)
     for one in range(1, 6):
@@ -327,7 +327,6 @@ def test_five_members_connected_in_a_ring_keep_one_leader():  # R16, Cloudflare 
 
 
 def test_election_timer_is_reset_only_by_granting_a_vote_or_hearing_from_the_leader():
-    # R17
     def elapsed_after(message, **how):
         member = start_lone_member((1, 1), term=2, **how)
         member.tick(7)
@@ -345,7 +344,7 @@ def test_election_timer_is_reset_only_by_granting_a_vote_or_hearing_from_the_lea
     assert elapsed_after(InstallSnapshot(1, 2, 2, meta)) == 0
 
 
-def test_randomized_timeouts_resolve_a_split_vote():  # R18, raft paper 5.2
+def test_randomized_timeouts_resolve_a_split_vote():  # Raft paper 5.2
     drawn = []
     member = start_lone_member(pre_vote=False)
     for _ in range(60):
@@ -369,7 +368,7 @@ def test_election_timeout_is_randomized_for_each_campaign():
 
 
 def test_new_leaders_noop_entry_commits_entries_of_previous_terms():
-    # R19, raft paper 5.4.2 and 8
+    # Raft paper 5.4.2 and 8
     member = start_lone_member((1, 1, 2))
     term = make_leader(member)
     assert terms_of(member) == [1, 1, 2, term]
@@ -383,7 +382,6 @@ def test_new_leaders_noop_entry_commits_entries_of_previous_terms():
 
 
 def test_message_with_a_stale_term_changes_nothing_and_is_told_the_current_term():
-    # R31
     member = start_lone_member((1, 2), term=5)
     for message in (
         AppendEntries(1, 2, 4, 2, 2, (Entry(3, 4, EntryKind.NORMAL, b""),), 3),
@@ -406,7 +404,7 @@ def test_message_with_a_stale_term_changes_nothing_and_is_told_the_current_term(
     assert (member.raft.commit, member.log.last) == (0, 2)
 
 
-def test_isolated_candidate_with_a_higher_term_can_rejoin():  # R31
+def test_isolated_candidate_with_a_higher_term_can_rejoin():
     network = Network([1, 2, 3], pre_vote=False)
     network.elect(1)
     network.isolate(3)
@@ -478,7 +476,7 @@ def test_non_voter_never_campaigns():
         assert take_sent(member) == []
 
 
-def test_member_does_not_campaign_while_a_config_change_is_unapplied():  # M04
+def test_member_does_not_campaign_while_a_config_change_is_unapplied():
     network = Network([1, 2, 3])
     member = network[1]
     member.step(

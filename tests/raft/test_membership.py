@@ -53,7 +53,7 @@ def make_ready_leader(**how):
 
 
 def test_config_change_is_rejected_until_the_leader_commits_an_entry_in_its_term():
-    # M01, Ongaro 2015
+    # See Ongaro's 2015 report of the bug in single-server changes.
     member = start_lone_member((1, 1), commit=2)
     make_leader(member)
     assert (
@@ -79,7 +79,7 @@ def test_config_change_is_rejected_until_the_leader_commits_an_entry_in_its_term
     assert member.change(ConfigChangeKind.ADD_VOTER, 4) is None
 
 
-# M01, the scenario of Ongaro 2015
+# The scenario is from Ongaro's 2015 report of the bug in single-server changes.
 def test_competing_config_changes_never_create_two_disjoint_majorities():
     # Member 1 leads {1,2,3,4} and appends the addition of 5 while partitioned. Member 2
     # is elected and removes 1. Then the partition heals.
@@ -101,7 +101,7 @@ def test_competing_config_changes_never_create_two_disjoint_majorities():
         assert 5 not in member.state.configuration.voters
 
 
-def test_only_one_config_change_can_be_in_flight():  # M02, thesis 4.1
+def test_only_one_config_change_can_be_in_flight():  # Raft thesis 4.1
     member = make_ready_leader()
     assert member.change(ConfigChangeKind.ADD_LEARNER, 4) is None
     last = member.log.last
@@ -130,7 +130,7 @@ def test_only_one_config_change_can_be_in_flight():  # M02, thesis 4.1
     assert member.log.last == last + 1, "only one of two changes is appended"
 
 
-def test_follower_rejects_a_config_change_while_another_is_pending():  # M02
+def test_follower_rejects_a_config_change_while_another_is_pending():
     member = start_lone_member(term=1)
     assert member.change(ConfigChangeKind.REMOVE, 3) is ConfigChangeRejection.NO_LEADER
     make_follower(member, 2, term=1)
@@ -142,7 +142,7 @@ def test_follower_rejects_a_config_change_while_another_is_pending():  # M02
     assert member.change(ConfigChangeKind.REMOVE, 3) is ConfigChangeRejection.PENDING
 
 
-def test_new_leader_finds_a_pending_config_change_in_its_log():  # M03
+def test_new_leader_finds_a_pending_config_change_in_its_log():
     # etcd/raft: TestNewLeaderPendingConfig. An earlier leader proposed the change.
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
     pending = change_entry(2, 1, ConfigChangeKind.ADD_VOTER, 4)
@@ -179,7 +179,7 @@ def test_config_change_takes_effect_when_it_is_applied():
     assert member.raft.commit > at
 
 
-def test_removed_leader_commits_its_removal_and_then_steps_down():  # M05, thesis 4.2.2
+def test_removed_leader_commits_its_removal_and_then_steps_down():  # Raft thesis 4.2.2
     member = make_ready_leader(voters=(1, 2, 3, 4))
     term = member.raft.term
     assert member.change(ConfigChangeKind.REMOVE, 1) is None
@@ -253,7 +253,7 @@ def check_removal_from_two_member_cluster():
     network.settle()
     network.tick(count=2)
     assert network[1].state.configuration == configuration(1)
-    assert network[2].state.configuration == configuration(1), "M07"
+    assert network[2].state.configuration == configuration(1)
     assert network[1].propose(b"x")
     network.check()
 
@@ -274,7 +274,7 @@ def test_config_change_commit_is_sent_to_followers_only_once_it_is_durable():
         assert member.state.configuration == configuration(1, 2)
 
 
-def test_removed_leader_does_not_count_itself_for_commits():  # M05
+def test_removed_leader_does_not_count_itself_for_commits():
     member = make_ready_leader(voters=(1, 2, 3))
     member.change(ConfigChangeKind.REMOVE, 1)
     ack(member, 2)
@@ -481,7 +481,7 @@ def test_removed_member_still_votes_after_a_restart():
 
 
 @pytest.mark.parametrize("size", [2, 3, 4])
-def test_cluster_keeps_working_after_its_leader_is_removed(size):  # M05, M07
+def test_cluster_keeps_working_after_its_leader_is_removed(size):
     network = Network(range(1, size + 1))
     leader = network.elect(1)
     network.tick(count=2)
@@ -500,7 +500,6 @@ def test_cluster_keeps_working_after_its_leader_is_removed(size):  # M05, M07
 
 
 def test_sole_remaining_voter_can_be_elected_with_the_vote_of_the_removed_leader():
-    # M05
     # The removed leader restarts before the other member learns of the commit. It has
     # no entries after its removal, so the other member can still win its vote.
     network = Network([1, 2])
@@ -537,7 +536,7 @@ def test_new_leader_detects_its_own_pending_removal():
 
 
 def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():
-    # M06, etcd #1488
+    # etcd #1488
     network = Network([1, 2, 3, 4])
     leader = network.elect(1)
     network.tick(count=2)
@@ -565,7 +564,7 @@ def test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster():
     network.check()
 
 
-def test_removed_member_learns_of_removal():  # M07
+def test_removed_member_learns_of_removal():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
@@ -577,7 +576,7 @@ def test_removed_member_learns_of_removal():  # M07
     assert network[3].raft.role is RaftRole.FOLLOWER
 
 
-def test_rejection_of_a_forwarded_config_change_is_sent_to_its_proposer():  # M02
+def test_rejection_of_a_forwarded_config_change_is_sent_to_its_proposer():
     network = Network((1, 2, 3))
     leader = network.elect(1)
     network.tick(count=2)
@@ -600,7 +599,7 @@ def test_rejection_of_a_forwarded_config_change_is_sent_to_its_proposer():  # M0
     assert leader.state.configuration == configuration(1, 2, 3)
 
 
-# M08, etcd strict-reconfig-check
+# etcd strict-reconfig-check
 def test_config_change_is_rejected_if_the_cluster_would_lose_quorum():
     network = Network([1, 2, 3])
     leader = network.elect(1)
@@ -638,7 +637,7 @@ def test_config_change_is_rejected_if_the_cluster_would_lose_quorum():
     assert loose.change(ConfigChangeKind.ADD_VOTER, 4) is None
 
 
-def test_single_member_cluster_may_add_a_second_member():  # M08
+def test_single_member_cluster_may_add_a_second_member():
     member = start_lone_member(voters=(1,))
     member.tick()
     assert member.change(ConfigChangeKind.ADD_VOTER, 2) is None
@@ -652,7 +651,7 @@ def test_removing_the_last_voter_is_rejected():
         assert member.change(kind, 1) is ConfigChangeRejection.LAST_VOTER
 
 
-def test_snapshot_includes_the_cluster_membership():  # M10, etcd #18055
+def test_snapshot_includes_the_cluster_membership():  # etcd #18055
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
@@ -677,7 +676,6 @@ def test_snapshot_includes_the_cluster_membership():  # M10, etcd #18055
 
 
 def test_uncommitted_config_change_has_no_effect_after_a_new_leader_overwrites_it():
-    # M11
     member = start_lone_member((1,), commit=1)
     pending = change_entry(2, 1, ConfigChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (pending,), 1))
@@ -690,7 +688,7 @@ def test_uncommitted_config_change_has_no_effect_after_a_new_leader_overwrites_i
     assert member.log.changes == []
 
 
-def test_config_changes_are_replayed_at_restart():  # M12, PySyncObj #133
+def test_config_changes_are_replayed_at_restart():  # PySyncObj #133
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
@@ -721,7 +719,7 @@ def test_later_config_change_in_the_recovered_log_implies_the_previous_is_commit
     assert member.state.configuration == configuration(1, 2, 3, 4)
 
 
-def test_learner_is_excluded_from_quorums_but_grants_votes():  # M14
+def test_learner_is_excluded_from_quorums_but_grants_votes():
     # etcd/raft testdata: campaign_learner_must_vote.txt
     member = make_ready_leader(voters=(1, 2, 3), learners=(4, 5))
     at = member.raft.commit
@@ -748,7 +746,7 @@ def test_learner_is_excluded_from_quorums_but_grants_votes():  # M14
     assert [a.granted for a in take_sent(learner, VoteResponse)] == [True]
 
 
-def test_learner_must_catch_up_before_promotion():  # M15
+def test_learner_must_catch_up_before_promotion():
     member = start_lone_member((1,) * 100, commit=100, learners=(4,))
     make_leader(member)
     ack(member, 2, 3)
@@ -767,7 +765,7 @@ def test_learner_must_catch_up_before_promotion():  # M15
     assert member.state.configuration == configuration(1, 2, 3, 4)
 
 
-def test_learner_is_promotable_once_its_lag_is_small():  # M15
+def test_learner_is_promotable_once_its_lag_is_small():
     lag = membership.LAG_MAX
     member = make_ready_leader(voters=(1, 2), learners=(3,))
     assert member.raft.promotable_learner({3: 0}) == 0, "it has never responded"

@@ -1,7 +1,7 @@
 """
 Mutation tests: bugs from other Raft implementations, and the tests that catch them.
 
-Each row has a rule number, a function that injects the bug, and the test that must then
+Each row has a rule's name, a function that injects the bug, and the test that must then
 fail. Some bugs must also be found by the randomized tests in ``test_random``.
 """
 
@@ -455,216 +455,244 @@ M = test_membership
 
 PLANTED = [
     (
-        "R01",
+        "commit-current-term-only",
         commit_by_counting_old_terms,
         A.test_old_term_entry_is_not_committed_by_counting_replicas,
     ),
     (
-        "R02",
+        "durable-vote",
         vote_leaves_before_it_is_durable,
         E.test_term_and_vote_are_fsynced_before_the_vote_response,
     ),
     (
-        "R02",
+        "durable-vote",
         vote_is_not_persisted,
         E.test_term_and_vote_are_fsynced_before_the_vote_response,
     ),
     (
-        "R02",
+        "durable-vote",
         own_vote_counts_at_once,
         E.test_candidate_requests_votes_only_after_its_own_vote_is_durable,
     ),
     (
-        "R03",
+        "durable-term",
         term_is_not_persisted,
         E.test_term_and_vote_survive_a_restart_of_all_members,
     ),
     (
-        "R04",
+        "durable-append",
         append_is_acknowledged_before_it_is_durable,
         A.test_appended_entries_are_fsynced_before_they_are_acknowledged,
     ),
     (
-        "R05",
+        "leader-counts-durable-entries",
         leader_counts_unpersisted_entries,
         A.test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable,
     ),
     (
-        "R05",
+        "leader-counts-durable-entries",
         durable_is_whatever_was_saved_last,
         A.test_entries_overwritten_during_their_disk_write_are_not_counted_as_durable,
     ),
     (
-        "R06",
+        "monotonic-commit-index",
         follower_takes_over_the_leaders_commit_index,
         A.test_commit_index_never_decreases,
     ),
-    ("R07", match_index_follows_every_response, A.test_match_index_never_decreases),
     (
-        "R08",
+        "monotonic-match-index",
+        match_index_follows_every_response,
+        A.test_match_index_never_decreases,
+    ),
+    (
+        "keep-matching-entries",
         every_append_truncates,
         A.test_stale_append_does_not_truncate_matching_log_entries,
     ),
-    ("R09", truncation_is_not_guarded, A.test_committed_entries_are_never_truncated),
     (
-        "R10",
+        "keep-committed-entries",
+        truncation_is_not_guarded,
+        A.test_committed_entries_are_never_truncated,
+    ),
+    (
+        "follower-commit-bound",
         commit_is_not_limited,
         A.test_follower_commits_only_entries_known_to_match_the_leaders_log,
     ),
     (
-        "R11",
+        "vote-counting",
         non_member_votes_count,
         E.test_votes_are_counted_once_per_voter_and_only_for_the_current_term,
     ),
     (
-        "R11",
+        "vote-counting",
         votes_are_counted_as_often_as_they_come,
         E.test_votes_are_counted_once_per_voter_and_only_for_the_current_term,
     ),
     (
-        "R11",
+        "vote-counting",
         votes_of_any_term_count,
         E.test_votes_are_counted_once_per_voter_and_only_for_the_current_term,
     ),
     (
-        "R12",
+        "election-restriction",
         longer_log_wins,
         E.test_voter_compares_logs_by_last_term_then_last_index,
     ),
-    ("R13", no_pre_vote, E.test_isolated_member_keeps_its_term_with_pre_vote),
+    ("pre-vote", no_pre_vote, E.test_isolated_member_keeps_its_term_with_pre_vote),
     (
-        "R14",
+        "check-quorum",
         no_check_quorum,
         E.test_leader_without_a_quorum_steps_down_with_check_quorum,
     ),
-    ("R15", no_lease, E.test_follower_with_an_active_leader_ignores_vote_requests),
     (
-        "R17",
+        "leader-stickiness",
+        no_lease,
+        E.test_follower_with_an_active_leader_ignores_vote_requests,
+    ),
+    (
+        "election-timer-reset",
         every_term_change_resets_the_timer,
         E.test_election_timer_is_reset_only_by_granting_a_vote_or_hearing_from_the_leader,
     ),
     (
-        "R19",
+        "no-op-entry",
         no_empty_entry_at_the_start_of_a_term,
         E.test_new_leaders_noop_entry_commits_entries_of_previous_terms,
     ),
     (
-        "R20",
+        "read-after-first-commit",
         read_index_before_the_first_commit,
         Q.test_read_index_waits_for_the_leaders_first_commit_in_its_term,
     ),
     (
-        "R21",
+        "read-confirmation",
         read_joins_the_round_before_it,
         Q.test_read_is_confirmed_only_by_a_heartbeat_round_started_after_it_arrived,
     ),
     (
-        "R21",
+        "read-confirmation",
         read_needs_no_round,
         Q.test_read_is_confirmed_only_by_a_heartbeat_round_started_after_it_arrived,
     ),
-    ("R22", read_retries_share_a_number, Q.test_retried_read_gets_a_new_read_index),
     (
-        "R23",
+        "read-retry",
+        read_retries_share_a_number,
+        Q.test_retried_read_gets_a_new_read_index,
+    ),
+    (
+        "read-leader-change",
         reads_outlive_the_leader,
         Q.test_pending_read_index_requests_are_dropped_on_leader_change,
     ),
     (
-        "R24",
+        "read-after-apply",
         read_index_is_what_is_applied_here,
         Q.test_linearizable_read_waits_until_its_read_index_is_applied,
     ),
-    ("R26", proposals_are_passed_on, A.test_forwarded_write_is_never_proposed_twice),
     (
-        "R27",
+        "forward-at-most-once",
+        proposals_are_passed_on,
+        A.test_forwarded_write_is_never_proposed_twice,
+    ),
+    (
+        "unknown-outcome",
         losing_leadership_says_that_proposals_failed,
         A.test_accepted_proposal_can_still_commit_after_its_leader_steps_down,
     ),
     (
-        "M01",
+        "change-after-first-commit",
         change_before_a_commit_in_the_term,
         M.test_config_change_is_rejected_until_the_leader_commits_an_entry_in_its_term,
     ),
-    ("M02", changes_overlap, M.test_only_one_config_change_can_be_in_flight),
     (
-        "M03",
+        "one-change-at-a-time",
+        changes_overlap,
+        M.test_only_one_config_change_can_be_in_flight,
+    ),
+    (
+        "inherit-pending-change",
         new_leader_forgets_the_pending_change,
         M.test_new_leader_finds_a_pending_config_change_in_its_log,
     ),
     (
-        "M04",
+        "no-campaign-before-apply",
         campaign_with_an_unapplied_change,
         E.test_member_does_not_campaign_while_a_config_change_is_unapplied,
     ),
     (
-        "M05",
+        "leader-removal",
         removed_leader_stays,
         M.test_removed_leader_commits_its_removal_and_then_steps_down,
     ),
     (
-        "M05",
+        "leader-removal",
         removed_leader_leaves_without_quorum_ack,
         M.test_removed_leader_commits_its_removal_and_then_steps_down,
     ),
     (
-        "M05",
+        "leader-removal",
         removed_leader_leaves_before_commit_is_durable,
         M.check_heartbeat_response_with_slow_disk,
     ),
     (
-        "M05",
+        "leader-removal",
         removed_leader_hands_over,
         M.test_leader_being_removed_rejects_leadership_transfers,
     ),
     (
-        "M05",
+        "leader-removal",
         vote_messages_omit_commit_index,
         M.check_election_when_longest_log_missed_removal,
     ),
     (
-        "M05",
+        "leader-removal",
         removed_leader_goes_at_once,
         M.test_removed_leader_commits_its_removal_and_then_steps_down,
     ),
     (
-        "M05",
+        "leader-removal",
         removed_leader_keeps_proposing,
         M.test_removed_leader_commits_its_removal_and_then_steps_down,
     ),
     (
-        "M05",
+        "leader-removal",
         removed_leader_counts_itself,
         M.test_removed_leader_does_not_count_itself_for_commits,
     ),
     (
-        "M05",
+        "leader-removal",
         changes_are_announced_before_durable,
         M.check_removal_from_two_member_cluster,
     ),
     (
-        "M06",
+        "removed-member",
         non_member_terms_count,
         M.test_removed_member_cannot_disrupt_elections_or_rejoin_the_cluster,
     ),
     (
-        "M10",
+        "snapshot-membership",
         snapshot_forgets_the_configuration,
         M.test_snapshot_includes_the_cluster_membership,
     ),
     (
-        "M11",
+        "change-on-apply",
         change_takes_effect_when_appended,
         M.test_uncommitted_config_change_has_no_effect_after_a_new_leader_overwrites_it,
     ),
-    ("M12", changes_are_not_replayed, M.test_config_changes_are_replayed_at_restart),
+    (
+        "replay-changes",
+        changes_are_not_replayed,
+        M.test_config_changes_are_replayed_at_restart,
+    ),
 ]
 
 
 @pytest.mark.parametrize(
     ("plant", "rule"),
     [
-        pytest.param(plant, rule, id=f"{row}-{plant.__name__}")
-        for row, plant, rule in PLANTED
+        pytest.param(plant, rule, id=f"{name}-{plant.__name__}")
+        for name, plant, rule in PLANTED
     ],
 )
 def test_each_injected_raft_bug_fails_the_test_of_the_rule_that_it_breaks(
@@ -675,11 +703,44 @@ def test_each_injected_raft_bug_fails_the_test_of_the_rule_that_it_breaks(
         rule()
 
 
+REQUIRED_RULES = {
+    "commit-current-term-only",
+    "durable-vote",
+    "durable-term",
+    "durable-append",
+    "leader-counts-durable-entries",
+    "monotonic-commit-index",
+    "monotonic-match-index",
+    "keep-matching-entries",
+    "keep-committed-entries",
+    "follower-commit-bound",
+    "vote-counting",
+    "election-restriction",
+    "pre-vote",
+    "check-quorum",
+    "leader-stickiness",
+    "election-timer-reset",
+    "no-op-entry",
+    "read-after-first-commit",
+    "read-confirmation",
+    "read-retry",
+    "read-leader-change",
+    "read-after-apply",
+    "forward-at-most-once",
+    "unknown-outcome",
+    "change-after-first-commit",
+    "one-change-at-a-time",
+    "inherit-pending-change",
+    "leader-removal",
+    "removed-member",
+    "snapshot-membership",
+    "change-on-apply",
+    "replay-changes",
+}
+
+
 def test_every_required_raft_safety_rule_has_an_injected_bug_that_breaks_it():
-    rows = {row for row, _, _ in PLANTED}
-    marked = {f"R{n:02}" for n in (*range(1, 16), 17, *range(19, 25), 26, 27)}
-    marked |= {f"M{n:02}" for n in (1, 2, 3, 5, 6, 10, 11, 12)}
-    assert rows >= marked
+    assert {name for name, _, _ in PLANTED} >= REQUIRED_RULES
 
 
 STORMY = [

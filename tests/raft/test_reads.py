@@ -37,7 +37,7 @@ def ack_heartbeat(member, *others, number=None):
         member.step(HeartbeatResponse(1, other, member.raft.term, number))
 
 
-def test_read_index_waits_for_the_leaders_first_commit_in_its_term():  # R20
+def test_read_index_waits_for_the_leaders_first_commit_in_its_term():
     member = start_lone_member((1, 1), commit=2)
     make_leader(member)
     assert member.read(7)
@@ -51,7 +51,7 @@ def test_read_index_waits_for_the_leaders_first_commit_in_its_term():  # R20
     assert member.reads == {7: 3}
 
 
-def test_read_is_confirmed_only_by_a_heartbeat_round_started_after_it_arrived():  # R21
+def test_read_is_confirmed_only_by_a_heartbeat_round_started_after_it_arrived():
     member = make_ready_leader()
     member.tick()
     before = member.state.round
@@ -99,7 +99,7 @@ def test_delayed_heartbeat_response_does_not_lower_the_acknowledged_heartbeat_ro
     assert member.state.progress[2].round == 3
 
 
-def test_retried_read_gets_a_new_read_index():  # R22
+def test_retried_read_gets_a_new_read_index():
     member = make_ready_leader()
     member.read(1)
     member.propose(b"x")
@@ -124,7 +124,7 @@ def test_retried_read_gets_a_new_read_index():  # R22
     assert follower.reads == {2: 9}
 
 
-def test_pending_read_index_requests_are_dropped_on_leader_change():  # R23
+def test_pending_read_index_requests_are_dropped_on_leader_change():
     member = make_ready_leader()
     term = member.raft.term
     member.read(1)
@@ -150,7 +150,7 @@ def test_reads_are_dropped_when_the_leader_loses_its_quorum():
     assert member.dropped == [1]
 
 
-def test_linearizable_read_waits_until_its_read_index_is_applied():  # R24
+def test_linearizable_read_waits_until_its_read_index_is_applied():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
@@ -261,9 +261,7 @@ def test_removed_leader_does_not_count_itself_in_the_quorum_that_confirms_reads(
 
 @pytest.mark.parametrize("reader", [1, 2])
 @pytest.mark.parametrize("steps", range(12))
-def test_process_pause_at_any_step_of_a_read_never_yields_stale_data(
-    reader, steps
-):  # R25
+def test_process_pause_at_any_step_of_a_read_never_yields_stale_data(reader, steps):
     """
     A member may be paused (SIGSTOP, garbage collection) at any point in a read.
 

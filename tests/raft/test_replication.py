@@ -55,7 +55,7 @@ def progress_of(member, other):
 
 
 def test_old_term_entry_is_not_committed_by_counting_replicas():
-    # R01, Raft paper 5.4.2 and figure 8.
+    # Raft paper 5.4.2 and figure 8.
     # (c): S1 leads in term 4 and has copied its entry of term 2 to a majority.
     member = start_lone_member((1, 2), term=3, voters=(1, 2, 3, 4, 5))
     term = make_leader(member)
@@ -70,7 +70,7 @@ def test_old_term_entry_is_not_committed_by_counting_replicas():
 
 
 def test_appended_entries_are_fsynced_before_they_are_acknowledged():
-    # R04, raft paper figure 2
+    # Raft paper figure 2
     member = start_lone_member()
     member.saves_at_once = False
     member.step(append((0, 0), 1, 1))
@@ -86,7 +86,7 @@ def test_appended_entries_are_fsynced_before_they_are_acknowledged():
 
 
 def test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable():
-    # R05, thesis 10.2.1
+    # Raft thesis 10.2.1
     member = start_lone_member()
     make_leader(member)
     member.saves_at_once = False
@@ -106,7 +106,6 @@ def test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable():
 
 
 def test_entries_overwritten_during_their_disk_write_are_not_counted_as_durable():
-    # R05
     # etcd/raft: TestLeaderMsgAppSelfAckAfterTermChange
     member = start_lone_member(pre_vote=False)
     make_leader(member)
@@ -126,7 +125,7 @@ def test_entries_overwritten_during_their_disk_write_are_not_counted_as_durable(
     assert member.log.stable == 2
 
 
-def test_commit_index_never_decreases():  # R06
+def test_commit_index_never_decreases():
     member = start_lone_member((1, 1, 1), commit=2)
     member.step(Heartbeat(1, 2, 1, 3, 1))
     assert member.raft.commit == 3
@@ -142,7 +141,7 @@ def test_commit_index_never_decreases():  # R06
     assert (member.raft.term, member.raft.commit) == (term, 3)
 
 
-def test_match_index_never_decreases():  # R07
+def test_match_index_never_decreases():
     member = start_lone_member((1, 1, 1))
     make_leader(member)
     ack(member, 2, index=4)
@@ -162,7 +161,7 @@ def test_ack_beyond_the_leaders_log_is_ignored():
     assert member.has_notice("invalid_append_response")
 
 
-def test_stale_append_does_not_truncate_matching_log_entries():  # R08, raft paper 5.3
+def test_stale_append_does_not_truncate_matching_log_entries():  # Raft paper 5.3
     member = start_lone_member((1, 1, 1, 1))
     make_follower(member, 2, term=1)
     before = list(member.log.entries)
@@ -181,7 +180,7 @@ def test_log_is_truncated_exactly_at_the_first_conflict():
     assert [e.term for e in member.disk.entries] == [1, 1, 3]
 
 
-def test_committed_entries_are_never_truncated():  # R09
+def test_committed_entries_are_never_truncated():
     member = start_lone_member((1, 1, 2), commit=3)
     member.step(append((1, 1), 3, term=3))
     assert terms_of(member) == [1, 1, 2], "committed entries are kept"
@@ -195,7 +194,7 @@ def test_committed_entries_are_never_truncated():  # R09
 
 
 def test_follower_commits_only_entries_known_to_match_the_leaders_log():
-    # R10, raft paper figure 2
+    # Raft paper figure 2
     member = start_lone_member((1, 1, 1, 1))
     member.step(append((1, 1), 1, commit=4))
     assert member.raft.commit == 2, "entries 3 and 4 were not verified"
@@ -261,7 +260,7 @@ FIGURE_7 = {  # raft paper figure 7
 
 
 @pytest.mark.parametrize("follower", FIGURE_7)
-def test_append_rejection_carries_the_conflicting_term(follower):  # R32, raft paper 5.3
+def test_append_rejection_carries_the_conflicting_term(follower):  # Raft paper 5.3
     everyone = configuration(1, 2, 3)
     empty = SnapshotMeta(0, 0, everyone)
     disks = {
@@ -284,7 +283,7 @@ def test_append_rejection_carries_the_conflicting_term(follower):  # R32, raft p
     network.check()
 
 
-def test_leader_skips_a_long_conflicting_log_suffix_in_a_few_round_trips():  # R32
+def test_leader_skips_a_long_conflicting_log_suffix_in_a_few_round_trips():
     # Both the follower and the leader skip whole terms.
     ours = [1] * 10 + [3] * 200 + [6] * 200
     theirs = [1] * 10 + [2] * 300 + [4] * 200
@@ -350,7 +349,7 @@ def test_appends_to_several_followers_share_one_in_memory_copy_of_the_entries():
     assert ready.persist.entries is one
 
 
-def test_inflight_appends_are_limited_and_replication_recovers_if_all_are_lost():  # R29
+def test_inflight_appends_are_limited_and_replication_recovers_if_all_are_lost():
     member = make_replicating_leader(inflight_messages_max=3)
     for _ in range(10):
         member.propose(b"x")
@@ -399,7 +398,7 @@ def test_append_respects_the_entry_count_limit():
     assert [len(m.entries) for m in appends_to(member, 2)] == [ENTRIES_MAX, 1]
 
 
-def test_lost_append_in_the_probe_state_is_resent_after_a_heartbeat_response():  # R29
+def test_lost_append_in_the_probe_state_is_resent_after_a_heartbeat_response():
     # etcd/raft testdata: heartbeat_resp_recovers_from_probing.txt
     member = start_lone_member((1, 1))
     make_leader(member)
@@ -411,7 +410,6 @@ def test_lost_append_in_the_probe_state_is_resent_after_a_heartbeat_response(): 
 
 
 def test_replication_to_an_unreachable_follower_resumes_on_its_heartbeat_response():
-    # R29
     member = make_replicating_leader()
     member.raft.report_unreachable(2)
     member.raft.report_unreachable(99)
@@ -434,7 +432,7 @@ def test_heartbeats_sent_to_confirm_reads_do_not_trigger_extra_probe_appends():
     assert len(appends_to(member, 2)) == 1
 
 
-def test_lost_final_append_is_resent_without_new_proposals():  # R29
+def test_lost_final_append_is_resent_without_new_proposals():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.lose = lambda m: isinstance(m, AppendEntries) and m.to == 3
@@ -484,7 +482,7 @@ def test_append_that_only_advances_the_commit_index_gets_no_response():
     assert sorted(responses) == [2, 3], "one for the entry"
 
 
-def test_lost_append_response_is_recovered_after_a_heartbeat():  # R29
+def test_lost_append_response_is_recovered_after_a_heartbeat():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.lose = lambda m: isinstance(m, AppendResponse) and m.sender == 3
@@ -510,7 +508,7 @@ def test_slow_disk_does_not_stop_a_leaders_heartbeats():
     assert len(member.saving.entries) == 1, "pending entries share one save"
 
 
-def test_uncommitted_log_stays_bounded_while_the_leader_is_partitioned():  # R28
+def test_uncommitted_log_stays_bounded_while_the_leader_is_partitioned():
     member = start_lone_member(uncommitted_bytes_max=1000, check_quorum=False)
     make_leader(member)
     ack(member, 2)
@@ -529,7 +527,7 @@ def test_uncommitted_log_stays_bounded_while_the_leader_is_partitioned():  # R28
 # -- Forwarded proposals ---------------------------------------------------------------
 
 
-def test_forwarded_write_is_never_proposed_twice():  # R26
+def test_forwarded_write_is_never_proposed_twice():
     member = start_lone_member(term=1)
     assert not member.propose(b"x"), "there is no leader to forward to"
     make_follower(member, 2, term=1)
@@ -548,7 +546,7 @@ def test_forwarded_write_is_never_proposed_twice():  # R26
     assert take_sent(member) == []
 
 
-def test_accepted_proposal_can_still_commit_after_its_leader_steps_down():  # R27
+def test_accepted_proposal_can_still_commit_after_its_leader_steps_down():
     # An accepted proposal may commit even after its leader steps down, so nothing may
     # report it as failed. Here the next leader commits it.
     network = Network([1, 2, 3])
@@ -579,7 +577,7 @@ def meta(index, term, *voters):
     return SnapshotMeta(index, term, configuration(*(voters or (1, 2, 3))))
 
 
-def test_follower_behind_the_compacted_log_receives_a_snapshot():  # R30, raft paper 7
+def test_follower_behind_the_compacted_log_receives_a_snapshot():  # Raft paper 7
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.isolate(3)

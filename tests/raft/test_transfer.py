@@ -1,5 +1,5 @@
 """
-Leadership transfer (Raft thesis 3.10). The test_leader_transfer_* cases cover M16.
+Leadership transfer (Raft thesis 3.10).
 """
 
 from kvd.raft.messages import (
@@ -34,7 +34,7 @@ def make_ready_leader(**how):
     return member
 
 
-def test_leader_transfer_to_an_up_to_date_member_succeeds():  # M16
+def test_leader_transfer_to_an_up_to_date_member_succeeds():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=1)
@@ -47,7 +47,7 @@ def test_leader_transfer_to_an_up_to_date_member_succeeds():  # M16
     network.check()
 
 
-def test_leader_transfer_waits_for_a_slow_target():  # M16
+def test_leader_transfer_waits_for_a_slow_target():
     member = make_ready_leader()
     member.propose(b"x")
     assert member.transfer(2)
@@ -58,7 +58,7 @@ def test_leader_transfer_waits_for_a_slow_target():  # M16
     assert take_sent(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 
-def test_unfinished_leader_transfer_is_aborted_after_an_election_timeout():  # M16
+def test_unfinished_leader_transfer_is_aborted_after_an_election_timeout():
     member = make_ready_leader()
     member.propose(b"x")
     member.transfer(2)
@@ -72,14 +72,14 @@ def test_unfinished_leader_transfer_is_aborted_after_an_election_timeout():  # M
     assert member.propose(b"y")
 
 
-def test_leader_transfer_to_a_non_voter_is_rejected():  # M16
+def test_leader_transfer_to_a_non_voter_is_rejected():
     member = make_ready_leader(learners=(4,))
     for target in (9, 4, 1):
         assert not member.transfer(target)
     assert member.propose(b"x")
 
 
-def test_leader_transfer_ends_when_the_target_is_removed():  # M16
+def test_leader_transfer_ends_when_the_target_is_removed():
     member = make_ready_leader()
     assert member.change(ConfigChangeKind.REMOVE, 3) is None
     member.transfer(3)
@@ -90,7 +90,7 @@ def test_leader_transfer_ends_when_the_target_is_removed():  # M16
     assert member.propose(b"y")
 
 
-def test_second_leader_transfer_replaces_the_first():  # M16
+def test_second_leader_transfer_replaces_the_first():
     member = make_ready_leader()
     member.propose(b"x")
     member.transfer(2)
@@ -105,7 +105,7 @@ def test_second_leader_transfer_replaces_the_first():  # M16
     assert [m.to for m in take_sent(member, TimeoutNow)] == [3]
 
 
-def test_proposals_are_blocked_during_a_leader_transfer():  # M16
+def test_proposals_are_blocked_during_a_leader_transfer():
     member = make_ready_leader()
     member.transfer(2)
     assert not member.propose(b"x")
@@ -117,7 +117,7 @@ def test_proposals_are_blocked_during_a_leader_transfer():  # M16
     assert take_sent(member, AppendEntries) == []
 
 
-def test_leader_transfer_is_canceled_when_the_leader_steps_down():  # M16
+def test_leader_transfer_is_canceled_when_the_leader_steps_down():
     member = make_ready_leader()
     member.transfer(2)
     take_sent(member)

@@ -1,4 +1,4 @@
-"""Helpers that ``test_service.py`` shares with other tests."""
+"""A member's service on a fake reactor, ports, worker and process."""
 
 from __future__ import annotations
 

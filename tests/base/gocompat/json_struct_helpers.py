@@ -1,4 +1,4 @@
-"""Helpers that ``test_json_struct.py`` shares with other tests."""
+"""JSON documents with syntax errors or wrong types, which etcd rejects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_urls.py`` shares with other tests."""
+"""Valid and invalid member URLs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_descriptors.py`` shares with other tests."""
+"""A fake of the kernel's file descriptor limits."""
 
 from __future__ import annotations
 

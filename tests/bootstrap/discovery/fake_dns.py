@@ -1,4 +1,4 @@
-"""Helpers that ``test_srv.py`` shares with other tests."""
+"""A fake DNS resolver with SRV and address records."""
 
 from __future__ import annotations
 

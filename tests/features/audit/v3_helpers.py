@@ -1,4 +1,4 @@
-"""Helpers that ``test_audit.py`` shares with other tests."""
+"""A client port with an audit log, and v3 requests to send to it."""
 
 import json
 from base64 import b64encode

@@ -1,4 +1,4 @@
-"""Helpers that ``test_commands.py`` shares with other tests."""
+"""Fixtures that run kvctl's backup commands and capture their output."""
 
 import io
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""Helpers that ``test_planner.py`` shares with other tests."""
+"""Builds the timelines of a backup archive."""
 
 from kvd.features.backup.claims import DIRECTORY
 from kvd.features.backup.timelines import (

@@ -1,4 +1,4 @@
-"""Helpers that ``test_replay.py`` shares with other tests."""
+"""Constants for the tests that replay a backup archive."""
 
 from kvd.features.backup.claims import NO_CLAIM, ArchiveClaim
 

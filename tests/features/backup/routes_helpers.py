@@ -1,4 +1,4 @@
-"""Helpers that ``test_backup.py`` shares with other tests."""
+"""Enables v2 or v3 authentication for the tests of the backup routes."""
 
 
 def enable_v2_auth(member):

@@ -1,4 +1,4 @@
-"""Helpers that ``test_stores.py`` shares with other tests."""
+"""The contract that every object store must satisfy."""
 
 import pytest
 

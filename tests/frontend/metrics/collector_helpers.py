@@ -1,4 +1,4 @@
-"""Helpers that ``test_collector.py`` shares with other tests."""
+"""Reads a member's metrics."""
 
 from prometheus_client.parser import text_string_to_metric_families
 

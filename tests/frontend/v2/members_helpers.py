@@ -1,4 +1,4 @@
-"""Helpers that ``test_members.py`` shares with other tests."""
+"""Member IDs for the tests of the v2 members API."""
 
 from __future__ import annotations
 

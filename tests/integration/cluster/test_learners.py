@@ -30,7 +30,7 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
     learner = growing.add_learner("m3")
     member_id = str(int(growing.id_of(""), 16))
     promotion = {"ID": member_id}
-    # A learner that has never started cannot be promoted (T35).
+    # A learner that has never started cannot be promoted.
     rejected = try_v3(growing.leader(), "cluster/member/promote", **promotion)
     assert rejected["error"] == NOT_READY
     second_one = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
@@ -62,7 +62,7 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
     until(lambda: is_voter(learner), "the vote")
     assert "error" not in try_v3(learner, "kv/put", key=KEY, value=KEY)
 
-    # The promotion survives a restart of all members (T34).
+    # The promotion survives a restart of all members.
     for server in growing.servers.values():
         server.stop()
     start_all(list(growing.servers.values()))

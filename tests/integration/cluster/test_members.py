@@ -193,7 +193,6 @@ def test_member_can_join_a_cluster_with_a_long_log_after_force_new_cluster(
 
 
 def test_a_member_moves_to_another_address(three) -> None:
-    """Covers scenario M18, a change of peer URL."""
     growing = three
     moving = growing.followers()[0]
     member_id = growing.id_of(moving.name)

@@ -345,7 +345,7 @@ def test_proxy_passes_mutual_tls_through(started, tmp_path, curl_installed):
 
 
 def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):
-    # S16: kvd does not start on a data directory that a proxy is using.
+    # kvd does not start on a data directory that a proxy is using.
     proxy = proxy_for(Implementation.KVD, tmp_path / "proxy", ["http://127.0.0.1:1"])
     run_proxy(started, proxy, 0)
     second = proxy_for(

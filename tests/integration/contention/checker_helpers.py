@@ -1,4 +1,4 @@
-"""Helpers that ``test_checkers.py`` shares with other tests."""
+"""Builds worker logs for the tests of the checkers."""
 
 from __future__ import annotations
 

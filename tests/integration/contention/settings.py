@@ -1,4 +1,4 @@
-"""Helpers that ``test_contention.py`` shares with other tests."""
+"""The duration and seed of the contention tests."""
 
 from __future__ import annotations
 

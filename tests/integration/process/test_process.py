@@ -198,7 +198,7 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
 
 
 def test_second_process_on_same_data_dir_exits_with_error(started, tmp_path):
-    # S16: a second process on the same data directory logs the reason and exits 1.
+    # A second process on the same data directory logs the reason and exits 1.
     server = single_member(Implementation.KVD, tmp_path)
     started.append(server)
     start_all([server])

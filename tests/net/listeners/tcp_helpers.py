@@ -1,4 +1,4 @@
-"""Helpers that ``test_tcp.py`` shares with other tests."""
+"""A poll set on fake sockets, with a fake poller and reactor."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The applier: exactly-once apply (S13), determinism (S15), errors and snapshots."""
+"""The applier: exactly-once apply, determinism, errors and snapshots."""
 
 from __future__ import annotations
 
@@ -174,7 +174,7 @@ def test_membership_changes_advance_the_v2_index_like_etcd_but_notify_no_watcher
     assert list(listing.node.nodes) == []
 
 
-# -- S13 --
+# -- Each entry is applied exactly once ------------------------------------------------
 
 
 def apply_is_atomic(make_machines, make) -> None:
@@ -226,7 +226,7 @@ def test_no_entry_is_applied_twice_or_skipped_after_a_crash(make_machines):
             apply_is_atomic(make_machines, mutant)
 
 
-# -- S15 --
+# -- Apply is deterministic ------------------------------------------------------------
 
 REPLAY = """
 import hashlib, sys
@@ -329,7 +329,7 @@ def test_replaying_the_same_raft_entries_produces_the_same_state(make_machines):
 
 @pytest.mark.slow
 def test_state_and_snapshot_do_not_depend_on_the_python_hash_seed(request):
-    """S15: separate processes produce the same state and the same snapshot bytes."""
+    """Separate processes produce the same state and the same snapshot bytes."""
     root = request.config.rootpath
     printed = {
         subprocess.run(

@@ -1,4 +1,4 @@
-"""Helpers that ``test_node.py`` shares with other tests."""
+"""Writes and reads keys on a fake member, and defines a learner to add."""
 
 from kvd.errors import (
     RequestError,

@@ -357,7 +357,7 @@ def test_a_read_without_quorum_times_out():
 
 
 def test_forwarded_write_is_never_proposed_twice():
-    """R26: a message that is delivered twice does not execute a request twice."""
+    """A message that is delivered twice does not execute a request twice."""
     cluster = FakeCluster(3).start()
     follower, leader = cluster.followers[0], cluster.leader
     kept = []
@@ -478,7 +478,7 @@ def test_stop_waits_for_the_wal_write_in_flight():
 
 
 def test_exception_in_raft_core_is_fatal(logged_failures):
-    """T03: a member never keeps running with partly updated Raft state."""
+    """A member never keeps running with partly updated Raft state."""
     cluster = FakeCluster(3).start()
     follower = cluster.followers[0]
 
@@ -1204,7 +1204,7 @@ def test_leader_change_callbacks_receive_the_new_leader():
 
 
 def test_a_learner_joins_and_is_promoted_by_the_leader():
-    # M14, M15: promotion is automatic, and does not advance the etcd index.
+    # Promotion is automatic, and does not advance the etcd index.
     cluster = FakeCluster(3).start()
     leader = cluster.leader
     record, change = learner_9()
@@ -1255,7 +1255,7 @@ def test_permanent_learner_becomes_a_voter_only_by_explicit_promotion():
     record, change = learner_9(stays_learner=True)
     assert cluster.result(leader.node.reconfigure(change)).value == record
     promotion = ConfigChange(ConfigChangeKind.ADD_VOTER, 9)
-    # A learner that never started (T35) could still return with an empty disk and vote.
+    # A learner that never started could still return with an empty disk and vote.
     rejection = cluster.result(leader.node.reconfigure(promotion))
     assert str(rejection) == ConfigChangeRejection.NOT_CAUGHT_UP.value
     newcomer = cluster.network.members[9] = FakeMember(cluster, 9).start()
@@ -1327,7 +1327,7 @@ def test_rejected_learner_promotion_is_retried():
 
 
 def test_leaders_rejection_of_a_membership_change_reaches_the_follower():
-    """M02: the client gets the reason immediately instead of a timeout."""
+    """The client gets the reason immediately instead of a timeout."""
     cluster = FakeCluster(3).start()
     one, two = cluster.followers
     _, change = learner_9()
@@ -1357,7 +1357,7 @@ def test_membership_change_during_a_leadership_transfer_is_rejected():
 
 
 def test_duplicate_of_a_rejected_membership_change_is_never_applied():
-    # R26, R27: a client that got a rejection must be able to rely on it.
+    # A client that got a rejection must be able to rely on it.
     cluster = FakeCluster(3).start()
     leader = cluster.leader
     report_free_space(leader.node.disk_space, 0)
@@ -1390,7 +1390,7 @@ def test_undecodable_rejection_of_a_forwarded_membership_change_is_a_peer_error(
 
 
 def test_only_one_membership_change_can_be_in_flight():
-    """M02: the second change is rejected with an error, not dropped."""
+    """The second change is rejected with an error, not dropped."""
     cluster = FakeCluster(3).start()
     leader = cluster.leader
     first = leader.node.reconfigure(
@@ -1416,7 +1416,7 @@ def test_rejected_membership_change_leaves_the_voters_unchanged():
 
 
 def test_removed_member_stays_connected_until_it_is_told_that_its_removal_committed():
-    # M07: the commit of its removal is sent in the iteration after it was applied.
+    # The commit of its removal is sent in the iteration after it was applied.
     cluster = FakeCluster(3).start()
     leader, victim = cluster.leader, cluster.followers[0]
     notified = []
@@ -1548,7 +1548,7 @@ def test_raft_traffic_statistics_are_recorded():
 
 
 def test_a_slow_disk_does_not_stop_the_heartbeats():
-    """S19: the leader keeps its term although an fsync takes two seconds."""
+    """The leader keeps its term although an fsync takes two seconds."""
     cluster = FakeCluster(3).start()
     leader = cluster.leader
     term = leader.node.status().raft.term
@@ -1561,7 +1561,7 @@ def test_a_slow_disk_does_not_stop_the_heartbeats():
 
 
 def test_follower_acknowledges_an_append_only_once_it_is_durable():
-    """R04 at member level: the leader's commit waits for the followers' disks."""
+    """The leader's commit waits for the followers' disks."""
     cluster = FakeCluster(3).start()
     leader = cluster.leader
     for one in cluster.followers:

@@ -111,7 +111,7 @@ def test_proposal_is_rejected_when_too_many_are_pending():
 
 
 def test_timed_out_proposal_may_take_effect_only_if_it_was_handed_to_raft():
-    """R27: a request that the Raft core has accepted may still be committed."""
+    """A request that the Raft core has accepted may still be committed."""
     proposals = make_tracker()
     taken, kept = proposals.next_request_id(), proposals.next_request_id()
     first = proposals.wait_for_result(taken, now=0.0)

@@ -1,4 +1,4 @@
-"""Helpers that ``test_backup.py`` shares with other tests."""
+"""Runs the steps of a backup to completion."""
 
 
 def run(steps):

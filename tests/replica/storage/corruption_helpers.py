@@ -1,4 +1,4 @@
-"""Helpers that ``test_corruption.py`` shares with other tests."""
+"""Builds data directories with a history, and corrupts their files."""
 
 import copy
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_crash_model.py`` shares with other tests."""
+"""A random storage workload, and a model of what must survive a crash."""
 
 import attrs
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_disk.py`` shares with other tests."""
+"""Opens a member's storage in a real directory."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_tail_rule.py`` shares with other tests."""
+"""Finds the offsets of the records in a WAL segment."""
 
 from kvd.replica.storage.records import (
     RECORD_HEADER_BYTES,

@@ -278,7 +278,7 @@ def test_make_directory_fsyncs_each_new_directory_before_its_parent(
     assert len(synced) == 6
 
 
-# -- S08 ----------------------------------------------------------------------------
+# -- Short reads and writes ------------------------------------------------------------
 
 
 def test_partial_reads_and_writes_are_continued_until_complete(disk, path, monkeypatch):

@@ -80,7 +80,7 @@ def all_storage_calls(machine):
     yield lambda: persistence.initialize(IDENTITY)
 
 
-# -- S06 ----------------------------------------------------------------------------
+# -- A failed fsync is fatal and is never retried --------------------------------------
 
 
 def check_fsync_failure():
@@ -208,7 +208,7 @@ def test_exception_without_a_message_still_stops_storage_with_a_readable_error()
     )
 
 
-# -- S07 ----------------------------------------------------------------------------
+# -- A full disk fails a write before it is acknowledged -------------------------------
 
 
 def check_enospc_in_save():
@@ -648,7 +648,7 @@ def test_planted_bug_skipping_fsync_is_caught_by_the_crash_test(monkeypatch):
         check_single_node()
 
 
-# -- S17 ----------------------------------------------------------------------------
+# -- The hard state never lags behind the entries --------------------------------------
 
 
 def check_hard_state_order():

@@ -37,7 +37,7 @@ def snap(index, suffix="snap"):
     return f"{SNAP}/{index:016x}-{1:016x}.{suffix}"
 
 
-# -- S09 ----------------------------------------------------------------------------
+# -- Directories are fsynced after they change -----------------------------------------
 
 
 def check_directory_syncs():
@@ -151,7 +151,7 @@ def test_startup_fsyncs_the_directories_and_the_last_segment():
     assert synced[-1] == ("create", f"{WAL}/{0:016x}-{187:016x}.seal.tmp")
 
 
-# -- S10 ----------------------------------------------------------------------------
+# -- A crash at any step of a snapshot installation is safe ----------------------------
 
 
 def with_log():
@@ -252,7 +252,7 @@ def test_planted_bug_deleting_the_old_snapshot_too_early_is_caught(monkeypatch):
         check_own_crash_points()
 
 
-# -- S11 ----------------------------------------------------------------------------
+# -- The log is trimmed only after the snapshot is durable -----------------------------
 
 
 def check_trim():

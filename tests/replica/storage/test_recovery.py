@@ -510,7 +510,7 @@ def error_with_changed_header(**change):
     return startup_error(machine)
 
 
-# -- S13 ----------------------------------------------------------------------------
+# -- Each entry is applied exactly once ------------------------------------------------
 
 
 def check_apply():
@@ -556,7 +556,7 @@ def test_planted_bug_replaying_snapshotted_entries_is_caught(monkeypatch):
         check_apply()
 
 
-# -- S18 ----------------------------------------------------------------------------
+# -- Unknown and foreign formats are rejected ------------------------------------------
 
 
 def error_with_last_record(type_, body):
@@ -665,7 +665,7 @@ def test_wal_or_snapshot_without_an_identity_file_is_rejected():
     assert machine.disk.exists(f"{WAL}/0.tmp")
 
 
-# -- S20 ----------------------------------------------------------------------------
+# -- A read error is not the end of the log --------------------------------------------
 
 
 def failing_reads(machine, name, at):

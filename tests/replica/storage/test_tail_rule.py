@@ -97,7 +97,7 @@ def check_startup_fails(machine, path, offset=None):
     assert machine.worker.stopped
 
 
-# -- S01 ----------------------------------------------------------------------------
+# -- A torn last record is truncated ---------------------------------------------------
 
 
 def check_torn_tail():
@@ -136,7 +136,7 @@ def test_planted_bug_accepting_a_torn_record_is_caught(monkeypatch):
         check_torn_tail()
 
 
-# -- S02 ----------------------------------------------------------------------------
+# -- Corruption before the tail prevents a start ---------------------------------------
 
 
 def check_mid_log_corruption():
@@ -337,7 +337,7 @@ def test_each_wal_segment_salts_its_record_checksums_differently():
     assert len(salts) == 20
 
 
-# -- S03 ----------------------------------------------------------------------------
+# -- Zeros and garbage at the tail -----------------------------------------------------
 
 
 def tails(machine, data, starts):
@@ -415,7 +415,7 @@ def test_search_for_the_next_valid_wal_record_crosses_read_buffer_boundaries():
         assert find_record(window, distance + 1, salt=salt, chain=1) == -1
 
 
-# -- S04 ----------------------------------------------------------------------------
+# -- Stale records in reused space are not replayed ------------------------------------
 
 
 def check_stale_records():
@@ -460,7 +460,7 @@ def test_planted_bug_accepting_wal_records_left_over_from_another_segment_is_cau
         check_stale_records()
 
 
-# -- S05 ----------------------------------------------------------------------------
+# -- The checksum covers the headers and the order of records --------------------------
 
 
 def votes():

@@ -1,4 +1,4 @@
-"""Helpers that ``test_garbage.py`` shares with other tests."""
+"""Encodes raw AMP boxes."""
 
 from twisted.protocols import amp
 

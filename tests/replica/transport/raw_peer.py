@@ -1,4 +1,4 @@
-"""Helpers that ``test_hello.py`` shares with other tests."""
+"""A peer that sends raw bytes to a member's transport."""
 
 from twisted.protocols import amp
 

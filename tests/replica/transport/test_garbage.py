@@ -88,7 +88,7 @@ def garbage_boxes():
 def test_malformed_amp_input_closes_the_connection_without_an_error_log(
     log_lines, logged_failures
 ):
-    # P03: no traceback is logged, and other connections are unaffected.
+    # No traceback is logged, and other connections are unaffected.
     boxes = list(garbage_boxes())
     boxes.append(bytes(range(256)) * 300)
     boxes.append(b"\xff" * 70_000)
@@ -181,7 +181,7 @@ def test_connecting_member_survives_a_malformed_handshake_response(logged_failur
 
 
 def test_source_code_never_uses_pickle_or_eval_on_network_or_disk_data():
-    # P04: nothing in the package can turn bytes into code or arbitrary objects.
+    # Nothing in the package can turn bytes into code or arbitrary objects.
     forbidden_modules = {
         "pickle",
         "marshal",
@@ -226,7 +226,7 @@ def test_a_pickle_on_the_wire_is_never_loaded():
 
 
 def test_exception_in_the_node_is_not_swallowed_as_a_protocol_error():
-    # The node handles such errors (T03). The transport only has to propagate them.
+    # The node handles such errors. The transport only has to propagate them.
     cluster = TransportCluster().start()
     one = cluster.members[0]
 

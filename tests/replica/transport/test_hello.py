@@ -20,7 +20,7 @@ def vote(**changes):
 
 
 def test_unauthenticated_peer_cannot_change_the_raft_term():
-    # P02: no Raft data is decoded before the Hello is accepted.
+    # No Raft data is decoded before the Hello is accepted.
     cluster = TransportCluster().start()
     one, _two = cluster.members
     box = encode_batch_box(frame_message(encode_message(vote())))
@@ -74,7 +74,7 @@ def test_snapshot_sent_on_a_connection_for_raft_messages_is_rejected():
 
 
 def test_cluster_id_mismatch_is_rejected_and_logged_once(log_lines):
-    # M17: two clusters whose URLs are mixed up never merge.
+    # Two clusters whose URLs are mixed up never merge.
     network = Network(Clock())
     cluster = TransportCluster.__new__(TransportCluster)
     cluster.clock, cluster.network = network.clock, network

@@ -151,7 +151,7 @@ def vote_box():
 
 
 def test_member_query_connection_cannot_deliver_raft_messages():
-    # P02: a connection that queried the member list never carries Raft data.
+    # A connection that queried the member list never carries Raft data.
     cluster = cluster_with_records()
     one = cluster.members[0]
     assert not RawPeerClient(cluster, one).write(members_request()).closed

@@ -102,7 +102,7 @@ def test_peer_with_an_outdated_url_gets_responses_on_the_connection_that_it_open
 
 
 def test_member_that_has_a_leader_rejects_connections_from_unknown_members(log_lines):
-    # P02: only a member that may be out of date accepts an unknown peer.
+    # Only a member that may be out of date accepts an unknown peer.
     cluster = TransportCluster().start()
     one, _two = cluster.members
     vote = RequestVote(1, 77, 1_000_000, 5, 5, False, True)

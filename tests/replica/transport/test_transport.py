@@ -114,7 +114,7 @@ def test_encoded_message_batch_matches_twisteds_amp_serialization():
 
 
 def test_append_larger_than_an_amp_box_is_chunked():
-    # P01. The snapshot case is in test_snapshot_sender.py.
+    # The snapshot case is in test_snapshot_sender.py.
     cluster = TransportCluster().start()
     one, two = cluster.members
     value = bytes(range(256)) * (9 * 4096)
@@ -126,7 +126,7 @@ def test_append_larger_than_an_amp_box_is_chunked():
 
 
 def test_message_batch_encoder_rejects_a_payload_over_the_amp_size_limit():
-    # P01: without chunking, the length would not fit in AMP's two-byte prefix.
+    # Without chunking, the length would not fit in AMP's two-byte prefix.
     cluster = TransportCluster().start()
     one, two = cluster.members
     assert PAYLOAD_BYTES_MAX < 65_536
@@ -148,7 +148,7 @@ def test_large_message_is_written_in_chunks_so_the_write_buffer_stays_bounded():
 
 
 def test_messages_stay_ordered_when_a_peer_reconnects():
-    # P05: the second connection replaces the first, whose late data is ignored.
+    # The second connection replaces the first, whose late data is ignored.
     cluster = TransportCluster().start()
     one, two = cluster.members
     one.transport.send([heartbeat(1)])
@@ -174,7 +174,7 @@ def test_messages_stay_ordered_when_a_peer_reconnects():
 def test_planted_bug_leaving_a_reconnected_peers_old_connection_open_is_caught(
     monkeypatch,
 ):
-    # A planted bug for P05: the listener leaves the old connection open.
+    # A planted bug: the listener leaves the old connection open.
     def hello_accepted(self, connection):
         self._awaiting_hello.pop(connection, None)
         self._peers[connection.member_id].dial_now()
@@ -202,7 +202,7 @@ def test_queued_messages_are_not_resent_after_a_reconnect():
 
 
 def test_half_open_peer_connection_is_detected():
-    # P06: neither a FIN nor a RST arrives, and pings get no response.
+    # Neither a FIN nor a RST arrives, and pings get no response.
     settings = PeerSettings(ping_seconds=0.1, silent_pings_max=3)
     cluster = TransportCluster(settings=settings).start()
     one, two = cluster.members
@@ -311,7 +311,7 @@ def test_number_of_heartbeats_written_to_a_full_socket_buffer_is_limited():
 
 
 def test_memory_for_a_peer_that_does_not_read_is_bounded():
-    # P07: a follower that does not read uses at most its queue and one TCP buffer.
+    # A follower that does not read uses at most its queue and one TCP buffer.
     bound = 2 << 20
     settings = PeerSettings(queue_bytes_max=bound, silent_pings_max=1000)
     cluster = TransportCluster(settings=settings).start()
@@ -452,7 +452,6 @@ def test_short_lived_connections_do_not_cause_a_reconnect_storm():
 
 
 def test_changing_a_peers_url_reconnects_only_if_the_current_url_was_removed():
-    # Covers failure scenario M18.
     cluster = TransportCluster().start()
     one, two = cluster.members
     elsewhere = "http://elsewhere:2380"

@@ -1,4 +1,4 @@
-"""Helpers that ``test_load.py`` shares with other tests."""
+"""Loads a configuration, and lists options that depend on each other."""
 
 from __future__ import annotations
 

@@ -79,7 +79,7 @@ def test_temporary_file_left_by_a_crash_is_overwritten(disk):
 
 
 def test_proxy_locks_its_data_directory(disk):
-    # S16: like a member, a proxy locks out every other kvd process.
+    # Like a member, a proxy locks out every other kvd process.
     directory, _ = open_data_dir(disk)
     with pytest.raises(StorageError, match="another kvd"):
         open_data_dir(disk)

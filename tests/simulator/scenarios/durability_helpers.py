@@ -1,4 +1,4 @@
-"""Helpers that ``test_durability.py`` shares with other tests."""
+"""Scripted durability scenarios, which also run with planted bugs."""
 
 from kvd.errors import Unavailable
 from kvd.raft.messages import RaftRole

@@ -1,4 +1,4 @@
-"""Helpers that ``test_leaving.py`` shares with other tests."""
+"""Scenarios in which faults strike while a member is being removed."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Helpers that ``test_membership.py`` shares with other tests."""
+"""Scripted membership changes, which also run with planted bugs."""
 
 import attrs
 
@@ -124,7 +124,7 @@ def everybody_else_is_replaced(**how):
 
 
 def two_changes_at_once():
-    # M02: the second change is rejected, whichever member received it.
+    # The second change is rejected, whichever member received it.
     scenario = Scenario(3)
     one, two = scenario.others(scenario.lead())
     results = []

@@ -1,4 +1,4 @@
-"""Helpers that ``test_raft_rules.py`` shares with other tests."""
+"""Scripted Raft scenarios, which also run with planted bugs."""
 
 from kvd.errors import Unavailable
 from kvd.raft.core import Raft

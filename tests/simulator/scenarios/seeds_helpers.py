@@ -1,3 +1,3 @@
-"""Helpers that ``test_seeds.py`` shares with other tests."""
+"""The number of seeds in which every kind of fault is expected to occur."""
 
 ENOUGH_TO_COUNT = 250

@@ -14,7 +14,7 @@ def flips_bits(plan):
 
 
 def test_simulator_finds_corrupt_last_record_truncated_as_torn(monkeypatch):
-    """F2: kvd 1.0 had no sync marker, and treated any invalid last record as torn."""
+    """kvd 1.0 had no sync marker, and treated any invalid last record as torn."""
     monkeypatch.setattr(recovery, "last_synced_position", lambda names: START)
     monkeypatch.setattr(segments, "_is_torn_body", lambda *_: True)
     monkeypatch.setattr(segments, "_is_torn_header", lambda *_, **__: True)

@@ -39,7 +39,7 @@ def test_keep_alives_through_followers_renew_the_lease(scenario):
 
 def test_leader_deposed_during_a_process_pause_neither_expires_nor_renews_leases(
     scenario,
-):  # T22
+):
     old = scenario.lead()
     follower = scenario.others(old)[0]
     lease_id = scenario.grant(follower, 4)
@@ -79,7 +79,7 @@ def test_deposed_leader_does_not_report_a_lease_granted_by_its_successor_as_miss
     assert scenario.until(lambda: results)[0] in {59, 60}
 
 
-def test_keep_alive_for_a_revoked_lease_fails_on_every_member(scenario):  # T23
+def test_keep_alive_for_a_revoked_lease_fails_on_every_member(scenario):
     runs = [scenario.lead(), *scenario.others(scenario.lead())]
     for number in range(30):
         one, other = runs[number % 3], runs[(number + 1) % 3]
@@ -90,14 +90,14 @@ def test_keep_alive_for_a_revoked_lease_fails_on_every_member(scenario):  # T23
         assert racing[0] in {0, 60}
 
 
-def test_a_keep_alive_right_after_the_grant_finds_the_lease(scenario):  # T24
+def test_a_keep_alive_right_after_the_grant_finds_the_lease(scenario):
     one, other = scenario.others(scenario.lead())
     scenario.network.link(scenario.lead().member_id, other.member_id).seconds = 0.3
     for _ in range(10):
         assert scenario.renew(other, scenario.grant(one, 60)) == 60
 
 
-def test_lease_checkpoints_preserve_the_remaining_ttl_across_elections():  # T26
+def test_lease_checkpoints_preserve_the_remaining_ttl_across_elections():
     scenario = LeaseScenario(checkpoints=True)
     scenario.lead()
     scenario.level()
@@ -115,7 +115,7 @@ def test_lease_checkpoints_preserve_the_remaining_ttl_across_elections():  # T26
 
 
 @pytest.mark.parametrize("snapshot_count", [5, 10_000])
-def test_negative_lease_id_survives_a_member_restart(snapshot_count):  # T27
+def test_negative_lease_id_survives_a_member_restart(snapshot_count):
     scenario = LeaseScenario(snapshot_count=snapshot_count)
     scenario.lead()
     scenario.level()
@@ -131,7 +131,7 @@ def test_negative_lease_id_survives_a_member_restart(snapshot_count):  # T27
     assert scenario.renew(run, -7) == 60
 
 
-def test_leases_restored_from_a_snapshot_expire():  # T05
+def test_leases_restored_from_a_snapshot_expire():
     # Authentication is irrelevant here, since revocations are not rechecked on apply.
     scenario = LeaseScenario(snapshot_count=5, catchup_entries=0)
     scenario.lead()

@@ -110,7 +110,7 @@ def newcomer_joins(**how):
 
 
 def test_adding_a_member_does_not_reduce_availability():
-    # M14, M15: once the second member votes, a quorum needs both members.
+    # Once the second member votes, a quorum needs both members.
     slow_newcomer()
 
 
@@ -133,7 +133,7 @@ def test_wrong_peer_url_of_new_member_does_not_disturb_cluster():
 
 
 def test_members_reconnect_after_a_peer_url_is_updated():
-    # M18: a follower that was down during the URL changes still finds its peers.
+    # A follower that was down during the URL changes still finds its peers.
     everybody_moves()
 
 

@@ -143,7 +143,7 @@ def test_ordinary_seeds_find_wrong_entries_that_are_read_from_the_wal():
     )
 
 
-def test_simulator_finds_vote_that_is_not_persisted():  # R02
+def test_simulator_finds_vote_that_is_not_persisted():
     class Forgetful(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if hard_state is not None:
@@ -157,7 +157,7 @@ def test_simulator_finds_vote_that_is_not_persisted():  # R02
     )
 
 
-def test_simulator_finds_term_that_is_not_persisted():  # R03
+def test_simulator_finds_term_that_is_not_persisted():
     class Forgetful(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if not entries and snapshot is None:
@@ -171,7 +171,7 @@ def test_simulator_finds_term_that_is_not_persisted():  # R03
     )
 
 
-def test_simulator_finds_wal_write_reported_as_durable_before_its_fsync():  # T05
+def test_simulator_finds_wal_write_reported_as_durable_before_its_fsync():
     class Unordered(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.enforce_budget(0).addCallback(lambda _: saved(None))
@@ -184,7 +184,7 @@ def test_simulator_finds_wal_write_reported_as_durable_before_its_fsync():  # T0
     )
 
 
-def test_simulator_finds_retry_of_a_failed_fsync():  # S06
+def test_simulator_finds_retry_of_a_failed_fsync():
     class Stubborn(FaultyDisk):
         def sync(self, inode):
             try:
@@ -200,7 +200,7 @@ def test_simulator_finds_retry_of_a_failed_fsync():  # S06
     )
 
 
-def test_simulator_finds_ignored_disk_full_error():  # S07
+def test_simulator_finds_ignored_disk_full_error():
     class Deaf(FaultyDisk):
         def append(self, inode, data):
             with contextlib.suppress(OSError):
@@ -213,7 +213,7 @@ def test_simulator_finds_ignored_disk_full_error():  # S07
     )
 
 
-def test_simulator_finds_missing_directory_fsync():  # S09
+def test_simulator_finds_missing_directory_fsync():
     class Careless(FaultyDisk):
         def sync_directory(self, path):
             self.syncs += 1
@@ -237,7 +237,7 @@ def test_simulator_finds_recovery_that_reads_unsynced_data_from_page_cache():
     )
 
 
-def test_simulator_finds_log_trimmed_before_snapshot_is_durable():  # S11
+def test_simulator_finds_log_trimmed_before_snapshot_is_durable():
     class Lazy(PersistenceWrapper):
         def create_snapshot(self, meta, size):
             writer = self._real.create_snapshot(meta, size)
@@ -264,7 +264,7 @@ def test_simulator_finds_log_trimmed_before_snapshot_is_durable():  # S11
     )
 
 
-def test_simulator_finds_hard_state_and_entries_saved_in_separate_wal_writes():  # S17
+def test_simulator_finds_hard_state_and_entries_saved_in_separate_wal_writes():
     class Split(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.save_with_callback(saved, None, entries, snapshot)
@@ -352,7 +352,7 @@ def test_simulator_finds_commit_of_old_term_entry_by_counting_replicas(monkeypat
         figure_8()
 
 
-def test_simulator_finds_append_acknowledged_before_it_is_durable(monkeypatch):  # R04
+def test_simulator_finds_append_acknowledged_before_it_is_durable(monkeypatch):
     original = ready._next_disk_write
 
     def hasty(state):
@@ -380,7 +380,7 @@ def test_simulator_finds_leader_that_counts_its_own_unsynced_entries(monkeypatch
     expect("no quorum holds it|forgot", faults=("slow_disk", "crash_soon"))
 
 
-def test_simulator_finds_decreasing_commit_index(monkeypatch):  # R06
+def test_simulator_finds_decreasing_commit_index(monkeypatch):
     def commit_to(self, index):
         self.commit = index
 
@@ -399,7 +399,7 @@ def test_simulator_finds_decreasing_commit_index(monkeypatch):  # R06
     )
 
 
-def test_simulator_finds_decreasing_match_index(monkeypatch):  # R07
+def test_simulator_finds_decreasing_match_index(monkeypatch):
     def record_ack(self, index, last):
         self.inflight.clear()
         self.inflight_bytes = 0
@@ -430,7 +430,7 @@ def test_simulator_finds_stale_append_that_truncates_matching_entries(monkeypatc
 
 def test_simulator_finds_follower_that_commits_entries_not_matched_with_the_leader(
     monkeypatch,
-):  # R10
+):
     original = replication.handle_append
 
     def handle_append(state, message):
@@ -449,7 +449,7 @@ def test_simulator_finds_follower_that_commits_entries_not_matched_with_the_lead
     )
 
 
-def test_simulator_finds_votes_counted_from_another_term(monkeypatch):  # R11
+def test_simulator_finds_votes_counted_from_another_term(monkeypatch):
     def handle_vote_response(state, message):
         if state.role in {RaftRole.PRE_CANDIDATE, RaftRole.CANDIDATE}:
             state.votes[message.sender] = message.granted
@@ -475,7 +475,7 @@ def test_simulator_finds_member_that_votes_twice_in_one_term(monkeypatch):
     )
 
 
-def test_simulator_finds_linearizable_read_served_from_local_state():  # R24
+def test_simulator_finds_linearizable_read_served_from_local_state():
     class Local(Node):
         def read_index(self):
             return succeed(self.applied_index)
@@ -487,7 +487,7 @@ def test_simulator_finds_linearizable_read_served_from_local_state():  # R24
     )
 
 
-def test_simulator_finds_forwarded_write_proposed_twice():  # R26
+def test_simulator_finds_forwarded_write_proposed_twice():
     class Forgetful:
         def admit(self, message, **_):
             return message
@@ -504,7 +504,7 @@ def test_simulator_finds_forwarded_write_proposed_twice():  # R26
     )
 
 
-def test_simulator_finds_timed_out_write_wrongly_reported_as_having_no_effect():  # R27
+def test_simulator_finds_timed_out_write_wrongly_reported_as_having_no_effect():
     class Sure(Node):
         def propose(self, machine, body, observer=None):
             response = super().propose(machine, body, observer)
@@ -554,7 +554,7 @@ def test_simulator_finds_bootstrap_that_proceeds_without_hearing_from_all_peers(
     )
 
 
-def test_simulator_finds_snapshot_with_outdated_configuration():  # M10
+def test_simulator_finds_snapshot_with_outdated_configuration():
     first = Configuration(frozenset((1, 2, 3)))
 
     class Forgetful(PersistenceWrapper):
@@ -570,7 +570,7 @@ def test_simulator_finds_snapshot_with_outdated_configuration():  # M10
     )
 
 
-def test_simulator_finds_configuration_changes_not_replayed_at_restart():  # M12
+def test_simulator_finds_configuration_changes_not_replayed_at_restart():
     class Deaf(Raft):
         def apply_config_change(self, change):
             status = self.status()
@@ -623,7 +623,7 @@ def test_simulator_finds_member_that_rejects_connections_from_unknown_peers(
         everybody_else_is_replaced()
 
 
-def test_simulator_finds_removal_acknowledged_before_it_is_durable(monkeypatch):  # M05
+def test_simulator_finds_removal_acknowledged_before_it_is_durable(monkeypatch):
     monkeypatch.setattr(
         State, "announceable_commit_index", property(lambda state: state.commit)
     )
@@ -673,7 +673,7 @@ def test_simulator_finds_removed_leader_that_transfers_leadership_too_early(
     )
 
 
-def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M15
+def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):
     def promotable(state, among):
         if state.role is not RaftRole.LEADER or state.has_unapplied_config_change:
             return NOBODY
@@ -692,7 +692,7 @@ def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M1
 
 def test_simulator_finds_rejected_membership_change_not_reported_to_its_client(
     monkeypatch,
-):  # M02
+):
     monkeypatch.setattr(Node, "_on_config_change_rejected", lambda self, message: None)
     with pytest.raises(AssertionError):
         two_changes_at_once()
@@ -701,7 +701,7 @@ def test_simulator_finds_rejected_membership_change_not_reported_to_its_client(
 # -- applying ------------------------------------------------------------------------
 
 
-def test_simulator_finds_entry_applied_twice_after_restart():  # S13
+def test_simulator_finds_entry_applied_twice_after_restart():
     class Twice(Applier):
         def prepare_restore(self, chunks):
             self._again = True
@@ -751,7 +751,7 @@ def test_simulator_finds_new_release_that_enables_features_before_the_cluster_do
     )
 
 
-def test_simulator_finds_result_that_depends_on_the_hash_seed():  # K03
+def test_simulator_finds_result_that_depends_on_the_hash_seed():
     seeds = itertools.count()
 
     class Hashed(V2):
@@ -768,7 +768,7 @@ def test_simulator_finds_result_that_depends_on_the_hash_seed():  # K03
     expect("another outcome", factories=Factories(v2=Hashed), faults=("kill",))
 
 
-def test_simulator_finds_compare_and_swap_that_skips_the_comparison(monkeypatch):  # K06
+def test_simulator_finds_compare_and_swap_that_skips_the_comparison(monkeypatch):
     class Blind(V2):
         def apply(self, *, index, time_ns, body):
             command = decode_command(body)
@@ -780,7 +780,7 @@ def test_simulator_finds_compare_and_swap_that_skips_the_comparison(monkeypatch)
     expect("linearizable", factories=Factories(v2=Blind), faults=("kill",))
 
 
-def test_simulator_finds_member_that_expires_keys_by_its_own_clock():  # K01
+def test_simulator_finds_member_that_expires_keys_by_its_own_clock():
     class Impatient(Node):
         def __init__(self, context, **options):
             super().__init__(context, **options)
@@ -802,7 +802,7 @@ def test_simulator_finds_member_that_expires_keys_by_its_own_clock():  # K01
     )
 
 
-def test_simulator_finds_key_that_expires_early():  # K02
+def test_simulator_finds_key_that_expires_early():
     class Early(V2):
         def due_requests(self, *, time_ns):
             return super().due_requests(time_ns=time_ns + 1_500_000_000)
@@ -813,7 +813,7 @@ def test_simulator_finds_key_that_expires_early():  # K02
 # -- watches -------------------------------------------------------------------------
 
 
-def test_simulator_finds_watch_from_a_past_index_that_misses_historical_events():  # W01
+def test_simulator_finds_watch_from_a_past_index_that_misses_historical_events():
     class Gap(V2):
         def watch(self, path, *, recursive, stream, since, callback):
             store = self._store
@@ -833,7 +833,7 @@ def test_simulator_finds_watch_from_a_past_index_that_misses_historical_events()
     expect("watched from", factories=Factories(v2=Gap), faults=("partition", "pause"))
 
 
-def test_simulator_finds_watch_from_future_index_that_gets_earlier_events():  # W02
+def test_simulator_finds_watch_from_future_index_that_gets_earlier_events():
     class Eager(V2):
         def watch(self, path, *, recursive, stream, since, callback):
             return super().watch(
@@ -847,7 +847,7 @@ def test_simulator_finds_watch_from_future_index_that_gets_earlier_events():  # 
     expect("watched from", factories=Factories(v2=Eager), faults=("partition", "pause"))
 
 
-def test_simulator_finds_event_history_lost_in_a_snapshot():  # W04
+def test_simulator_finds_event_history_lost_in_a_snapshot():
     class Forgetful(V2):
         def _install_snapshot(self, replace_store):
             super()._install_snapshot(replace_store)
@@ -862,7 +862,7 @@ def test_simulator_finds_event_history_lost_in_a_snapshot():  # W04
     )
 
 
-def test_simulator_finds_events_skipped_by_snapshot_restore(monkeypatch):  # W05
+def test_simulator_finds_events_skipped_by_snapshot_restore(monkeypatch):
     monkeypatch.setattr(WatcherHub, "catch_up", lambda self, events: None)
     expect(
         "tells|watched from",
@@ -874,7 +874,7 @@ def test_simulator_finds_events_skipped_by_snapshot_restore(monkeypatch):  # W05
 # -- Availability: disruptive members --------------------------------------------------
 
 
-def test_simulator_finds_isolated_member_that_raises_the_term_without_pre_vote():  # R13
+def test_simulator_finds_isolated_member_that_raises_the_term_without_pre_vote():
     class Eager(Raft):
         def __init__(self, config, **rest):
             super().__init__(attrs.evolve(config, pre_vote=False), **rest)
@@ -904,7 +904,7 @@ def test_simulator_finds_leader_that_does_not_step_down_without_quorum(monkeypat
         partial_connectivity(_only_out, 1)
 
 
-def test_simulator_finds_vote_granted_despite_a_live_leader(monkeypatch):  # R15
+def test_simulator_finds_vote_granted_despite_a_live_leader(monkeypatch):
     ring_keeps_its_leader()
     monkeypatch.setattr(election, "has_live_leader", lambda state: False)
     monkeypatch.setattr(
@@ -926,7 +926,7 @@ def ring_keeps_its_leader():
     assert leader.raft.term == term
 
 
-def test_simulator_finds_read_that_does_not_wait_for_apply(monkeypatch):  # R24
+def test_simulator_finds_read_that_does_not_wait_for_apply(monkeypatch):
     original = LinearizableReads.confirm_read_index
 
     def confirm(self, context, index):
@@ -940,7 +940,7 @@ def test_simulator_finds_read_that_does_not_wait_for_apply(monkeypatch):  # R24
     )
 
 
-def test_simulator_finds_snapshot_renamed_before_fsync(monkeypatch):  # S10
+def test_simulator_finds_snapshot_renamed_before_fsync(monkeypatch):
     original = snapshots.TemporarySnapshotFile.finish
 
     def finish(self):
@@ -957,7 +957,7 @@ def test_simulator_finds_snapshot_renamed_before_fsync(monkeypatch):  # S10
     )
 
 
-def test_simulator_finds_key_that_never_expires():  # K02
+def test_simulator_finds_key_that_never_expires():
     class Never(V2):
         def due_requests(self, *, time_ns):
             return ()
@@ -965,7 +965,7 @@ def test_simulator_finds_key_that_never_expires():  # K02
     expect("the end of every TTL", factories=Factories(v2=Never), faults=("kill",))
 
 
-def test_simulator_finds_watch_events_delivered_out_of_order(monkeypatch):  # W09
+def test_simulator_finds_watch_events_delivered_out_of_order(monkeypatch):
     original = WatcherHub.publish
 
     def publish(self):
@@ -1014,7 +1014,7 @@ def test_simulator_finds_requests_wrongly_rejected_when_disk_space_is_low(
 # -- Bugs that scripted scenarios detect -----------------------------------------------
 
 
-def test_simulator_finds_new_leader_that_appends_no_noop_entry(monkeypatch):  # R19
+def test_simulator_finds_new_leader_that_appends_no_noop_entry(monkeypatch):
     original = Log.append
 
     def append(self, entries):
@@ -1026,13 +1026,13 @@ def test_simulator_finds_new_leader_that_appends_no_noop_entry(monkeypatch):  # 
         leader_dies_before_it_commits()
 
 
-def test_simulator_finds_removed_member_that_is_readmitted(monkeypatch):  # M06
+def test_simulator_finds_removed_member_that_is_readmitted(monkeypatch):
     monkeypatch.setattr(CheckedRun, "rejection_reason", lambda self, member_id: "")
     with pytest.raises(AssertionError):
         removed_member_comes_back()
 
 
-def test_simulator_finds_single_member_that_responds_before_fsyncing_a_write():  # S14
+def test_simulator_finds_single_member_that_responds_before_fsyncing_a_write():
     class Hasty(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.enforce_budget(0).addCallback(lambda _: saved(None))
@@ -1042,7 +1042,7 @@ def test_simulator_finds_single_member_that_responds_before_fsyncing_a_write(): 
         single_node(factories=Factories(persistence=Hasty))
 
 
-def test_simulator_finds_fsync_that_blocks_the_reactor():  # S19
+def test_simulator_finds_fsync_that_blocks_the_reactor():
     class Blocking(SimulatedWorker):
         def _run(self):
             process, disk, syncs = self._process, self._disk, self._disk.syncs
@@ -1056,7 +1056,7 @@ def test_simulator_finds_fsync_that_blocks_the_reactor():  # S19
         slow_fsync("leader", factories=Factories(worker=Blocking))
 
 
-def test_simulator_finds_swallowed_exception_in_the_raft_core(monkeypatch):  # T03
+def test_simulator_finds_swallowed_exception_in_the_raft_core(monkeypatch):
     def run_guarded(self, work):
         with contextlib.suppress(RuntimeError):
             work()

@@ -18,7 +18,7 @@ def expect(pattern, *, factories=None, faults=FORCED):
 
 @pytest.mark.parametrize("fault", FORCED)
 def test_simulator_finds_restore_that_does_not_bump_revisions(monkeypatch, fault):
-    """Release 1.0 continued at the revision of the backup or the survivor (F3)."""
+    """Release 1.0 continued at the revision of the backup or the survivor."""
     monkeypatch.setattr(force, "revision_bump_requests", lambda *_: [])
     expect("restore: ", faults=[fault])
 

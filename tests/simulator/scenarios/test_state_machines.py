@@ -164,7 +164,7 @@ def test_watcher_that_switches_members_during_failovers_gets_events_in_order():
 
 
 def test_enabling_auth_leaves_all_members_with_identical_state():
-    """A05: with writes in flight, an isolated member, snapshots and a full crash."""
+    """With writes in flight, an isolated member, snapshots and a full crash."""
     scenario = Scenario(3, snapshot_count=10, catchup_entries=0)
     leader = scenario.lead()
     slow = scenario.others(leader)[0]
@@ -205,7 +205,7 @@ def test_enabling_auth_leaves_all_members_with_identical_state():
 
 def test_revoked_permission_is_denied_on_every_member():
     """
-    A03: a lagging member accepts a write, which is then denied when it is applied.
+    A lagging member accepts a write, which is then denied when it is applied.
     """
     scenario = Scenario(3)
     leader = scenario.lead()

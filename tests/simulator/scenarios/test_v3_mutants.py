@@ -122,7 +122,7 @@ def test_simulator_finds_wrong_key_counts_at_older_revisions(monkeypatch):
     expect(r"never was true: RecordedResponse\(what='Range", faults=("kill",), v3=True)
 
 
-def test_simulator_finds_snapshot_that_loses_permissions(monkeypatch):  # T04
+def test_simulator_finds_snapshot_that_loses_permissions(monkeypatch):
     restore = accounts.Accounts.restore_role
 
     def lose(self, data):
@@ -150,7 +150,7 @@ def test_simulator_finds_token_whose_ttl_restarts_on_log_replay(monkeypatch):
     expect("a token that has ended is known", faults=("kill",), v3_grants=True)
 
 
-def test_simulator_finds_stale_permission_cache(monkeypatch):  # T31
+def test_simulator_finds_stale_permission_cache(monkeypatch):
     """A restarted member has the new permissions, so the members' results differ."""
 
     def keep_rights(self):

@@ -16,7 +16,7 @@ def serving_v3(members, **tuning):
     return scenario
 
 
-def test_single_member_responds_only_after_write_is_durable():  # T02
+def test_single_member_responds_only_after_write_is_durable():
     # etcd #14370
     scenario = serving_v3(1, segment_bytes=1024, snapshot_count=7, catchup_entries=0)
     for number in range(1, 13):
@@ -28,7 +28,7 @@ def test_single_member_responds_only_after_write_is_durable():  # T02
 
 
 @pytest.mark.parametrize("which", ["leader", "follower"])
-def test_data_and_applied_index_are_consistent_after_a_crash(which):  # T01
+def test_data_and_applied_index_are_consistent_after_a_crash(which):
     # etcd #13766. The member crashes at each of its disk operations in turn.
     scenario = serving_v3(3, segment_bytes=1024, snapshot_count=5, catchup_entries=0)
     for step in range(12):
@@ -49,7 +49,7 @@ def test_data_and_applied_index_are_consistent_after_a_crash(which):  # T01
         assert len({hashes(run, revision) for run in runs}) == 1
 
 
-def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():  # T28
+def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():
     # etcd #7331, #20418, #21375
     scenario = serving_v3(3)
     responded = 0
@@ -77,7 +77,7 @@ def test_linearizable_read_sees_all_earlier_writes_while_the_leader_is_paused():
     assert responded > 60
 
 
-def test_write_is_applied_at_most_once():  # T39
+def test_write_is_applied_at_most_once():
     # etcd #18424
     scenario = serving_v3(3)
     for ends in permutations(scenario.cluster.machines, 2):

@@ -1,4 +1,4 @@
-"""Helpers that ``test_cluster.py`` shares with other tests."""
+"""Builds membership state machines, and applies changes to them."""
 
 from __future__ import annotations
 

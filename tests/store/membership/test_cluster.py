@@ -193,7 +193,7 @@ def test_only_one_manually_promoted_learner_is_allowed_by_default(
 
 
 def test_learner_stays_a_learner_when_its_peer_urls_change(cluster):
-    # etcd had a bug that promoted such a learner (T33).
+    # etcd had a bug that promoted such a learner.
     learner = add(cluster, manual_learner(4), ConfigChangeKind.ADD_LEARNER)
     moved = add(
         cluster, record(4, peer_urls=("http://new:1",)), ConfigChangeKind.UPDATE

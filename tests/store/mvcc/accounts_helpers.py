@@ -1,4 +1,4 @@
-"""Helpers that ``test_accounts.py`` shares with other tests."""
+"""A v3 store with authentication enabled."""
 
 from __future__ import annotations
 

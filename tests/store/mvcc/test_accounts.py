@@ -352,7 +352,10 @@ INNER = pb.TxnRequest(failure=[operation(put(key=b"/x"))])
 def test_requests_are_checked_against_a_users_permissions_and_root_may_do_anything(
     guarded, request_, allowed
 ):
-    """The cases include T29 and T30."""
+    """
+    The cases include the permission bypasses in etcd's advisories CVE-2026-33343 and
+    GHSA-xg4h-6gfc-h4m8.
+    """
     guarded.grant_permission("web", b"/v/", b"/v0", WRITE)
     for lease, key in ((7, b"/w/1"), (8, b"/w/1"), (8, b"/x")):
         if lease not in guarded.v3.lessor.leases:
@@ -407,7 +410,7 @@ def test_txn_is_rejected_if_checking_its_lease_permissions_takes_too_much_work(
 
 
 def test_permissions_are_checked_when_the_raft_entry_is_applied(guarded):
-    """The permissions at the time of the request's arrival do not matter (T31)."""
+    """The permissions at the time of the request's arrival do not matter."""
     guarded.become("ann")
     assert guarded.put(b"/w/1").revision
     ann = guarded.by
@@ -479,7 +482,7 @@ def test_issued_auth_tokens_are_passed_to_the_registered_callback(guarded):
 
 
 def test_snapshot_preserves_users_roles_and_auth_state(guarded):
-    """A member restored from the snapshot enforces the same permissions (T04)."""
+    """A member restored from the snapshot enforces the same permissions."""
     guarded.add_role("empty")
     other, own = guarded.restored().v3, guarded.v3
     assert finished(other.compute_checksum()) == finished(own.compute_checksum())

@@ -195,7 +195,7 @@ def test_prev_kv_lookup_never_returns_a_wrong_value_during_garbage_collection(
         subject.v3.collect_garbage(1)
 
 
-def test_garbage_collecting_tombstones_never_lowers_the_store_revision(subject):  # T07
+def test_garbage_collecting_tombstones_never_lowers_the_store_revision(subject):
     for key in KEYS:
         subject.put(key)
     subject.delete(b"a", b"c")

@@ -72,7 +72,7 @@ def test_corrupt_alarm_blocks_writes_except_lease_checkpoints(subject):
     assert subject.v3.lessor.leases[7].remaining == 5
 
 
-def test_an_alarm_is_listed_once_for_each_member(subject):  # T36
+def test_an_alarm_is_listed_once_for_each_member(subject):
     for member in (5, 3, 5):
         change_alarm(subject, NOSPACE, member=member)
     assert list(subject.v3.alarms) == [(3, NOSPACE), (5, NOSPACE)]
@@ -82,7 +82,7 @@ def test_an_alarm_is_listed_once_for_each_member(subject):  # T36
     assert list(subject.v3.alarms) == [(5, NOSPACE)]
 
 
-def test_snapshot_preserves_leases_alarms_and_attached_keys(subject):  # T27
+def test_snapshot_preserves_leases_alarms_and_attached_keys(subject):
     subject.grant(-7, 100)
     subject.grant(8)
     subject.put(b"a", lease=-7)

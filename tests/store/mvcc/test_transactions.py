@@ -174,9 +174,7 @@ def test_put_with_ignore_value_or_ignore_lease_keeps_the_existing_one(subject):
         (get(b"a", revision=5), rpc_errors.FUTURE_REV),
     ],
 )
-def test_rejected_transaction_changes_nothing(
-    subject, operation, rejection
-):  # T08, T09
+def test_rejected_transaction_changes_nothing(subject, operation, rejection):
     for _ in range(3):
         subject.put(b"a")
     subject.compact(3)
@@ -191,7 +189,7 @@ def test_rejected_transaction_changes_nothing(
     assert subject.txn(success=[put(b"x")], failure=[operation]).revision == 5
 
 
-def test_compacted_revision_is_unreadable_even_before_garbage_collection():  # T08
+def test_compacted_revision_is_unreadable_even_before_garbage_collection():
     """Members free history at their own pace, but must agree on what is readable."""
     members = [Subject(), Subject(), Subject()]
     for member in members:

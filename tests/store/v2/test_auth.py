@@ -465,7 +465,7 @@ def same_log_same_users(requests: list[AuthRequest], make) -> None:
 
 @pytest.mark.slow
 def test_applying_user_and_role_changes_is_deterministic():
-    """Covers rule K03: apply is deterministic."""
+    """Apply is deterministic."""
     change = st.lists(st.builds(AuthRequest, st.just(V2Identity("root", 9)), changes))
 
     @given(change)
@@ -480,7 +480,7 @@ def test_applying_user_and_role_changes_is_deterministic():
 
 
 def test_unusual_and_non_utf_8_names_survive_a_snapshot(subject):
-    """Covers rule K04: no input can crash the state machine."""
+    """No input can crash the state machine."""
     for name in ("\ud800", "\udc80", "\0", "n" * 100_000, "", "\u2028"):
         subject.user(name, "h", roles=(name,))
         subject.role(name, (name,), (name,))

@@ -1,4 +1,4 @@
-"""Rules K01 to K09 for v2 keys. Each check is also shown to catch an injected bug."""
+"""The rules for v2 keys. Each check is also shown to catch an injected bug."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SECOND = 1_000_000_000
 NOW = 1_700_000_000 * SECOND
 
 
-# -- K01 --
+# -- Keys expire only through the Raft log ---------------------------------------------
 
 
 def ttl_needs_the_log(make_subject, make) -> None:
@@ -53,7 +53,7 @@ def test_keys_expire_only_through_raft_entries_proposed_by_the_leader(make_subje
         ttl_needs_the_log(make_subject, ExpiresOnItsOwn)
 
 
-# -- K02 --
+# -- A key expires exactly once, and never early ---------------------------------------
 
 
 def ttl_once(make_subject, make) -> None:
@@ -107,7 +107,7 @@ def test_directory_expires_with_its_subtree_as_one_event(subject):
 
 
 def test_expiry_of_many_keys_is_split_into_raft_entries_of_bounded_size(subject):
-    """Rule K02 has limits on the nodes per entry and on the entries per call."""
+    """Expiry has limits on the nodes per entry and on the entries per call."""
     from kvd.store.v2.machine import EXPIRE_MAX, SYNCS_MAX
 
     keys = EXPIRE_MAX * SYNCS_MAX + 3
@@ -121,7 +121,7 @@ def test_expiry_of_many_keys_is_split_into_raft_entries_of_bounded_size(subject)
     assert subject.v2.due_requests(time_ns=NOW) == ()
 
 
-# -- K03 --
+# -- Apply is deterministic ------------------------------------------------------------
 
 
 def every_kind_of_request(subject) -> None:
@@ -184,7 +184,7 @@ def test_applying_commands_is_deterministic(make_subject):
             same_log_same_state(make_subject, mutant)
 
 
-# -- K04 --
+# -- No input can crash the state machine ----------------------------------------------
 
 POISON_PATHS = [
     "/" + "/".join(["a"] * 3_000),
@@ -257,7 +257,7 @@ def test_command_encoder_rejects_numbers_too_large_for_their_field():
         encode_command(Command(Op.SET, "/k", expiration_ns=2**63))
 
 
-# -- K05 --
+# -- Indexes are unique and increasing -------------------------------------------------
 
 
 def indexes_are_unique(make_subject, make) -> None:
@@ -292,7 +292,7 @@ def test_modified_index_is_unique_and_increasing_on_all_members(make_subject):
         indexes_are_unique(make_subject, FailuresUseAnIndex)
 
 
-# -- K06 --
+# -- Compare-and-swap and compare-and-delete are atomic --------------------------------
 
 
 def compare_is_atomic(make_subject, make) -> None:
@@ -339,7 +339,7 @@ def test_compare_and_swap_and_compare_and_delete_are_atomic(make_subject, monkey
         compare_is_atomic(make_subject, V2)
 
 
-# -- K07 --
+# -- In-order key names are unique -----------------------------------------------------
 
 
 def in_order_names_are_unique(make_subject, make) -> None:
@@ -373,7 +373,7 @@ def test_in_order_keys_stay_unique_after_a_restart(make_subject):
         in_order_names_are_unique(make_subject, CountsChildren)
 
 
-# -- K08 and K09 --
+# -- TTL refreshes and hidden keys -----------------------------------------------------
 
 
 def test_ttl_refresh_notifies_no_watcher(subject):

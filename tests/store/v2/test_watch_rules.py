@@ -1,5 +1,5 @@
 """
-Rules W01 to W10 for v2 watches. Each check is also shown to catch an injected bug.
+The rules for v2 watches. Each check is also shown to catch an injected bug.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def steps(*pairs):
     return [("set", key, index) for key, index in pairs]
 
 
-# -- W01 --
+# -- No event is lost while a watch starts ---------------------------------------------
 
 
 def no_event_is_lost(make_subject, make) -> None:
@@ -62,7 +62,7 @@ def test_watch_from_any_index_gets_the_first_event_at_or_after_it(make_subject):
         no_event_is_lost(make_subject, RegistersWithoutScanning)
 
 
-# -- W02 --
+# -- A watch from a future index waits -------------------------------------------------
 
 
 def check_future_index_waits(make_subject, make) -> None:
@@ -94,7 +94,7 @@ def test_watch_with_a_future_index_waits_on_a_lagging_follower(make_subject):
         check_future_index_waits(make_subject, ForgetsSince)
 
 
-# -- W03 --
+# -- The history keeps 1,000 events ----------------------------------------------------
 
 
 def check_history_keeps_1000_events(make_subject, make) -> None:
@@ -122,7 +122,7 @@ def test_watch_from_an_index_older_than_1000_events_returns_error_code_401(
         check_history_keeps_1000_events(make_subject, lambda: V2(history_max=999))
 
 
-# -- W04 --
+# -- The history survives restarts and snapshots ---------------------------------------
 
 
 def history_survives(make_subject, make) -> None:
@@ -153,7 +153,7 @@ def test_history_survives_restart_and_snapshot_install(make_subject):
         history_survives(make_subject, ForgetsHistory)
 
 
-# -- W05 --
+# -- No event is early, and a snapshot skips none --------------------------------------
 
 
 def check_no_early_or_skipped_events(make_subject, make) -> None:
@@ -234,7 +234,7 @@ def test_watcher_gets_only_applied_events_and_skips_none_across_a_snapshot_insta
             check_no_early_or_skipped_events(make_subject, mutant)
 
 
-# -- W06 --
+# -- Streaming watches from a past index -----------------------------------------------
 
 
 def test_streaming_watch_from_a_past_index_sends_only_one_event(subject):
@@ -253,7 +253,7 @@ def test_streaming_watch_from_a_past_index_sends_only_one_event(subject):
     seen.watched.cancel()  # Canceling works even though no watcher was registered.
 
 
-# -- W07 --
+# -- A slow watcher is dropped ---------------------------------------------------------
 
 
 def check_slow_watchers_are_dropped(make_subject, make) -> None:
@@ -307,7 +307,7 @@ def test_mass_expiration_with_many_watchers_queues_a_bounded_number_of_events(su
     assert subject.v2.stats.watchers == 1
 
 
-# -- W08 --
+# -- A recursive watch outlives its directory ------------------------------------------
 
 
 def test_recursive_watch_survives_recreation_of_its_directory(subject):
@@ -326,7 +326,7 @@ def test_recursive_watch_survives_recreation_of_its_directory(subject):
     assert [(e.action, e.node.key) for e in plain] == [gone, gone, gone, gone]
 
 
-# -- W09 --
+# -- Events stay in order across a failover --------------------------------------------
 
 
 def check_order_across_failover(make_subject, make) -> None:
@@ -371,7 +371,7 @@ def test_watch_order_is_preserved_when_a_client_switches_members(make_subject):
             check_order_across_failover(make_subject, mutant)
 
 
-# -- W10, the memory --
+# -- Memory use ------------------------------------------------------------------------
 
 
 def test_10k_watchers_use_bounded_memory_and_are_released(subject):

@@ -1,4 +1,4 @@
-"""Helpers that ``test_handler.py`` shares with other tests."""
+"""A fake unary handler, and helpers for gateway requests and chunked responses."""
 
 from twisted.internet.defer import Deferred
 

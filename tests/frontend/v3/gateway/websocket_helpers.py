@@ -1,4 +1,4 @@
-"""Helpers that ``test_websocket.py`` shares with other tests."""
+"""A WebSocket client for the gateway."""
 
 import json
 

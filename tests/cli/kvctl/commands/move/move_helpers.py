@@ -1,4 +1,4 @@
-"""Helpers that ``test_move.py`` shares with other tests."""
+"""Slows down the reads of a migration."""
 
 from __future__ import annotations
 
