@@ -78,7 +78,7 @@ def choose_interpreter(wanted: str) -> str:
     """
     Return the interpreter for a new environment: ``wanted``, or the best one installed.
 
-    :raises Unusable: no Python 3.11 or newer can create virtual environments.
+    :raises SetupError: no Python 3.11 or newer can create virtual environments.
     """
     found = [
         candidate
@@ -143,7 +143,7 @@ def create_environment(directory: str, wanted: str, for_tests: bool) -> None:
 
     The dependencies get the versions that ``constraints.txt`` pins.
 
-    :raises Unusable: there is no suitable interpreter, or pip failed.
+    :raises SetupError: there is no suitable interpreter, or pip failed.
     """
     made = os.path.join(directory, "made")
     if os.path.exists(made):

@@ -139,7 +139,7 @@ class FailureDetector:
             timer = self._clock.callLater(seconds if is_due else delay, check)
             member.attempts[attempt] = timer
             if is_due and member.race is None:
-                member.race = _start(self._judge(endpoint, member))
+                member.race = _start(self._leave_if_slower(endpoint, member))
 
         def finish() -> None:
             member.attempts.pop(attempt).cancel()
@@ -193,7 +193,7 @@ class FailureDetector:
         self._leader_search = None
         self._leader_waiters.fire(None)
 
-    async def _judge(self, endpoint: str, member: _BusyMember) -> None:
+    async def _leave_if_slower(self, endpoint: str, member: _BusyMember) -> None:
         """Race a member against the others, and leave it if it clearly loses."""
         start_seconds = self._clock.seconds()
         others = [url for url in self._endpoints.in_retry_order if url != endpoint]

@@ -163,7 +163,7 @@ class _ConnectionCreator:
 
 
 def _create_context(tls: TLS) -> SSL.Context:
-    """:raises PARSE_ERRORS: a certificate or the key is invalid."""
+    """Raises one of ``PARSE_ERRORS`` if a certificate or the key is invalid."""
     # These modules would slow down the import of a client that needs no TLS.
     from kvd.net.tls import contexts, material, settings  # noqa: PLC0415
 

@@ -55,10 +55,10 @@ def _check_authentication(observations: Sequence[Observation]) -> Iterator[Findi
     for seen in observations:
         on = seen.metric_by_label("kvd_authentication", "api")
         if set(on.values()) == {0, 1}:
-            alone, other = sorted(on, key=lambda api: -on[api])
+            first, other = sorted(on, key=lambda api: -on[api])
             yield warning(
                 "users",
-                f"only the {alone} API has authentication enabled, so only its root "
+                f"only the {first} API has authentication enabled, so only its root "
                 f"user can write through the {other} API",
                 _ADVICE[other],
             )

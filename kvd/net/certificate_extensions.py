@@ -38,7 +38,7 @@ def read_extensions(certificate: x509.Certificate) -> x509.Extensions:
     """
     Return a certificate's extensions.
 
-    :raises PARSE_ERRORS: an extension is malformed.
+    Raises one of ``PARSE_ERRORS`` if an extension is malformed.
     """
     try:
         return certificate.extensions
@@ -53,7 +53,7 @@ def find_extension(
     """
     Return the value of one of a certificate's extensions, or None if it is absent.
 
-    :raises PARSE_ERRORS: any extension is malformed.
+    Raises one of ``PARSE_ERRORS`` if any extension is malformed.
     """
     try:
         return read_extensions(certificate).get_extension_for_class(kind).value

@@ -46,7 +46,7 @@ from kvd.errors import PeerError
 from kvd.raft import messages as m
 from kvd.raft.messages import (
     ENTRIES_MAX,
-    NOBODY,
+    NO_MEMBER,
     ConfigChange,
     ConfigChangeKind,
     Configuration,
@@ -133,7 +133,7 @@ def decode_config_change(data: bytes) -> ConfigChange:
         version == _VERSION and kind < len(_CHANGES),
         "unknown version or type of membership change",
     )
-    _require_valid(member_id != NOBODY, "membership change has member ID 0")
+    _require_valid(member_id != NO_MEMBER, "membership change has member ID 0")
     return ConfigChange(_CHANGES[kind], member_id, data[_CHANGE.size :])
 
 
@@ -163,7 +163,7 @@ def decode_configuration(data: Data) -> Configuration:
     )
     ids = struct.unpack_from(f">{count}Q", data, _CONFIGURATION.size)
     _require_valid(
-        len(set(ids)) == count and NOBODY not in ids,
+        len(set(ids)) == count and NO_MEMBER not in ids,
         "Raft configuration contains a duplicate or zero member ID",
     )
     for group in (ids[:voters], ids[voters:]):

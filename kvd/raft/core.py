@@ -21,7 +21,7 @@ from kvd.raft import (
     transfer,
 )
 from kvd.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     ConfigChange,
     ConfigChangeRejection,
     Configuration,
@@ -61,7 +61,7 @@ class Raft(State):
     @property
     def is_transferring_leadership(self) -> bool:
         """True during a leadership transfer; the leader rejects proposals meanwhile."""
-        return self.transferring_to != NOBODY
+        return self.transferring_to != NO_MEMBER
 
     @property
     def is_being_removed(self) -> bool:
@@ -156,7 +156,7 @@ class Raft(State):
             return True
         if self.role is RaftRole.LEADER:
             return replication.propose(self, proposals)
-        if self.leader == NOBODY or membership.is_leader_being_removed(self):
+        if self.leader == NO_MEMBER or membership.is_leader_being_removed(self):
             return False
         normal = EntryKind.NORMAL
         forwarded = tuple([(normal, data) for data in proposals])
@@ -170,7 +170,7 @@ class Raft(State):
 
         The leader's driver must filter out those that it has already accepted.
         """
-        if self.leader not in (NOBODY, self.me):
+        if self.leader not in (NO_MEMBER, self.me):
             forwarded = tuple([(EntryKind.NORMAL, data) for data in proposals])
             self.messages.append(
                 Propose(self.leader, self.me, self.term, forwarded, is_resent=True)

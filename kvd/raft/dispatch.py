@@ -24,7 +24,7 @@ from kvd.raft import (
     transfer,
 )
 from kvd.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     AppendEntries,
     AppendReceipt,
     AppendResponse,
@@ -144,7 +144,7 @@ def _is_current_term_response(
     in the configuration.
     """
     if message.term > state.term and state.is_member(message.sender):
-        roles.become_follower(state, message.term, NOBODY)
+        roles.become_follower(state, message.term, NO_MEMBER)
     return message.term == state.term and message.sender in state.progress
 
 
@@ -169,7 +169,7 @@ def _is_from_leader(
         (message.term, message.sender) != (state.term, state.leader)
     ):
         roles.become_follower(state, message.term, message.sender)
-    elif state.election_elapsed >= state.patience_ticks:
+    elif state.election_elapsed >= state.suspicion_ticks:
         state.favorite, state.votes = None, {}  # Any early pre-vote was a false alarm.
     state.election_elapsed = 0
     return True
@@ -204,7 +204,7 @@ def _check_election_message_term(
             roles.become_follower(state, message.term, message.sender)
             return True
         if real:
-            roles.become_follower(state, message.term, NOBODY)
+            roles.become_follower(state, message.term, NO_MEMBER)
     return True
 
 
@@ -226,6 +226,6 @@ def _handle_propose(state: State, message: Propose) -> None:
 def _accept_forwarded(state: State, proposals: list[bytes], term: int) -> bool:
     if state.role is not RaftRole.LEADER or term not in (0, state.term):
         return False
-    if term and state.transferring_to != NOBODY and not state.leaving_at:
+    if term and state.transferring_to != NO_MEMBER and not state.leaving_at:
         return transfer.hold(state, proposals)
     return replication.propose(state, proposals)

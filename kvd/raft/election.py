@@ -15,12 +15,12 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.raft import membership, reads, roles, snapshots, transfer
-from kvd.raft.messages import NOBODY, RaftRole, RequestVote, TimeoutNow, VoteResponse
+from kvd.raft.messages import NO_MEMBER, RaftRole, RequestVote, TimeoutNow, VoteResponse
 from kvd.raft.quorum import VoteResult, majority, vote_result
 from kvd.raft.state import State
 
-CALM_ELECTIONS: Final = 300
-"""The number of election timeouts after which patience shrinks by one tick."""
+SUSPICION_DECAY_ELECTIONS: Final = 300
+"""The suspicion timeout shrinks by one tick after this many election timeouts."""
 
 # -- Timers ----------------------------------------------------------------------------
 
@@ -29,10 +29,12 @@ def tick(state: State) -> None:
     """Advance the election and heartbeat timers by one tick."""
     state.election_elapsed += 1
     state.is_persist_slow = state.persisting is not None
-    state.calm_ticks += 1
-    if state.calm_ticks >= CALM_ELECTIONS * state.config.election_ticks:
-        state.calm_ticks = 0
-        state.patience_ticks = max(state.patience_ticks_min, state.patience_ticks - 1)
+    state.stable_ticks += 1
+    if state.stable_ticks >= SUSPICION_DECAY_ELECTIONS * state.config.election_ticks:
+        state.stable_ticks = 0
+        state.suspicion_ticks = max(
+            state.suspicion_ticks_min, state.suspicion_ticks - 1
+        )
     if state.role is RaftRole.LEADER:
         _tick_leader(state)
     else:
@@ -45,17 +47,17 @@ def _tick_non_leader(state: State) -> None:
         state.favorite = None
     if state.role is RaftRole.FOLLOWER and state.is_sole_voter and state.may_campaign:
         campaign(state)  # A sole voter need not wait for the election timeout.
-    elif state.leader != NOBODY and _tolerates_false_alarms(state):
+    elif state.leader != NO_MEMBER and _tolerates_false_alarms(state):
         # The first tick may directly follow the leader's last message, so a whole
         # timeout has passed only after one more tick.
         if state.election_elapsed > state.config.election_ticks:
             _start_ranked_attempt(state)
-        elif state.election_elapsed > state.patience_ticks and _may_elect_early(state):
+        elif state.election_elapsed > state.suspicion_ticks and _may_elect_early(state):
             _request_early_pre_votes(state)
     elif state.election_elapsed >= state.election_timeout:
         if not state.may_campaign:
-            if state.leader != NOBODY:
-                roles.become_follower(state, state.term, NOBODY)
+            if state.leader != NO_MEMBER:
+                roles.become_follower(state, state.term, NO_MEMBER)
         elif state.role is not RaftRole.CANDIDATE or is_own_vote_durable(state):
             campaign(state)
 
@@ -71,7 +73,7 @@ def _tick_leader(state: State) -> None:
         state.election_elapsed = 0
         if config.check_quorum and not is_quorum_active(state):
             state.record_event("stepped_down", reason="lost contact with a quorum")
-            roles.become_follower(state, state.term, NOBODY)
+            roles.become_follower(state, state.term, NO_MEMBER)
             return
         for progress in state.progress.values():
             progress.was_active = progress.active
@@ -118,7 +120,7 @@ def _start_ranked_attempt(state: State) -> None:
         campaign(state)
         state.favorite = (state.log.last_term, state.log.last, state.me)
     else:
-        roles.become_follower(state, state.term, NOBODY)
+        roles.become_follower(state, state.term, NO_MEMBER)
 
 
 def _may_elect_early(state: State) -> bool:
@@ -163,7 +165,7 @@ def _yield_to_higher_rank(state: State, message: RequestVote) -> bool:
     elif state.favorite is None:
         return True
     else:
-        roles.become_follower(state, state.term, NOBODY)
+        roles.become_follower(state, state.term, NO_MEMBER)
     state.favorite = rank
     return True
 
@@ -255,7 +257,7 @@ def handle_vote_response(state: State, message: VoteResponse) -> None:
 def _tally_votes(state: State) -> None:
     result = vote_result(state.votes, state.configuration.voters)
     if result is VoteResult.LOST:
-        roles.become_follower(state, state.term, NOBODY)
+        roles.become_follower(state, state.term, NO_MEMBER)
     elif result is VoteResult.WON:
         if state.role is RaftRole.PRE_CANDIDATE:
             _start_election(state, transfer=False)
@@ -300,7 +302,7 @@ def may_vote_for(state: State, message: RequestVote) -> bool:
     """True if granting a vote request cannot conflict with a vote already cast."""
     return (
         state.vote == message.sender
-        or (state.vote == NOBODY and state.leader == NOBODY)
+        or (state.vote == NO_MEMBER and state.leader == NO_MEMBER)
         or (message.pre and message.term > state.term)
     )
 
@@ -338,7 +340,7 @@ def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> Non
     outdated = state.log.has_config_change_between(state.commit, commit)
     state.commit_to(commit)
     if outdated and state.role is not RaftRole.FOLLOWER:
-        roles.become_follower(state, state.term, NOBODY)
+        roles.become_follower(state, state.term, NO_MEMBER)
 
 
 def is_leadership_transfer_vote(state: State, message: RequestVote) -> bool:
@@ -362,7 +364,7 @@ def has_live_leader(state: State) -> bool:
     """
     return (
         state.config.check_quorum
-        and state.leader != NOBODY
+        and state.leader != NO_MEMBER
         and not state.suspects_leader
         and state.election_elapsed < state.config.election_ticks
     )

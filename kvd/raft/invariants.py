@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvd.errors import InvariantViolated
-from kvd.raft.messages import NOBODY, Entry, RaftRole
+from kvd.raft.messages import NO_MEMBER, Entry, RaftRole
 from kvd.raft.state import State
 
 
@@ -38,7 +38,7 @@ def check_term_advance(state: State, term: int) -> None:
 
 def check_single_vote(state: State, candidate: int) -> None:
     """Check that a member votes for only one candidate per term (paper 5.2)."""
-    if state.vote not in {NOBODY, candidate}:
+    if state.vote not in {NO_MEMBER, candidate}:
         raise InvariantViolated(
             f"tried to vote twice in term {state.term}: for {state.vote:x}, then for "
             f"{candidate:x}"
@@ -47,7 +47,7 @@ def check_single_vote(state: State, candidate: int) -> None:
 
 def check_single_leader(state: State, leader: int) -> None:
     """Check that there is at most one leader in a term (election safety)."""
-    if state.role is RaftRole.LEADER or state.leader not in {NOBODY, leader}:
+    if state.role is RaftRole.LEADER or state.leader not in {NO_MEMBER, leader}:
         raise InvariantViolated(
             f"two leaders in Raft term {state.term}: {state.leader:x} and {leader:x}"
         )

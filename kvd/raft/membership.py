@@ -15,7 +15,7 @@ from typing import assert_never
 from kvd.raft import reads, replication, roles, transfer
 from kvd.raft.codec import decode_config_change, encode_config_change
 from kvd.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     ConfigChange,
     ConfigChangeKind,
     ConfigChangeRejected,
@@ -63,7 +63,7 @@ def propose(state: State, change: ConfigChange) -> ConfigChangeRejection | None:
 
     :returns: the reason if the change was rejected, otherwise None.
     """
-    if state.leader == NOBODY:
+    if state.leader == NO_MEMBER:
         return ConfigChangeRejection.NO_LEADER
     if state.has_unapplied_config_change:
         return ConfigChangeRejection.PENDING
@@ -134,7 +134,7 @@ def on_elected_leader(state: State) -> None:
 
 def validate_change(state: State, change: ConfigChange) -> ConfigChangeRejection | None:
     """Return the leader's reason to reject a membership change, or None."""
-    if state.transferring_to != NOBODY or state.leaving_at:
+    if state.transferring_to != NO_MEMBER or state.leaving_at:
         return ConfigChangeRejection.TRANSFERRING
     if not state.has_committed_in_term:
         return ConfigChangeRejection.NOT_READY
@@ -201,7 +201,7 @@ def promotable_learner(state: State, among: Mapping[int, int]) -> int:
                 or (progress.state is ProgressState.REPLICATE and lag <= LAG_MAX)
             ):
                 return learner
-    return NOBODY
+    return NO_MEMBER
 
 
 def _has_enough_live_voters(
@@ -270,7 +270,7 @@ def _update_progress(state: State, member_id: int) -> None:
         # Count a new member as active, so that it has an election timeout to respond.
         added.active = True
         state.progress[member_id] = added
-    if state.transferring_to not in {NOBODY, *state.configuration.voters}:
+    if state.transferring_to not in {NO_MEMBER, *state.configuration.voters}:
         transfer.abort(state, "the target is no longer a voting member")
     state.send_wanted = True
     # Removing a voter shrinks the quorum, so pending entries and reads may now have
@@ -323,7 +323,7 @@ def _step_down(state: State) -> None:
     best = max(voters, key=lambda it: (it.match, it.writable, it.member_id))
     state.messages.append(TimeoutNow(best.member_id, state.me, state.term))
     state.record_event("stepped_down", reason="removed")
-    roles.become_follower(state, state.term, NOBODY)
+    roles.become_follower(state, state.term, NO_MEMBER)
 
 
 def skip_config_change(state: State) -> None:

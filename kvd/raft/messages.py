@@ -17,7 +17,7 @@ import attrs
 
 from kvd.base.value_class import ValueClass
 
-NOBODY: Final = 0
+NO_MEMBER: Final = 0
 ENTRIES_MAX: Final = 20_000
 """
 Maximum number of log entries in one Raft message.
@@ -60,7 +60,7 @@ class HardState(ValueClass):
 
     __slots__ = ("term", "vote", "commit")
 
-    def __init__(self, term: int = 0, vote: int = NOBODY, commit: int = 0) -> None:
+    def __init__(self, term: int = 0, vote: int = NO_MEMBER, commit: int = 0) -> None:
         self.term: Final = term
         self.vote: Final = vote
         self.commit: Final = commit

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     ConfirmedRead,
     Heartbeat,
     HeartbeatResponse,
@@ -38,7 +38,7 @@ def request_read_index(state: State, context: int) -> bool:
     :returns: False if there is no leader, or this leader has too many pending reads.
     """
     reads = state.reads
-    if state.leader == NOBODY:
+    if state.leader == NO_MEMBER:
         return False
     is_full = len(reads) >= state.config.reads_pending_max
     if state.role is RaftRole.LEADER:

@@ -12,7 +12,14 @@ from __future__ import annotations
 
 from kvd.errors import invariant
 from kvd.raft import election, invariants, membership, reads, replication, snapshots
-from kvd.raft.messages import NOBODY, Entry, HardState, PersistRequest, RaftRole, Ready
+from kvd.raft.messages import (
+    NO_MEMBER,
+    Entry,
+    HardState,
+    PersistRequest,
+    RaftRole,
+    Ready,
+)
 from kvd.raft.state import State
 
 
@@ -148,7 +155,7 @@ def on_persisted(state: State, persist: PersistRequest) -> None:
             # may tell its peers about that commit.
             if state.role is RaftRole.LEADER:
                 state.send_wanted = True
-            elif state.leader != NOBODY:
+            elif state.leader != NO_MEMBER:
                 replication.send_heartbeat_response(state, 0)
     if persist.snapshot is not None:
         snapshots.on_snapshot_persisted(state, persist.snapshot)

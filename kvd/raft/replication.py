@@ -13,7 +13,7 @@ from kvd.raft import invariants, transfer
 from kvd.raft.log import ENTRY_OVERHEAD_BYTES, Log, make_entries
 from kvd.raft.messages import (
     ENTRIES_MAX,
-    NOBODY,
+    NO_MEMBER,
     AppendEntries,
     AppendReceipt,
     AppendResponse,
@@ -54,7 +54,7 @@ def propose(state: State, proposals: Sequence[bytes]) -> bool:
     Append one log entry per proposal; return False if the leader rejects them all.
     """
     size = sum(len(data) + ENTRY_OVERHEAD_BYTES for data in proposals)
-    if state.transferring_to != NOBODY or state.leaving_at:
+    if state.transferring_to != NO_MEMBER or state.leaving_at:
         return False
     if not has_uncommitted_capacity(state, size):
         return False

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from kvd.raft import invariants, reads
 from kvd.raft.log import make_entries
-from kvd.raft.messages import NOBODY, EntryKind, RaftRole
+from kvd.raft.messages import NO_MEMBER, EntryKind, RaftRole
 from kvd.raft.progress import Progress
 from kvd.raft.state import State
 
@@ -28,12 +28,12 @@ def _change_role(state: State, role: RaftRole, term: int, leader: int) -> None:
     if term != state.term:
         if term == state.early_term:
             # The next leader may pause just as long, so back off until one stays.
-            state.patience_ticks = min(
-                2 * state.patience_ticks, state.config.election_ticks
+            state.suspicion_ticks = min(
+                2 * state.suspicion_ticks, state.config.election_ticks
             )
-            state.calm_ticks = 0
+            state.stable_ticks = 0
         state.term = term
-        state.vote = NOBODY
+        state.vote = NO_MEMBER
         state.after_sync.clear()  # Drop unsent responses from the old term.
     if leader != state.leader:
         state.leader = leader
@@ -47,7 +47,7 @@ def _change_role(state: State, role: RaftRole, term: int, leader: int) -> None:
 
 def become_follower(state: State, term: int, leader: int) -> None:
     """
-    Become a follower of ``leader``, which is ``NOBODY`` if none is known.
+    Become a follower of ``leader``, which is ``NO_MEMBER`` if none is known.
 
     The election timer keeps running, unless this member was the leader. Only a message
     from the leader or granting a vote resets it.
@@ -61,7 +61,7 @@ def become_follower(state: State, term: int, leader: int) -> None:
 
 def become_pre_candidate(state: State) -> None:
     """Start a pre-vote, which does not increment the term (thesis 9.6)."""
-    _change_role(state, RaftRole.PRE_CANDIDATE, state.term, NOBODY)
+    _change_role(state, RaftRole.PRE_CANDIDATE, state.term, NO_MEMBER)
     state.votes[state.me] = True
     state.election_elapsed = 0
     state.randomize_election_timeout()
@@ -69,7 +69,7 @@ def become_pre_candidate(state: State) -> None:
 
 def become_candidate(state: State) -> None:
     """Start a new term and vote for this member. The vote counts once it is durable."""
-    _change_role(state, RaftRole.CANDIDATE, state.term + 1, NOBODY)
+    _change_role(state, RaftRole.CANDIDATE, state.term + 1, NO_MEMBER)
     cast_vote(state, state.me)
     state.randomize_election_timeout()
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from kvd.errors import EntriesLost, InvariantViolated, invariant
 from kvd.raft.log import Log
 from kvd.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     Configuration,
     ConfirmedRead,
     Entry,
@@ -81,8 +81,8 @@ class State:
 
     :ivar favorite: during a ranked election attempt, the highest rank that this member
         has seen, including its own. A rank is (last term, last index, member ID).
-    :ivar patience_ticks: the silence after which a follower suspects its leader.
-    :ivar calm_ticks: the time since ``patience_ticks`` last changed.
+    :ivar suspicion_ticks: the silence after which a follower suspects its leader.
+    :ivar stable_ticks: the time since ``suspicion_ticks`` last changed.
     :ivar early_term: the term of the last early pre-vote that this member granted or
         won.
     :ivar held: forwarded proposals that wait for the outcome of a leadership transfer.
@@ -139,11 +139,11 @@ class State:
             snapshot.configuration if snapshot is not None else Configuration()
         )
         self.role = RaftRole.FOLLOWER
-        self.leader = NOBODY
+        self.leader = NO_MEMBER
         self.votes: dict[int, bool] = {}
         self.favorite: tuple[int, int, int] | None = None
-        self.patience_ticks = self.patience_ticks_min
-        self.calm_ticks = 0
+        self.suspicion_ticks = self.suspicion_ticks_min
+        self.stable_ticks = 0
         self.early_term = 0
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
@@ -152,7 +152,7 @@ class State:
 
         self.progress: dict[int, Progress] = {}
         self.round = 0
-        self.transferring_to = NOBODY
+        self.transferring_to = NO_MEMBER
         self.transfer_elapsed = 0
         self.held: list[bytes] = []
         self.held_bytes = 0
@@ -175,14 +175,14 @@ class State:
         self.wal_reads: tuple[WalRead, ...] = ()
         self.writable = True
         self.send_wanted = False
-        self.last_rejected_sender = NOBODY
+        self.last_rejected_sender = NO_MEMBER
         self.persisting: PersistRequest | None = None
         self.is_persist_slow = False
         self.sends_receipts = False
 
     @property
-    def patience_ticks_min(self) -> int:
-        """The patience in a calm cluster, short only if false alarms are harmless."""
+    def suspicion_ticks_min(self) -> int:
+        """The initial suspicion timeout, short only if false alarms are harmless."""
         config = self.config
         if config.early_elections and config.pre_vote and config.check_quorum:
             return max(2, config.election_ticks // 5)
@@ -190,10 +190,10 @@ class State:
 
     @property
     def suspects_leader(self) -> bool:
-        """True if this member's patience has run out, but not the election timeout."""
+        """True if the suspicion timeout has passed, but not the election timeout."""
         return (
-            self.leader not in (NOBODY, self.me)
-            and self.patience_ticks
+            self.leader not in (NO_MEMBER, self.me)
+            and self.suspicion_ticks
             <= self.election_elapsed
             < self.config.election_ticks
         )
@@ -205,7 +205,7 @@ class State:
 
     def end_transfer(self) -> None:
         """Forget the leadership transfer, and the proposals that were held for it."""
-        self.transferring_to = NOBODY
+        self.transferring_to = NO_MEMBER
         self.held = []
         self.held_bytes = 0
 
@@ -288,7 +288,7 @@ class State:
         that this member has not received yet may have added it. A sole voter always
         leads itself.
         """
-        if self.leader != NOBODY:
+        if self.leader != NO_MEMBER:
             return self.leader == member_id
         return self.applied_index == self.commit and not self.is_sole_voter
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from kvd.raft.log import ENTRY_OVERHEAD_BYTES, make_entries
 from kvd.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     EntryKind,
     LeadershipTransferRequest,
     RaftRole,
@@ -29,7 +29,7 @@ def start(state: State, target: int) -> bool:
         chooses a successor on its own, unless its disk holds up the removal.
     """
     if state.role is not RaftRole.LEADER:
-        if state.leader == NOBODY:
+        if state.leader == NO_MEMBER:
             return False
         state.messages.append(
             LeadershipTransferRequest(state.leader, state.me, 0, target)
@@ -94,7 +94,7 @@ def maybe_send_timeout_now(state: State, progress: Progress) -> None:
 
 def tick(state: State) -> None:
     """Abort a leadership transfer that takes longer than an election timeout."""
-    if state.transferring_to != NOBODY:
+    if state.transferring_to != NO_MEMBER:
         state.transfer_elapsed += 1
         if state.transfer_elapsed >= state.config.election_ticks:
             abort(state, "it took longer than an election timeout")

@@ -163,7 +163,9 @@ class RandomFaultRun:
                 if leader.state.is_member(member.id)
             ):
                 return
-        raise AssertionError(f"no calm: {[(m.id, m.raft.status()) for m in network]}")
+        raise AssertionError(
+            f"did not settle: {[(m.id, m.raft.status()) for m in network]}"
+        )
 
 
 class RandomRemovalRun(RandomFaultRun):

@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from kvd.raft.election import CALM_ELECTIONS
+from kvd.raft.election import SUSPICION_DECAY_ELECTIONS
 from kvd.raft.messages import AppendEntries, ConfigChangeKind, RequestVote, VoteResponse
 from tests.raft.network import (
     Network,
@@ -14,7 +14,7 @@ from tests.raft.network import (
 )
 
 
-def calm_cluster(size=3, **config):
+def stable_cluster(size=3, **config):
     network = Network(range(1, size + 1), **{"early_elections": True} | config)
     network.elect(1)
     return network
@@ -34,16 +34,16 @@ def pause_leader(network, ticks):
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize(("ticks", "terms"), [(2, 0), (3, 1)])
 def test_leader_is_replaced_after_three_silent_ticks(size, ticks, terms):
-    assert pause_leader(calm_cluster(size), ticks) == terms
+    assert pause_leader(stable_cluster(size), ticks) == terms
 
 
 @pytest.mark.parametrize("option", ["early_elections", "pre_vote", "check_quorum"])
 def test_early_elections_need_the_option_and_harmless_false_alarms(option):
-    assert pause_leader(calm_cluster(**{option: False}), 9) == 0
+    assert pause_leader(stable_cluster(**{option: False}), 9) == 0
 
 
 def test_member_without_the_option_ignores_early_pre_votes():
-    network = calm_cluster()
+    network = stable_cluster()
     network[2].config = attrs.evolve(network[2].config, early_elections=False)
     network.restart(2)
     network.tick(1)
@@ -51,7 +51,7 @@ def test_member_without_the_option_ignores_early_pre_votes():
 
 
 def test_members_with_unwritable_disks_keep_a_silent_leader():
-    network = calm_cluster()
+    network = stable_cluster()
     for member in network:
         member.raft.report_disk_health(writable=False)
     assert pause_leader(network, 9) == 0
@@ -60,16 +60,16 @@ def test_members_with_unwritable_disks_keep_a_silent_leader():
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("ticks", [3, 5, 9])
 def test_leadership_settles_if_every_leader_pauses(size, ticks):
-    network = calm_cluster(size)
+    network = stable_cluster(size)
     terms = [pause_leader(network, ticks) for _ in range(15)]
     assert terms[0] == 1
     assert not any(terms[5:])
 
 
-def test_patience_recovers_in_a_calm_cluster():
-    network = calm_cluster(election_ticks=5)
+def test_suspicion_timeout_recovers_in_a_stable_cluster():
+    network = stable_cluster(election_ticks=5)
     assert [pause_leader(network, 3) for _ in range(2)] == [1, 0]
-    network.tick(count=2 * CALM_ELECTIONS * 5)
+    network.tick(count=2 * SUSPICION_DECAY_ELECTIONS * 5)
     assert pause_leader(network, 3) == 1
 
 

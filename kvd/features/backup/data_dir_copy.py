@@ -19,7 +19,7 @@ import attrs
 from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk
 from kvd.errors import StorageError
-from kvd.raft.messages import NOBODY, Entry, HardState, SnapshotMeta
+from kvd.raft.messages import NO_MEMBER, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.contents import BackupChecksum, DataDirContents, read_contents
 from kvd.replica.storage.data_dir import (
     DataDir,
@@ -217,7 +217,7 @@ class _BackupTarget:
             contents.entries,
             # Mark all entries as committed, because the source's commit index on disk
             # may not cover the last acknowledged writes.
-            HardState(contents.last_term, vote=NOBODY, commit=contents.last_index),
+            HardState(contents.last_term, vote=NO_MEMBER, commit=contents.last_index),
         )
         self._data.write_identity(identity, backup_of=contents.identity)
         self._checksum = checksum.finish()
@@ -236,7 +236,7 @@ class _BackupTarget:
             draft.append(chunk)
         draft.finish()
         directory.rename_to_final_name(draft)
-        end = HardState(meta.term, vote=NOBODY, commit=meta.index + len(entries))
+        end = HardState(meta.term, vote=NO_MEMBER, commit=meta.index + len(entries))
         self._write_wal(identity, meta, entries, end)
         self._data.write_identity(identity, backup_of=identity)
 

@@ -31,7 +31,7 @@ class FairShareNode:
     :ivar price: virtual seconds that one second of CPU time costs this node.
     :ivar virtual_seconds: the CPU time that it used while others waited, times its
         price. Of the siblings that have work, the one with the lowest value runs next.
-    :ivar floor_seconds: the virtual time of the child that ran last.
+    :ivar min_virtual_seconds: the virtual time of the child that ran last.
     :ivar queue: a heap of the children that have work.
     :ivar is_queued: whether the node is in its parent's queue, or running.
     :ivar reserved_bytes: the memory that is reserved for it and its descendants.
@@ -41,7 +41,7 @@ class FairShareNode:
         self.parent = parent
         self.price: Final = price
         self.virtual_seconds = 0.0
-        self.floor_seconds = 0.0
+        self.min_virtual_seconds = 0.0
         self.queue: Final[list[tuple[float, int, FairShareNode]]] = []
         self.is_queued = False
         self.reserved_bytes = 0

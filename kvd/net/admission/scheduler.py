@@ -39,7 +39,7 @@ The CPU time that all clients together may use in one reactor iteration.
 A write takes two iterations, so another busy client delays it by about twice this time.
 """
 
-TURN_SECONDS: Final = 0.001
+TIME_SLICE_SECONDS: Final = 0.001
 """
 The CPU time after which a task should yield if other clients are waiting. Each busy
 client delays another client's request by about this much.
@@ -205,7 +205,7 @@ class Scheduler:
         if self.current is not None:
             seconds = now - self.since
             return seconds < self._left_seconds and (
-                seconds < TURN_SECONDS or not self.root.queue
+                seconds < TIME_SLICE_SECONDS or not self.root.queue
             )
         if not self._background_until:
             self._background_until = now + QUANTUM_SECONDS
@@ -318,10 +318,12 @@ class Scheduler:
         """
         while share.parent is not None and not share.is_queued:
             parent = share.parent
-            floor = parent.floor_seconds
+            minimum = parent.min_virtual_seconds
             # Advance the virtual time of a client or connection that was idle, so that
             # it cannot save up CPU time by idling.
-            seconds = min(max(share.virtual_seconds, floor), floor + _DEBT_SECONDS_MAX)
+            seconds = min(
+                max(share.virtual_seconds, minimum), minimum + _DEBT_SECONDS_MAX
+            )
             share.virtual_seconds, share.is_queued = seconds, True
             self._sequence += 1
             heappush(parent.queue, (seconds, self._sequence, share))
@@ -355,7 +357,7 @@ class Scheduler:
         share = self.root
         while share.queue:
             seconds, _, child = heappop(share.queue)
-            share.floor_seconds = max(share.floor_seconds, seconds)
+            share.min_virtual_seconds = max(share.min_virtual_seconds, seconds)
             path.append(child)
             share = child
         flow = cast(Flow, share)

@@ -178,9 +178,9 @@ class Http2Stream:
             # Do not reset the stream with ENHANCE_YOUR_CALM. gRPC clients report that
             # as RESOURCE_EXHAUSTED, which wrongly implies that a write was not applied,
             # and from which etcd's clients do not resume a watch.
-            is_calm = is_shed and self.headers.is_read_only
-            is_calm = is_calm and self.is_response_complete
-            code = frames.ENHANCE_YOUR_CALM if is_calm else frames.INTERNAL_ERROR
+            may_reject = is_shed and self.headers.is_read_only
+            may_reject = may_reject and self.is_response_complete
+            code = frames.ENHANCE_YOUR_CALM if may_reject else frames.INTERNAL_ERROR
             self.layer.reset(self, code)
         elif is_shed:
             self.receiver.cancel_to_free_memory(self)

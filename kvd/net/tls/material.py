@@ -243,7 +243,7 @@ def _validate_certificate(certificate: x509.Certificate) -> None:
     """
     Force the lazy parsing of every certificate field that is used later.
 
-    :raises PARSE_ERRORS: a field is malformed.
+    Raises one of ``PARSE_ERRORS`` if a field is malformed.
     """
     normalize_name(certificate.subject)
     certificate.public_key()
@@ -254,7 +254,7 @@ def _validate_crl(revocations: x509.CertificateRevocationList) -> None:
     """
     Force the lazy parsing of every field of a revocation list.
 
-    :raises PARSE_ERRORS: a field is malformed.
+    Raises one of ``PARSE_ERRORS`` if a field is malformed.
     """
     normalize_name(revocations.issuer)
     _ = revocations.next_update_utc

@@ -212,7 +212,7 @@ def usage_problem(certificate: x509.Certificate, usage: x509.ObjectIdentifier) -
 
     As in Go, only the extended key usage counts, and only if it is present.
 
-    :raises PARSE_ERRORS: an extension is malformed.
+    Raises one of ``PARSE_ERRORS`` if an extension is malformed.
     """
     usages = find_extension(certificate, x509.ExtendedKeyUsage)
     if usages is None or usage in usages or Usage.ANY_EXTENDED_KEY_USAGE in usages:

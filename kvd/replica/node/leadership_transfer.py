@@ -7,7 +7,7 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.raft.messages import NOBODY
+from kvd.raft.messages import NO_MEMBER
 from kvd.raft.progress import ProgressState
 from kvd.raft.quorum import majority
 from kvd.raft.status import ProgressStatus, RaftStatus
@@ -26,7 +26,7 @@ def choose_successor(status: RaftStatus) -> int:
         key=lambda voter: (_can_lead(voter, status), voter.match, voter.member_id),
         default=None,
     )
-    return NOBODY if best is None else best.member_id
+    return NO_MEMBER if best is None else best.member_id
 
 
 def choose_writable_successor(status: RaftStatus, *, can_save: bool) -> int:
@@ -43,7 +43,7 @@ def choose_writable_successor(status: RaftStatus, *, can_save: bool) -> int:
     has_quorum = len(saving) + can_save >= majority(len(status.configuration.voters))
     if has_quorum and any(_can_lead(voter, status) for voter in voters):
         return choose_successor(status)
-    return NOBODY
+    return NO_MEMBER
 
 
 def _responsive_voters(status: RaftStatus) -> list[ProgressStatus]:

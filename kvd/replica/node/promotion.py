@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.errors import ReconfigurationRejected, Unavailable
-from kvd.raft.messages import NOBODY, ConfigChange, ConfigChangeKind
+from kvd.raft.messages import NO_MEMBER, ConfigChange, ConfigChangeKind
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.members import MemberRecord
@@ -68,7 +68,7 @@ class LearnerPromoter:
             and self.is_wanted(record)
         }
         learner = self._raft.promotable_learner(self._required_indexes)
-        if learner == NOBODY:
+        if learner == NO_MEMBER:
             return
         _log.info(
             "learner {learner:x} has caught up; promoting it to a voting member",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvd.errors import invariant
-from kvd.raft.messages import NOBODY, HardState
+from kvd.raft.messages import NO_MEMBER, HardState
 from kvd.replica.storage.records import RaftStateRecord, SnapshotReference
 
 
@@ -76,7 +76,7 @@ class LogState:
             newer = mark.term > state.term
             self.hard_state = HardState(
                 term=mark.term if newer else state.term,
-                vote=NOBODY if newer else state.vote,
+                vote=NO_MEMBER if newer else state.vote,
                 commit=mark.index,
             )
         self.mark_index = max(self.mark_index, mark.index)
@@ -103,7 +103,7 @@ class LogState:
         old = self.hard_state
         invariant(new.term >= old.term, "the current term decreased")
         invariant(
-            new.term > old.term or old.vote in {NOBODY, new.vote},
+            new.term > old.term or old.vote in {NO_MEMBER, new.vote},
             "tried to vote twice in one term",
         )
         invariant(new.commit >= old.commit, "the commit index decreased")

@@ -175,7 +175,7 @@ class _SparseLog:
         # The indexes of salvaged entries that an unreadable WAL record may have
         # overwritten. Later entries may come from a different leader's log, so salvage
         # normally stops at such an entry.
-        self._doubtful: set[int] = set()
+        self._suspect_indexes: set[int] = set()
 
     def read(
         self,
@@ -236,7 +236,7 @@ class _SparseLog:
             and previous.term != first.term
             and previous.index > self._commit
         ):
-            self._doubtful.add(previous.index)
+            self._suspect_indexes.add(previous.index)
         self._is_after_gap = False
         for entry in save.entries:
             if entry.index > self._snapshot.index:
@@ -246,7 +246,7 @@ class _SparseLog:
     def _set_last_index(self, index: int) -> None:
         for replaced in range(index + 1, self._last_index + 1):
             self._entries.pop(replaced, None)
-            self._doubtful.discard(replaced)
+            self._suspect_indexes.discard(replaced)
         self._last_index, self._is_end_known = index, True
 
     def salvageable_entries(self, *, skip_lost: bool) -> tuple[Entry, ...]:
@@ -276,7 +276,9 @@ class _SparseLog:
                 # An entry with a lower term than its predecessor is obsolete: the
                 # snapshot or a lost WAL record replaced it.
                 continue
-            if not skip_lost and (index > previous + 1 or previous in self._doubtful):
+            if not skip_lost and (
+                index > previous + 1 or previous in self._suspect_indexes
+            ):
                 return
             if index > previous + 1:
                 self._notes.append(

@@ -12,7 +12,7 @@ from twisted.internet.protocol import Factory
 
 from kvd.base.class_logger import ClassLogger
 from kvd.errors import PeerError
-from kvd.raft.messages import NOBODY, InstallSnapshot, Message
+from kvd.raft.messages import NO_MEMBER, InstallSnapshot, Message
 from kvd.replica.transport.commands import (
     DIRECTORY_CHANGED_REASON,
     ConnectionPurpose,
@@ -185,7 +185,7 @@ class PeerListener:
                 f"cluster ID mismatch: member {hello.member_id:x} of cluster "
                 f"{hello.cluster_id:x} tried to connect to cluster {ours.cluster_id:x}",
             )
-        is_impostor = hello.member_id in {ours.member_id, NOBODY}
+        is_impostor = hello.member_id in {ours.member_id, NO_MEMBER}
         if hello.expected != ours.member_id or is_impostor:
             return HelloRejection(
                 RejectionCode.OTHER_MEMBER,

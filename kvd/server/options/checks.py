@@ -98,14 +98,14 @@ def proxy_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str
 
 def _missing_port_problems(config: Config, *, proxy: bool) -> Iterator[str]:
     """Yield an error if an embedded service needs a port that it was not given."""
-    is_alone = (
+    is_single_member = (
         len(config.initial_cluster) == 1
         and config.initial_cluster_state == "new"
         and not config.autopilot
     )
     if proxy and not config.client_urls:
         yield "listen-client-urls: must be set for an embedded proxy"
-    elif not (proxy or is_alone or config.listen_peer_urls):
+    elif not (proxy or is_single_member or config.listen_peer_urls):
         yield (
             "listen-peer-urls: must be set for an embedded member that has peers, for "
             f"example to {config.initial_advertise_peer_urls[0]}"

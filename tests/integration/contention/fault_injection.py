@@ -97,7 +97,7 @@ class FaultInjectionRun:
         :param enough: returns whether enough work has been done to check.
         :param at_rest: returns whether all started work has finished.
         :return: the workers' merged logs.
-        :raises Failed: if a worker fails or a condition is not reached in time.
+        :raises WorkerFailed: if a worker fails or a condition is not reached in time.
         """
         self._directory.mkdir(parents=True)
         try:

@@ -94,7 +94,7 @@ class RoleContext:
         """
         Await a Deferred, canceling it if the worker shuts down.
 
-        :raises Over: if the worker is shutting down.
+        :raises WorkerStopping: if the worker is shutting down.
         """
         if self.over:
             waited.cancel()

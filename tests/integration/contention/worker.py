@@ -78,7 +78,7 @@ class Worker:
         """
         Wait for the process to exit.
 
-        :raises Failed: if it does not exit in time, or exits with an error.
+        :raises WorkerFailed: if it does not exit in time, or exits with an error.
         """
         try:
             status = self._process.wait(END_SECONDS)

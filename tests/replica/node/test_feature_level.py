@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from twisted.internet.task import Clock
 
-from kvd.raft.messages import NOBODY
+from kvd.raft.messages import NO_MEMBER
 from kvd.replica.node.promotion import LearnerPromoter
 from kvd.store.membership.feature_level import FIRST
 from kvd.store.membership.machine import ClusterMachine
@@ -76,7 +76,8 @@ def test_learner_below_the_cluster_feature_level_is_not_promoted():
     requested = []
     context = SimpleNamespace(
         raft=SimpleNamespace(
-            commit=7, promotable_learner=lambda among: requested.append(among) or NOBODY
+            commit=7,
+            promotable_learner=lambda among: requested.append(among) or NO_MEMBER,
         ),
         cluster=cluster,
         clock=Clock(),

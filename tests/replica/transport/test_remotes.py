@@ -28,7 +28,7 @@ from tests.replica.transport.network import (
 )
 from tests.replica.transport.raw_peer import RawPeerClient
 
-NOBODY = 0
+NO_MEMBER = 0
 HEARTBEAT = Heartbeat(2, 1, 5, 0, 1)
 HEARTBEAT_RESPONSE = HeartbeatResponse(1, 2, 5, 1)
 STORED = AppendResponse(1, 2, 5, 9, False, 0, 0)
@@ -40,7 +40,7 @@ def leader_and_newcomer(settings=None):
     """
     cluster = TransportCluster(settings=settings)
     one, two = cluster.members
-    two.leader = NOBODY
+    two.leader = NO_MEMBER
     two.transport.start()
     one.set_known_peers(two).transport.start()
     cluster.run(0.01)
@@ -123,7 +123,7 @@ def test_handshake_with_member_id_zero_is_rejected():
     # A connection with ID 0 would count as neither verified nor awaiting a handshake.
     cluster = leader_and_newcomer()
     impostor = RawPeerClient(cluster, cluster.members[1]).hello(
-        member=NOBODY, expected=2
+        member=NO_MEMBER, expected=2
     )
     assert impostor.closed
     assert impostor.hello_response()["refusal"] == RejectionCode.OTHER_MEMBER.value

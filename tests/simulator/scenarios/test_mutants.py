@@ -27,7 +27,7 @@ from kvd.raft import (
 from kvd.raft.core import Raft
 from kvd.raft.log import Log
 from kvd.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     Configuration,
     EntryKind,
     RaftRole,
@@ -147,7 +147,7 @@ def test_simulator_finds_vote_that_is_not_persisted():
     class Forgetful(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if hard_state is not None:
-                hard_state = hard_state._replace(vote=NOBODY)
+                hard_state = hard_state._replace(vote=NO_MEMBER)
             self._real.save_with_callback(saved, hard_state, entries, snapshot)
 
     expect(
@@ -676,8 +676,8 @@ def test_simulator_finds_removed_leader_that_transfers_leadership_too_early(
 def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):
     def promotable(state, among):
         if state.role is not RaftRole.LEADER or state.has_unapplied_config_change:
-            return NOBODY
-        return min(state.configuration.learners, default=NOBODY)
+            return NO_MEMBER
+        return min(state.configuration.learners, default=NO_MEMBER)
 
     monkeypatch.setattr(membership, "promotable_learner", promotable)
     monkeypatch.setattr(

@@ -51,14 +51,14 @@ class ClusterClients:
     The v2 and v3 clients of one cluster.
 
     :param name: ``source`` or ``target``, for use in messages.
-    :param patience_seconds: how long a request is retried.
+    :param retry_seconds: how long a request is retried.
     """
 
     name: str
     v2: Client
     v3: V3Client
     report: Reporter
-    patience_seconds: float = inf
+    retry_seconds: float = inf
     _reported_seconds: float = attrs.field(default=-inf, init=False)
 
     async def send(
@@ -72,7 +72,7 @@ class ClusterClients:
         :raises ClientError: if the error is permanent.
         """
         send = partial(request, *args, **kwargs)
-        deadline = self.v3.clock.seconds() + self.patience_seconds
+        deadline = self.v3.clock.seconds() + self.retry_seconds
         return await self.v3.retries.until_response(
             send, retry_if=self._should_retry, deadline_seconds=deadline
         )

@@ -96,7 +96,7 @@ def connect_end(context: Context, request_seconds: float = 0.0) -> ClusterEnd:
         limits=limits,
         observe=print_request if context.is_set("debug") else None,
     )
-    clients.patience_seconds = total_seconds
+    clients.retry_seconds = total_seconds
     context.closing.callback(lambda: run_coroutine(clients.close()))
     return ClusterEnd(cluster, clients, BAD_ARGUMENTS if is_v3 else SERVER_ERROR)
 
