@@ -80,7 +80,7 @@ class Tally:
     seeds: int = 0
     operations: int = 0
     reached: Counter[str] = attrs.Factory(Counter)
-    happened: Counter[str] = attrs.Factory(Counter)
+    occurrences: Counter[str] = attrs.Factory(Counter)
     failures: list[Report] = attrs.Factory(list)
 
     def add(self, report: Report) -> None:
@@ -89,7 +89,7 @@ class Tally:
         for name, count in report.counts.items():
             if count:
                 self.reached[name] += 1
-                self.happened[name] += count
+                self.occurrences[name] += count
         if report.problem:
             self.failures.append(report)
 
@@ -101,7 +101,8 @@ class Tally:
         lines = [f"{'fault or event':<26}{'seeds':>8}{'share':>8}{'times':>9}"]
         lines += [
             f"{name:<26}{self.reached[name]:>8}"
-            f"{self.reached[name] / max(1, self.seeds):>8.1%}{self.happened[name]:>9}"
+            f"{self.reached[name] / max(1, self.seeds):>8.1%}"
+            f"{self.occurrences[name]:>9}"
             for name in sorted(self.reached)
         ]
         return "\n".join(lines)

@@ -23,7 +23,7 @@ from tests.simulator.event_log import (
     read_locally,
 )
 from tests.simulator.linearizability import KeyState, Operation, Outcome
-from tests.simulator.wandering_client import WanderingClient
+from tests.simulator.roaming_client import RoamingClient
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster
@@ -90,7 +90,8 @@ class Histories:
         self.given_up: dict[str, float] = {}
         self.ttl_keys: dict[str, int] = {}
         self.local_reads: list[LocalRead] = []
-        self.answers: list[tuple[str, int, int]] = []  # watcher, waitIndex, event index
+        # The watcher, its waitIndex and the event's index.
+        self.watch_responses: list[tuple[str, int, int]] = []
 
 
 def outcome_of(value: object) -> Outcome:
@@ -335,7 +336,7 @@ def command_of(operation: Operation, expiration_ns: int | None) -> bytes:
     )
 
 
-class WatchingClient(WanderingClient):
+class WatchingClient(RoamingClient):
     """Follows all events with waitIndex, from one member to the next."""
 
     def __init__(self, number: int, cluster: CheckedCluster, random: Random) -> None:
@@ -375,7 +376,9 @@ class WatchingClient(WanderingClient):
         if generation != self._generation or event is None:
             return
         index = event.node.modified_index
-        self._cluster.histories.answers.append((self.name, self.next_index, index))
+        self._cluster.histories.watch_responses.append(
+            (self.name, self.next_index, index)
+        )
         self.next_index = index + 1
         if self.watch is None or not self.watch.stream:
             self.watch = None

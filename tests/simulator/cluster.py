@@ -199,7 +199,7 @@ class CheckedCluster(SimulatedCluster):
 
     def power_cut(self, machine: OperatedMachine) -> None:
         """Cut a machine's power, which may lose unsynced data, and restart it later."""
-        self._note_end(machine, "power cut")
+        self._trace_exit(machine, "power cut")
         disk = machine.disk
         torn, undone = disk.torn, disk.undone
         super().power_cut(machine)
@@ -213,10 +213,10 @@ class CheckedCluster(SimulatedCluster):
         self._restart_later(machine)
 
     def _end_process(self, machine: OperatedMachine, why: str = "killed") -> None:
-        self._note_end(machine, why)
+        self._trace_exit(machine, why)
         super().kill(machine)
 
-    def _note_end(self, machine: OperatedMachine, why: str) -> None:
+    def _trace_exit(self, machine: OperatedMachine, why: str) -> None:
         if machine.run is not None:
             self.note(f"{why} {machine.member_id}")
 

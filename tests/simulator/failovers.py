@@ -9,8 +9,8 @@ from kvd.store.membership.feature_level import BOUND_PROPOSALS
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.protobuf import messages as pb
 from kvd.store.v2.commands import Command, Op, encode_command
+from tests.simulator.availability import AvailabilityChecker, SendRequest
 from tests.simulator.invariants import Violated
-from tests.simulator.lasting_faults import AvailabilityChecker, SendRequest
 from tests.simulator.member import CheckedRun
 
 ELECTION_SECONDS_MAX: Final = 0.1

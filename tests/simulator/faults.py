@@ -33,7 +33,7 @@ FORCED_SECONDS_MAX = 5.0
 TRIES, TRY_SECONDS = 5, 0.15
 """How often, and at what interval, to retry a fault that is not yet possible."""
 
-LASTING = ("partition", "one_way_cut")
+LONG_FAULTS = ("partition", "one_way_cut")
 LONG_SHARE, LONG_FACTOR = 0.2, 5.0
 """This share of partitions lasts this much longer, to outlast request timeouts."""
 
@@ -124,7 +124,7 @@ class Nemesis:
         self._cluster.counts[name] += 1
         if undo is not no_undo:
             seconds = 0.2 + 2.5 * self._random.random()
-            if name in LASTING and self._random.random() < LONG_SHARE:
+            if name in LONG_FAULTS and self._random.random() < LONG_SHARE:
                 seconds *= LONG_FACTOR
             self._cluster.virtual_time.after(seconds, self._undo, undo)
         return True

@@ -274,12 +274,12 @@ def _real_time_violations(known: Sequence[Operation]) -> Iterable[str]:
         if not is_return:
             least[id(operation)] = newest
             continue
-        floor = least[id(operation)]
-        if outcome.etcd_index < floor or (
-            _is_write(operation) and outcome.etcd_index == floor
+        minimum = least[id(operation)]
+        if outcome.etcd_index < minimum or (
+            _is_write(operation) and outcome.etcd_index == minimum
         ):
             yield (
-                f"index {floor} had been answered before {operation} "
+                f"index {minimum} had been answered before {operation} "
                 f"began, which has {outcome.etcd_index}"
             )
         newest = max(newest, outcome.etcd_index)

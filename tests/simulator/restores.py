@@ -10,16 +10,16 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.v3.calls import Caller
 from kvd.store.protobuf.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from tests.simulator.invariants import Violated
+from tests.simulator.roaming_client import RoamingClient
 from tests.simulator.v3_auth_client import AS_ROOT
 from tests.simulator.v3_clients import PREFIX, PREFIX_END, SimulatedOutlet
-from tests.simulator.wandering_client import WanderingClient
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster
     from tests.simulator.member import CheckedRun
 
 
-class ReconnectingClient(WanderingClient):
+class ReconnectingClient(RoamingClient):
     """
     Resumes the watches of the old cluster at each member of the restored one.
 

@@ -8,6 +8,7 @@ from random import Random
 
 import attrs
 
+from tests.simulator.availability import PAUSE_SECONDS
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.faults import (
     FAILOVER_FAULTS,
@@ -17,7 +18,6 @@ from tests.simulator.faults import (
     SINGLE_MEMBER_FORCED,
     STALL_FAULTS,
 )
-from tests.simulator.lasting_faults import PAUSE_SECONDS
 from tests.simulator.ledger import OLD
 from tests.simulator.member import Factories
 from tests.simulator.restores import ReconnectingClient
@@ -61,7 +61,7 @@ Each flag is drawn independently, so every combination occurs. Adding a flag doe
 change the rest of any seed's plan.
 """
 
-FINAL_CHECKS = {"lasting": 1, "delays": 2, "failovers": 4, "single_faults": 2}
+FINAL_CHECKS = {"availability": 1, "delays": 2, "failovers": 4, "single_faults": 2}
 """The weights of the availability checks. A run ends with at most one of them."""
 
 
@@ -80,7 +80,7 @@ class SeedPlan:
     :ivar upgrades: whether a rolling upgrade is performed.
     :ivar v3: whether v3 clients run.
     :ivar v3_grants: whether v3 users and roles are changed.
-    :ivar lasting: whether the run ends by checking availability during faults.
+    :ivar availability: whether the run ends by checking availability during faults.
     :ivar delays: whether the run ends by checking slow disks and a paused member.
     :ivar failovers: whether the run ends by checking that failovers fail no request.
     :ivar single_faults: whether the run ends by checking that a frozen disk, slow links
@@ -109,7 +109,7 @@ class SeedPlan:
     upgrades: bool = False
     v3: bool = False
     v3_grants: bool = False
-    lasting: bool = False
+    availability: bool = False
     delays: bool = False
     failovers: bool = False
     single_faults: bool = False
@@ -195,7 +195,7 @@ def _with_final_check(plan: SeedPlan) -> SeedPlan:
     random = _draw(plan.seed, "final check")
     (check,) = random.choices(tuple(FINAL_CHECKS), tuple(FINAL_CHECKS.values()))
     outlasts_pause = plan.tuning.request_timeout_seconds > PAUSE_SECONDS
-    if not plan.forced and (outlasts_pause or check == "lasting"):
+    if not plan.forced and (outlasts_pause or check == "availability"):
         return attrs.evolve(plan, **{check: True})
     if random.random() < 2 / 5:
         return plan

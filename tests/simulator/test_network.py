@@ -88,7 +88,7 @@ def test_member_can_respond_over_an_inbound_connection(pair):
     newcomer.transport.send([response])
     pair.virtual_time.run(1)
     assert pair.one.recorded == [], "unknown members are rejected"
-    newcomer.strangers = True
+    newcomer.accepts_unknown_peers = True
     newcomer.transport.send([response])
     pair.one.transport.send([beat(2, to=3)])
     pair.virtual_time.run(2)

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING
 
 from kvd.frontend.v3.calls import Caller
 from tests.simulator.auth_client import AuthClient
+from tests.simulator.availability import AvailabilityChecker
 from tests.simulator.clients import KEYS, TREES, SimulatedClient, WatchingClient
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.event_log import read_locally
 from tests.simulator.failovers import FailoverChecker
 from tests.simulator.faults import Nemesis
 from tests.simulator.invariants import Violated
-from tests.simulator.lasting_faults import AvailabilityChecker
 from tests.simulator.ledger import NEW, LedgerClient
 from tests.simulator.linearizability import (
     KeyState,
@@ -88,7 +88,9 @@ class Trial:
             )
             for number in range(first_client, first_client + plan.clients)
         ]
-        self._granting = AuthClient(number, cluster, Random(f"{self._seed} granting"))
+        self._auth_client = AuthClient(
+            number, cluster, Random(f"{self._seed} granting")
+        )
         self._upgrades = Upgrades(
             cluster, Random(f"{self._seed} upgrades"), plan.first_level
         )
@@ -99,7 +101,7 @@ class Trial:
             Random(f"{self._seed} space"),
             ROOT_CALLER if plan.v3_grants else Caller(),
         )
-        self._v3_granting = V3AuthClient(
+        self._v3_auth_client = V3AuthClient(
             number, cluster, Random(f"{self._seed} v3 granting")
         )
         self._v3_clients = [
@@ -133,11 +135,11 @@ class Trial:
             for v3_watcher in self._v3_watchers:
                 v3_watcher.start()
         if self._plan.v3_grants:
-            self._v3_granting.start()
+            self._v3_auth_client.start()
         if self._plan.has_quota:
             self._space.start()
         if self._plan.grants:
-            self._granting.start()
+            self._auth_client.start()
         if self._plan.upgrades:
             self._upgrades.start()
             self._ledger.start()
@@ -198,9 +200,9 @@ class Trial:
                 f"liveness: no write in {SETTLE_ELECTIONS} election timeouts after "
                 f"everything was healed"
             )
-        self._granting.stop()
+        self._auth_client.stop()
         self._space.stop()
-        self._v3_granting.stop()
+        self._v3_auth_client.stop()
         for v3_client in self._v3_clients:
             v3_client.stop()
         if self._plan.upgrades:
@@ -225,7 +227,7 @@ class Trial:
             cluster.run(DELAY_SECONDS_MAX)
             self._space.check()
             self._wait("members to catch up", self._members_lag)
-        if self._plan.lasting:
+        if self._plan.availability:
             AvailabilityChecker(cluster, Random(f"{self._seed} lasting")).check()
             cluster.heal()
             self._wait("members to catch up", self._members_lag)
@@ -304,7 +306,7 @@ class Trial:
         if not self.cluster.is_lost:
             self._check_members()
         histories, event_log = self.cluster.histories, self.cluster.event_log
-        for who, since, index in histories.answers:
+        for who, since, index in histories.watch_responses:
             event_log.check_next_event(since, index, who=who)
         for one in histories.local_reads:
             event_log.check_local_read(one)

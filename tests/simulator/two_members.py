@@ -65,7 +65,7 @@ class FakeMember:
         self.member_id = member_id
         self.rejection = ""
         self.addresses = {url(member_id)}
-        self.strangers = False
+        self.accepts_unknown_peers = False
         self.reader = None
         self.writers = []
         machine = MachineClock(network.virtual_time, epoch_ns=0)
@@ -88,7 +88,7 @@ class FakeMember:
         return self.member_id
 
     def admits(self, hello):
-        return self.strangers or self.transport.knows(hello)
+        return self.accepts_unknown_peers or self.transport.knows(hello)
 
     def open_snapshot(self):
         if self.reader is None:

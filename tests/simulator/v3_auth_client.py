@@ -72,15 +72,15 @@ class V3AuthClient(RandomClient):
     """
 
     think_seconds = 0.05
-    _has_begun = False
+    _has_started = False
     _token = ""
     _issued_at = -inf
 
     def _send_request(self, run: CheckedRun) -> None:
         random = self._random
         self._count += 1
-        self._has_begun |= run.v3.accounts.enabled
-        if not self._has_begun:
+        self._has_started |= run.v3.accounts.enabled
+        if not self._has_started:
             for request in _SETUP_REQUESTS:
                 self._propose(run, request, AS_ROOT)
             return

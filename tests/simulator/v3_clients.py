@@ -33,9 +33,9 @@ from kvd.store.protobuf.messages import (
 from tests.simulator.event_log import BUMPED_MIN
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
+from tests.simulator.roaming_client import RoamingClient
 from tests.simulator.v3_auth_client import AS_ROOT
 from tests.simulator.v3_history import RecordedResponse, State, WatchSession
-from tests.simulator.wandering_client import WanderingClient
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster
@@ -120,7 +120,7 @@ class V3Client(RandomClient):
             if isinstance(response, RangeResponse):
                 for found in response.kvs:
                     self._seen[found.key] = found.mod_revision
-            self._cluster.v3_history.answers.append(
+            self._cluster.v3_history.responses.append(
                 RecordedResponse(
                     f"{name} {request} {response}",
                     started,
@@ -346,7 +346,7 @@ class SimulatedOutlet:
             self._failed(sys.exception() or Violated("v3: a watch failed"))
 
 
-class V3WatchingClient(WanderingClient):
+class V3WatchingClient(RoamingClient):
     """
     Watches a prefix, and resumes after its last event at one member after another.
     """

@@ -38,7 +38,7 @@ class RecordedResponse(NamedTuple):
     """
 
     what: str
-    began: float
+    invoked: float
     returned: float
     revision: int
     wrote: bool
@@ -74,7 +74,7 @@ class V3History:
         self.first = 2
         self._base: State = {}  # the state before revision ``first``
         self.changes: dict[int, list[bytes]] = {}
-        self.answers: list[RecordedResponse] = []
+        self.responses: list[RecordedResponse] = []
         self.sessions: list[WatchSession] = []
         # by revision, filled during the final check
         self._states: dict[int, State] = {}
@@ -90,7 +90,7 @@ class V3History:
         """
         applied, next_revision = 1, 2
 
-        def noted(store: Store) -> None:
+        def record_change(store: Store) -> None:
             nonlocal applied
             # A store that replaces another one may lack the revisions in between.
             skipped_to = max(applied, store.log.first - 1)
@@ -123,7 +123,7 @@ class V3History:
                 self._check(revision, group, name)
             return True
 
-        v3.observe_changes(noted)
+        v3.observe_changes(record_change)
         v3.watchers.watch(EVERYTHING, position=2, callback=delivered)
 
     def _may_bump_to(self, revision: int) -> bool:
@@ -188,7 +188,7 @@ class V3History:
         :raises Violated: one of them contradicts the history.
         """
         self._check_order()
-        waiting = sorted(self.answers, key=attrgetter("revision"), reverse=True)
+        waiting = sorted(self.responses, key=attrgetter("revision"), reverse=True)
         states = self._states
         for revision, before, state in self.states():
             states[revision] = state
@@ -205,10 +205,10 @@ class V3History:
 
     def _check_order(self) -> None:
         """Check that no response is older than one that returned before its request."""
-        returned = sorted(self.answers, key=attrgetter("returned"))
+        returned = sorted(self.responses, key=attrgetter("returned"))
         newest = at = 0
-        for response in sorted(self.answers, key=attrgetter("began")):
-            while at < len(returned) and returned[at].returned < response.began:
+        for response in sorted(self.responses, key=attrgetter("invoked")):
+            while at < len(returned) and returned[at].returned < response.invoked:
                 newest = max(newest, returned[at].revision)
                 at += 1
             if response.linearizable and response.revision < newest + response.wrote:

@@ -150,7 +150,7 @@ class FakeMember:
         """Apply pending proposals, deliver their results, and notify watchers."""
         proposals, self.proposals = self.proposals, []
         reads, self.reads = self.reads, []
-        answers = []
+        responses = []
         for waiting, machine, body in proposals:
             self.commit_index += 1
             value = self.machines[machine].apply(
@@ -159,14 +159,14 @@ class FakeMember:
             if isinstance(value, IncrementalApply):
                 value = run_to_completion(value.steps)
             self.v2.emulate_v2_writes(self.machines["auth"].take_v2_writes())
-            answers.append((waiting, AppliedResult(self.commit_index, 2, value)))
+            responses.append((waiting, AppliedResult(self.commit_index, 2, value)))
         changes, self.changes = self.changes, []
         for waiting, change in changes:
             self.commit_index += 1
             changed = self.cluster.change(change)
-            answers.append((waiting, AppliedResult(self.commit_index, 2, changed)))
+            responses.append((waiting, AppliedResult(self.commit_index, 2, changed)))
         self.applied_index = self.commit_index
-        for waiting, applied in answers:
+        for waiting, applied in responses:
             if observer := self.observers.pop(waiting, None):
                 observer(applied.value)
             if not waiting.called:
@@ -188,8 +188,8 @@ class FakeMember:
         proposals, self.proposals = self.proposals, []
         reads, self.reads = self.reads, []
         changes, self.changes = self.changes, []
-        asked = [item for item, *_ in [*proposals, *changes]]
-        for waiting in asked + reads:
+        pending = [item for item, *_ in [*proposals, *changes]]
+        for waiting in pending + reads:
             if not waiting.called:
                 waiting.errback(Failure(error))
 
@@ -360,9 +360,9 @@ class Client:
     @property
     def output(self) -> bytes:
         """Return and clear the bytes that the server has written."""
-        said = bytes(self.wire.written)
+        received = bytes(self.wire.written)
         self.wire.written.clear()
-        return said
+        return received
 
     @property
     def end(self) -> str:
@@ -524,8 +524,8 @@ class Port:
             headers += "Content-Type: application/x-www-form-urlencoded\r\n"
             headers += f"Content-Length: {len(body)}\r\n"
         head = f"{method} {target} HTTP/1.1\r\nHost: kvd\r\n{headers}\r\n"
-        said, _ = self.fetch(head.encode("utf-8", "surrogateescape") + body)
-        (response,) = parse_responses(said, [method])
+        received, _ = self.fetch(head.encode("utf-8", "surrogateescape") + body)
+        (response,) = parse_responses(received, [method])
         return response
 
 
@@ -537,7 +537,7 @@ def parse_responses(
 
     :param methods: the request methods, which are needed only if one is HEAD.
     """
-    answers = []
+    responses = []
     while data:
         head, _, data = data.partition(b"\r\n\r\n")
         line, *fields = head.decode("utf-8", "surrogateescape").split("\r\n")
@@ -546,7 +546,7 @@ def parse_responses(
         assert reason
         headers = [tuple(field.split(": ", 1)) for field in fields]
         response = ParsedResponse(int(status), headers, b"")
-        method = methods[len(answers)] if methods else "GET"
+        method = methods[len(responses)] if methods else "GET"
         if response.status == 100 or method == "HEAD":
             pass
         elif response["Transfer-Encoding"] == "chunked":
@@ -566,8 +566,8 @@ def parse_responses(
             assert len(response.body) == length
         else:
             response.body, data = data, b""
-        answers.append(response)
-    return answers
+        responses.append(response)
+    return responses
 
 
 @pytest.fixture

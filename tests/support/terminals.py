@@ -96,10 +96,10 @@ class Terminal:
         self.process.stdin.flush()
         end = re.compile(rf"\n-- {mark}: (\d+)\n")
         until(
-            lambda: end.search(self._said()) is not None,
-            lambda: f"$ {command}\n{self._said()}",
+            lambda: end.search(self._output()) is not None,
+            lambda: f"$ {command}\n{self._output()}",
         )
-        output = self._said()
+        output = self._output()
         found = end.search(output)
         assert found is not None
         self._read += len(output[: found.end()].encode())
@@ -112,7 +112,7 @@ class Terminal:
         kill(self.process)
         self.process.stdin.close()
 
-    def _said(self) -> str:
+    def _output(self) -> str:
         return self.log.read_bytes()[self._read :].decode()
 
 

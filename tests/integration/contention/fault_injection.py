@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from tests.integration.contention.program import CALM
+from tests.integration.contention.program import WIND_DOWN
 from tests.integration.contention.record import RunLog
 from tests.integration.contention.worker import OLD_PYTHON, Worker, WorkerFailed
 from tests.support.servers import Server
@@ -108,7 +108,7 @@ class FaultInjectionRun:
             # A worker that was just restarted does not handle SIGTERM yet.
             self._await(BEGIN_SECONDS, self._all_started)
             self._await(SETTLE_SECONDS, enough)
-            (self._directory / CALM).touch()
+            (self._directory / WIND_DOWN).touch()
             self._await(SETTLE_SECONDS, at_rest)
             for worker in self._workers:
                 worker.end()

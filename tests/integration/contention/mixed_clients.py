@@ -28,7 +28,7 @@ from tests.support.servers import (
 )
 
 KILLS = 3
-TURNS = 5  # that each contender must complete after each kill
+HOLDS_MIN = 5  # that each contender must complete after each kill
 
 PREAMBLE = """
 import sys, time
@@ -132,7 +132,7 @@ def test_lock_is_mutually_exclusive_across_all_clients_while_leaders_are_killed(
         lines = (tmp_path / "journal").read_text().split("\n")[:-1]
         return [tuple(line.split()) for line in lines]
 
-    def wait_for_turns():
+    def wait_for_holds():
         start = len(journal())
 
         def has_progressed():
@@ -140,16 +140,16 @@ def test_lock_is_mutually_exclusive_across_all_clients_while_leaders_are_killed(
                 name for name, it in contenders.items() if it.poll() is not None
             ] == []
             names = [name for verb, name, _ in journal()[start:] if verb == "leave"]
-            return all(names.count(name) >= TURNS for name in contenders)
+            return all(names.count(name) >= HOLDS_MIN for name in contenders)
 
         until(has_progressed, lambda: journal()[-20:])
 
-    wait_for_turns()
+    wait_for_holds()
     by_name = {member.name: member for member in members}
     for _ in range(KILLS):
         leader = by_name[until(members[0].leader_name)]
         leader.kill()
-        wait_for_turns()
+        wait_for_holds()
         leader.start()
         leader.wait_ready()
     lines = journal()

@@ -29,7 +29,7 @@ from tests.integration.contention.record import PULSE_SECONDS, STALL_SECONDS, Wo
 
 T = TypeVar("T")
 LIMITS = Limits(request_seconds=1.5, connect_seconds=1.0)
-CALM = "calm"
+WIND_DOWN = "wind-down"
 """Name of the file whose existence signals that fault injection has stopped."""
 
 
@@ -77,13 +77,13 @@ class RoleContext:
         self.root = settings["root"]
         self.random = random.Random(f"{settings['seed']} {self.who} {role}")
         self.over = False
-        self._calm = Path(settings["directory"]) / CALM
+        self._wind_down_file = Path(settings["directory"]) / WIND_DOWN
         self._waiting: set[Deferred] = set()
 
     @property
-    def calm(self) -> bool:
+    def is_winding_down(self) -> bool:
         """True once fault injection has stopped, so roles should start no new work."""
-        return self._calm.exists()
+        return self._wind_down_file.exists()
 
     def end(self) -> None:
         self.over = True

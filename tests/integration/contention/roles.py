@@ -116,7 +116,7 @@ async def toggle_barrier(work: RoleContext) -> None:
     while True:
         work.note("releasing", gate=work.name)
         await work.wait_or_stop(barrier.release())
-        if work.calm:
+        if work.is_winding_down:
             break
         await work.pause(0.0, 0.3)
         work.note("blocking", gate=work.name)
@@ -128,7 +128,7 @@ async def toggle_barrier(work: RoleContext) -> None:
 
 async def wait_at_barriers(work: RoleContext) -> None:
     """Repeatedly wait at a random worker's barrier."""
-    while not work.calm:
+    while not work.is_winding_down:
         name = work.random.choice(work.peers)
         barrier = Barrier(work.client, f"{work.root}/gate/{name}")
         work.note("waiting", gate=name)
@@ -142,7 +142,7 @@ async def put(work: RoleContext) -> None:
     """Put unique items into the queue, including some that can never be processed."""
     queue = Queue(work.client, f"{work.root}/queue", size_max=40, retry_seconds=4)
     serial = 0
-    while not work.calm:
+    while not work.is_winding_down:
         serial += 1
         kind = POISON if work.random.random() < 0.05 else "good"
         text = f"{work.who}-{serial}-{kind}"
@@ -182,7 +182,7 @@ async def process_items(work: RoleContext) -> None:
 async def use_double_barrier(work: RoleContext) -> None:
     """Repeatedly enter and leave the double barrier."""
     barrier = DoubleBarrier(work.client, f"{work.root}/meet", MEETING, **TIMES)
-    while not work.calm:
+    while not work.is_winding_down:
         work.note("entering")
         entered = await work.wait_or_stop(barrier.enter())
         log_hold(work, "meeting", entered, round=entered.round)

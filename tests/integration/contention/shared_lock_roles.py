@@ -83,14 +83,14 @@ async def contend(work: RoleContext, kind: str) -> None:
     def with_sync():
         with connect(work, sync) as client:
             acquire = getattr(client, kind)
-            while not work.calm:
+            while not work.is_winding_down:
                 with suppress(LockLost), acquire(*arguments, **TIMES) as held:
                     for _ in steps(work, kind, held):
                         time.sleep(STEP_SECONDS)
 
     async def with_aio():
         async with connect(work, aio) as client:
-            while not work.calm:
+            while not work.is_winding_down:
                 with suppress(LockLost):
                     async with getattr(client, kind)(*arguments, **TIMES) as held:
                         for _ in steps(work, kind, held):
@@ -103,7 +103,7 @@ async def contend(work: RoleContext, kind: str) -> None:
         case "aio":
             await deferToThread(asyncio.run, with_aio())
         case "twisted":
-            while not work.calm:
+            while not work.is_winding_down:
                 async with recipe(work.client, *arguments, **TIMES) as held:
                     for _ in steps(work, kind, held):
                         await work.pause(STEP_SECONDS, STEP_SECONDS)

@@ -133,7 +133,7 @@ class SubscriptionLog:
     missed: list[tuple[int, int]] = attrs.field(factory=list)
     reached: int = 0
 
-    def was_told(self, offset: int) -> bool:
+    def was_notified(self, offset: int) -> bool:
         """Return whether the message was delivered, or covered by a reported gap."""
         return offset in self.offsets or any(
             after < offset < before for after, before in self.missed
@@ -204,7 +204,7 @@ def check_messages(record: RunLog, of: str) -> list[str]:
         skipped = [
             offset
             for offset in known
-            if item.after < offset <= item.reached and not item.was_told(offset)
+            if item.after < offset <= item.reached and not item.was_notified(offset)
         ]
         if skipped and item.after:
             problems.append(f"{of}: {item.who} did not hear {sorted(skipped)}")

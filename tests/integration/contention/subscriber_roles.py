@@ -122,7 +122,7 @@ async def publish_messages(work: RoleContext) -> None:
     last: set[str] = set()
     while last != set(topics):
         serial += 1
-        calm = work.calm
+        is_winding_down = work.is_winding_down
         for of, topic in topics.items():
             text = f"{work.who} {serial}"
             work.note("saying", of=of, text=text)
@@ -131,7 +131,7 @@ async def publish_messages(work: RoleContext) -> None:
             except (NoResponse, OutcomeUnknown):
                 continue
             work.note("said", of=of, offset=offset, text=text)
-            if calm:
+            if is_winding_down:
                 last.add(of)
         await work.pause(0.03, 0.12)
     work.note("said all")
@@ -153,7 +153,7 @@ async def until_removed(work: RoleContext, of: str, offset: int) -> None:
     A fixed pause is not enough to miss messages, because a busy machine publishes too
     few.
     """
-    while not work.calm:
+    while not work.is_winding_down:
         with closing(topic_of(work, of).subscribe(after=0)) as retained:
             oldest = await work.wait_or_stop(retained.next())
         if oldest.position > offset:
@@ -175,7 +175,7 @@ async def log_subscription(
         work.note("listens", of=of, after=started, by="")
         while True:
             log_item(work, of, await work.wait_or_stop(subscription.next()), by="")
-            if work.random.random() < dozes and not work.calm:
+            if work.random.random() < dozes and not work.is_winding_down:
                 # An open watch would keep receiving the messages.
                 subscription.close()
                 await work.pause(1.0, 3.0)
@@ -245,12 +245,14 @@ async def configure(work: RoleContext) -> None:
     left = set(KEYS)
     while left:
         serial += 1
-        calm = work.calm
-        name = min(left) if calm else work.random.choice(KEYS)
+        is_winding_down = work.is_winding_down
+        name = min(left) if is_winding_down else work.random.choice(KEYS)
         key = f"{work.name}/{name}"
-        value = None if work.random.random() < 0.2 and not calm else str(serial)
+        value = (
+            None if work.random.random() < 0.2 and not is_winding_down else str(serial)
+        )
         output = None if value is None else f"{work.who} {value}"
-        if await write(work, key, output) and calm:
+        if await write(work, key, output) and is_winding_down:
             left.discard(name)
         await work.pause(0.05, 0.15)
     work.note("configured")

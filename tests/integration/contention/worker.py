@@ -33,17 +33,17 @@ class Worker:
         self._python = python
         self._name = name
         self._settings = settings
-        self._lives = 0
+        self._starts = 0
         self._process: subprocess.Popen | None = None
         self.killed: dict[str, float] = {}
         self.thaw_at: float | None = None
 
     @property
     def who(self) -> str:
-        return f"{self._name}.{self._lives - 1}"
+        return f"{self._name}.{self._starts - 1}"
 
     def start(self) -> None:
-        self._lives += 1
+        self._starts += 1
         settings = json.dumps({**self._settings, "who": self.who})
         directory = Path(self._settings["directory"])
         # Make the tests importable, but not the kvd package that is next to them.

@@ -129,7 +129,7 @@ class Simulation:
         faults = [self.fail_over, self.shift_clock, self.calm] * 2
         faults += [self.restart, self.break_store, self.slow_store, self.damage]
         faults += [self.compact, self.start_rival, self.hand_over, self.shut_down]
-        faults += [self.stop_stranger, self.empty_archive]
+        faults += [self.stop_foreign_member, self.empty_archive]
         for _ in range(STEPS):
             fault = self.random.choice(faults)
             self.counts[fault.__name__] += 1
@@ -243,13 +243,15 @@ class Simulation:
         self.check_health()
         self.recover()
 
-    def stop_stranger(self):
+    def stop_foreign_member(self):
         """Stop a follower of another cluster, which alone has this archive's URL."""
         elsewhere = FaultyStore({}, self.random, self.key)
         other = Cluster(self.virtual_time, elsewhere, self.random.choice([1, 9]))
         follower = Member(other)
         follower.store = FaultyStore(self.objects, self.random, self.key)
-        follower.store.on_change = lambda *_: self.violations.append("a stranger wrote")
+        follower.store.on_change = lambda *_: self.violations.append(
+            "a foreign member wrote"
+        )
         other.members.append(follower)
         self.restart_members(other)
         other.set_leader(other.members[0])

@@ -47,15 +47,15 @@ def removed_member_comes_back():
     scenario.heal()
     machine = scenario.machine(gone)
 
-    def gone_for_good():
+    def is_permanently_removed():
         return machine.removed and machine.run is None
 
-    scenario.until(gone_for_good)
+    scenario.until(is_permanently_removed)
     for _ in range(2):
         # Restart the removed member with its old data.
         machine.removed = False
         scenario.cluster.start(machine)
-        scenario.until(gone_for_good, seconds=20.0)
+        scenario.until(is_permanently_removed, seconds=20.0)
     scenario.run(3.0)
     assert scenario.lead().raft.term == term
     assert scenario.lead() is leader
@@ -67,7 +67,7 @@ def voters(scenario):
     return scenario.lead().raft.status().configuration.voters
 
 
-def slow_newcomer(**how):
+def slow_new_member(**how):
     scenario = Scenario(1, snapshot_count=10, catchup_entries=0, **how)
     leader = scenario.lead()
     for number in range(50):
@@ -87,7 +87,7 @@ def slow_newcomer(**how):
     scenario.settle()
 
 
-def everybody_moves(**how):
+def all_peer_urls_change(**how):
     scenario = Scenario(3, **how)
     away = scenario.others(scenario.lead())[0].member_id
     rest = sorted({1, 2, 3} - {away})
@@ -104,7 +104,7 @@ def everybody_moves(**how):
     assert scenario.member(away).cluster.members() == scenario.lead().cluster.members()
 
 
-def everybody_else_is_replaced(**how):
+def all_other_members_are_replaced(**how):
     scenario = Scenario(3, **how)
     away = scenario.others(scenario.lead())[0].member_id
     scenario.cluster.restarts = False

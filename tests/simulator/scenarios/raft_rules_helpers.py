@@ -60,25 +60,25 @@ def core_breaks():
     class Broken(RuntimeError):
         pass
 
-    class Clumsy(Raft):
+    class FailingRaft(Raft):
         broken = 0
 
         def report_applied(self, index):
-            if Clumsy.broken == self.status().member_id:
+            if FailingRaft.broken == self.status().member_id:
                 raise Broken("half done")
             super().report_applied(index)
 
-    scenario = Scenario(3, factories=Factories(raft=Clumsy))
+    scenario = Scenario(3, factories=Factories(raft=FailingRaft))
     leader = scenario.lead()
     scenario.put(leader, "/k", "before")
     failed = []
     scenario.cluster.failed = lambda run, error: failed.append((run, error))
-    Clumsy.broken = leader.member_id
+    FailingRaft.broken = leader.member_id
     response = scenario.begin(leader, Op.SET, "/k", "after")
     scenario.until(lambda: failed)
     assert failed[0][0] is leader
     assert isinstance(failed[0][1], Broken)
-    Clumsy.broken = 0
+    FailingRaft.broken = 0
     applied = leader.node.applied_index
     sent = scenario.network.counts.delivered
     scenario.until(lambda: response)

@@ -84,7 +84,7 @@ def list_every_timeline(monkeypatch):
         (let_a_restored_cluster_write, r"a rival \(drill\) is writing"),
         (ignore_an_unreadable_base, "a healthy backup cannot be restored"),
         (take_an_outage_for_corruption, "a passing error changed a restore"),
-        (upload_at_shutdown_without_a_claim, "a stranger wrote"),
+        (upload_at_shutdown_without_a_claim, "a foreign member wrote"),
         (list_every_timeline, "a restore listed the whole week"),
     ],
 )

@@ -8,8 +8,8 @@ from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership.codec import encode_record
 from kvd.store.mvcc.machine import run_to_completion
 from kvd.store.v2.commands import Op
+from tests.simulator.availability import AvailabilityChecker
 from tests.simulator.event_log import BUMPED_MIN
-from tests.simulator.lasting_faults import AvailabilityChecker
 from tests.simulator.simulated_member import record_of
 from tests.simulator.simulation import plan_of
 from tests.simulator.single_faults import SingleFaultChecker

@@ -88,10 +88,10 @@ def test_leader_keeps_leadership_when_all_members_are_low_on_disk_space():
 def test_leader_low_on_disk_space_hands_leadership_to_the_only_member_with_space():
     scenario = Scenario(5)
     leader = scenario.lead()
-    roomy, *others = scenario.others(leader)
+    with_space, *others = scenario.others(leader)
     reduce_free_space(scenario, leader.machine, *(run.machine for run in others))
-    assert leaders_during(scenario, 60.0) == [roomy.member_id]
-    scenario.put(roomy, "/k", "v")
+    assert leaders_during(scenario, 60.0) == [with_space.member_id]
+    scenario.put(with_space, "/k", "v")
 
 
 def test_deletes_and_ttl_refreshes_allowed_on_a_low_disk_do_not_fill_it_up():

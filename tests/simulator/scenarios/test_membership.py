@@ -7,11 +7,11 @@ from kvd.raft.messages import ConfigChange, ConfigChangeKind, Propose
 from tests.simulator.member import Factories
 from tests.simulator.scenarios.membership_helpers import (
     add_learner,
+    all_other_members_are_replaced,
+    all_peer_urls_change,
     change,
-    everybody_else_is_replaced,
-    everybody_moves,
     removed_member_comes_back,
-    slow_newcomer,
+    slow_new_member,
     two_changes_at_once,
     voters,
 )
@@ -111,7 +111,7 @@ def newcomer_joins(**how):
 
 def test_adding_a_member_does_not_reduce_availability():
     # Once the second member votes, a quorum needs both members.
-    slow_newcomer()
+    slow_new_member()
 
 
 def test_wrong_peer_url_of_new_member_does_not_disturb_cluster():
@@ -134,11 +134,11 @@ def test_wrong_peer_url_of_new_member_does_not_disturb_cluster():
 
 def test_members_reconnect_after_a_peer_url_is_updated():
     # A follower that was down during the URL changes still finds its peers.
-    everybody_moves()
+    all_peer_urls_change()
 
 
 def test_member_rejoins_after_all_its_peers_were_replaced():
-    everybody_else_is_replaced()
+    all_other_members_are_replaced()
 
 
 def test_removing_one_of_two_members_survives_a_power_loss():

@@ -62,10 +62,10 @@ from tests.simulator.scenarios.leaving_helpers import (
     survives_loss_after_removal,
 )
 from tests.simulator.scenarios.membership_helpers import (
-    everybody_else_is_replaced,
-    everybody_moves,
+    all_other_members_are_replaced,
+    all_peer_urls_change,
     removed_member_comes_back,
-    slow_newcomer,
+    slow_new_member,
     two_changes_at_once,
 )
 from tests.simulator.scenarios.mutants_helpers import (
@@ -606,7 +606,7 @@ def test_simulator_finds_transport_that_cannot_respond_to_unknown_peers(monkeypa
         faults=("reconfigure", "kill"),
         tuning=NO_SNAPSHOTS,
     )
-    for scenario in (everybody_moves, everybody_else_is_replaced):
+    for scenario in (all_peer_urls_change, all_other_members_are_replaced):
         with pytest.raises(AssertionError):
             scenario(factories=Factories(transport=OutboundOnlyTransport))
 
@@ -620,7 +620,7 @@ def test_simulator_finds_member_that_rejects_connections_from_unknown_peers(
     monkeypatch.setattr(CheckedRun, "admits", admits)
     expect("liveness", faults=("reconfigure", "kill"), tuning=NO_SNAPSHOTS)
     with pytest.raises(AssertionError):
-        everybody_else_is_replaced()
+        all_other_members_are_replaced()
 
 
 def test_simulator_finds_removal_acknowledged_before_it_is_durable(monkeypatch):
@@ -687,7 +687,7 @@ def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):
     monkeypatch.setattr(membership, "is_barrier_saved", lambda *_: True)
     monkeypatch.setattr(ClusterMachine, "is_promotable", lambda *_: True)
     with pytest.raises((AssertionError, Unavailable)):
-        slow_newcomer()
+        slow_new_member()
 
 
 def test_simulator_finds_rejected_membership_change_not_reported_to_its_client(
@@ -989,9 +989,9 @@ def test_simulator_finds_full_disks_that_keep_restarted_members_from_becoming_re
         lambda self, *_: UnavailableReason.NO_SPACE if self.is_low else None,
     )
     expect(
-        "full disks: waited .* for members to serve that were started anew",
+        "full disks: waited .* for members to serve that were restarted",
         faults=("kill",),
-        lasting=True,
+        availability=True,
     )
 
 
@@ -1008,7 +1008,7 @@ def test_simulator_finds_requests_wrongly_rejected_when_disk_space_is_low(
     monkeypatch, kind, pattern
 ):
     monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FULL)
-    expect(f"full disks: {pattern}", faults=("kill",), lasting=True)
+    expect(f"full disks: {pattern}", faults=("kill",), availability=True)
 
 
 # -- Bugs that scripted scenarios detect -----------------------------------------------

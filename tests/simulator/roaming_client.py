@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from tests.simulator.member import CheckedRun
 
 
-class WanderingClient:
+class RoamingClient:
     """The base class of watching clients that move to another member periodically."""
 
     def __init__(self, cluster: CheckedCluster, random: Random) -> None:

@@ -111,11 +111,13 @@ class AvailabilityChecker:
 
         :raises Violated: a request that must succeed failed.
         """
-        serving, floor = self._cluster.serving, self._cluster.tuning.disk_reserve_bytes
+        serving = self._cluster.serving
+        reserve = self._cluster.tuning.disk_reserve_bytes
         self._wait(
-            "members to see that their disks have room again",
+            "members to see that their disks have free space again",
             lambda: all(
-                (run.node.disk_space.free_bytes or 0) >= 2 * floor for run in serving()
+                (run.node.disk_space.free_bytes or 0) >= 2 * reserve
+                for run in serving()
             ),
         )
         leader = self._cluster.leader()
@@ -146,14 +148,14 @@ class AvailabilityChecker:
         if leader is None or leader.cluster.feature_level < _LEVEL:
             return
         members = leader.raft.status().configuration
-        floor = cluster.tuning.disk_reserve_bytes
+        reserve = cluster.tuning.disk_reserve_bytes
         runs = [run for run in cluster.serving() if run.member_id in members.voters]
         if len(runs) < 3:
             return
         self._wait(
             "members to see that their disks have free space again",
             lambda: all(
-                (run.node.disk_space.free_bytes or 0) >= 2 * floor for run in runs
+                (run.node.disk_space.free_bytes or 0) >= 2 * reserve for run in runs
             ),
         )
         renewals = {
@@ -277,7 +279,7 @@ class AvailabilityChecker:
         for machine in self._random.sample(members, count):
             cluster.kill(machine)
         self._wait(
-            "members to serve that were started anew",
+            "members to serve that were restarted",
             lambda: all(
                 machine.run is not None
                 and machine.run.ready
@@ -312,7 +314,7 @@ class AvailabilityChecker:
         )
         self._cluster.start(machine)
         self._wait(
-            "the member with room to lead",
+            "the member with free space to lead",
             lambda: machine.run is not None and machine.run is self._cluster.leader(),
         )
 
@@ -381,8 +383,8 @@ class AvailabilityChecker:
 
     def _fill(self) -> None:
         """Refill the space that members free by deleting old files."""
-        floor = self._cluster.tuning.disk_reserve_bytes
+        reserve = self._cluster.tuning.disk_reserve_bytes
         for disk in self._full:
-            if disk.capacity - disk.used >= floor:
-                # Deleting one small file must not be enough to get above the floor.
-                disk.capacity = disk.used + floor - floor // 8
+            if disk.capacity - disk.used >= reserve:
+                # Deleting one small file must not be enough to get above the reserve.
+                disk.capacity = disk.used + reserve - reserve // 8
