@@ -197,11 +197,13 @@ def trace(monkeypatch):
     monkeypatch.setattr(BlockingTransport, "send", send)
     monkeypatch.setattr(srv, "client_urls", look_up)
     for name, fake in {
-        "tls.TlsFiles.check": lambda _: None,
-        "cluster.Cluster.deadline": lambda cluster: cluster._total_seconds,
-        "v3.lock.Client": lambda *_, **__: nullcontext(SimpleNamespace(lock=interrupt)),
-        "v3.leases.keep_alive.__defaults__": (interrupt,),
-        "health.check_health.__defaults__": (interrupt,),
+        "connection.tls.TlsFiles.check": lambda _: None,
+        "connection.failover.Cluster.deadline": lambda cluster: cluster._total_seconds,
+        "commands.v3.lock.Client": lambda *_, **__: nullcontext(
+            SimpleNamespace(lock=interrupt)
+        ),
+        "commands.v3.leases.keep_alive.__defaults__": (interrupt,),
+        "commands.cluster_health.check_health.__defaults__": (interrupt,),
     }.items():
         monkeypatch.setattr(f"kvd.cli.kvctl.{name}", fake)
     return run
