@@ -27,6 +27,16 @@ from kvd.features.backup.ownership import (
 from kvd.features.backup.planner import LATEST, Catalog, find_routes
 from kvd.features.backup.replay import proposal_time_ns
 from kvd.features.backup.retention import delete_expired
+from kvd.features.backup.schedule import (
+    UPLOAD_SECONDS,
+    Schedule,
+    Step,
+    Task,
+    UploadCursor,
+    Verdict,
+    next_step,
+    verdict,
+)
 from kvd.features.backup.source import BackupSource
 from kvd.features.backup.stores import ArchiveCorrupt, DirectoryStore, ObjectStore
 from kvd.features.backup.timelines import (
@@ -36,40 +46,13 @@ from kvd.features.backup.timelines import (
     BaseSnapshotWriter,
     HashChainLink,
     Position,
-    TimelineName,
 )
 from kvd.replica.spool import Spool
 from kvd.replica.storage.worker import Worker
 from kvd.store.membership.feature_level import ARCHIVE_CLAIMS
 
-UPLOAD_SECONDS: Final = 1.0
-HEARTBEAT_SECONDS: Final = 60.0
-"""
-How often an idle cluster uploads an empty log segment, to show the backup is current.
-"""
-RETRY_SECONDS: Final = 5.0
-"""
-How long to wait after a failed base snapshot upload, or repeated failures to upload
-Raft entries, before trying again.
-"""
-CLAIM_SECONDS: Final = 5.0
-"""How often the leader checks that its claim on the archive is still valid."""
-PRUNE_SECONDS: Final = 60.0
-"""
-How often the leader deletes expired timelines. It also waits this long after its claim,
-so that a clone is disowned before it deletes anything.
-"""
-# The current timeline is listed after a second for each of its objects, within these
-# bounds, so that the traffic does not grow with the timeline.
-VERIFY_SECONDS_MIN: Final = 10.0
-VERIFY_SECONDS_MAX: Final = 300.0
-DOWNLOAD_SECONDS: Final = 86_400.0
-"""How often the leader downloads and checks all objects of the current timeline."""
 UNREADABLE_CHECKS_MAX: Final = 3
 """After this many checks that can list a timeline but not read it, it is replaced."""
-OVERDUE_SECONDS: Final = 10.0
-"""An upload that is still in flight after this long is reported as a failure."""
-BASE_RETRY_SECONDS_MAX: Final = 3600.0
 PART_SECONDS_MAX: Final = 120.0
 """
 The timeout for uploading one part of a base snapshot.
@@ -77,48 +60,11 @@ The timeout for uploading one part of a base snapshot.
 A hung upload must be abandoned, because its snapshot takes disk space or memory.
 """
 STOP_SECONDS: Final = 5.0
-# A new base snapshot is uploaded once the current one is this old, or is followed by
-# this many log segments. The limits bound the duration of a restore.
-TIMELINE_SECONDS_MAX: Final = 86_400.0
-TIMELINE_LINKS_MAX: Final = 10_000
-# A new base snapshot is uploaded once the Raft entries archived after the current one
-# are larger than that snapshot by this many bytes.
-TIMELINE_LOG_BYTES_MAX: Final = 256 << 20
 
 _RECENT_TIMELINES: Final = 2
 _STATUS_RPC: Final = "backup-status"
 _TAKE_OVER_RPC: Final = "backup-take-over"
 _log: Final = Logger()
-
-
-@attrs.define(eq=False)
-class _UploadCursor:
-    """
-    How far the Raft entries that follow one base snapshot have been uploaded.
-
-    :ivar is_verified: whether every object up to ``tip`` has been read back.
-    :ivar unreadable_checks: how many checks in a row have failed to read an object.
-    :ivar current_ns: when this leader last saw the state of ``tip``, or 0 if never.
-    :ivar bytes_left: how many more bytes of entries may be uploaded before a new base
-        snapshot is due.
-    """
-
-    timeline: str
-    tip: HashChainLink
-    is_verified: bool = False
-    is_broken: bool = False
-    unreadable_checks: int = 0
-    current_ns: int = 0
-    links: int = 1
-    bytes_left: int = TIMELINE_LOG_BYTES_MAX
-
-
-@attrs.define(eq=False)
-class _Task:
-    """The state of a recurring task. Only its own success clears its ``error``."""
-
-    due_at: float = 0.0
-    error: str = ""
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
@@ -130,6 +76,7 @@ class Uploader:
     every second. Another starts, verifies and deletes timelines. Each has its own
     thread, so a large base snapshot does not delay the entries. On a follower, the
     tasks track the leader's progress and check that the archive is the leader's.
+    The ``schedule`` module decides what each task does, and when.
 
     :param retention_seconds: how long timelines are kept, or 0 to delete nothing.
     :param directory: the store underneath ``store``, if the archive is a directory.
@@ -151,17 +98,15 @@ class Uploader:
         self._uploading = DeferredLock()
         self._tenure: Tenure | None = None  # Set while this member is the leader.
         # The newest timeline with a complete base. It outlives a leader change.
-        self._current: _UploadCursor | None = None
+        self._current: UploadCursor | None = None
         # The timeline whose base is being uploaded. Entries go to both meanwhile.
-        self._next: _UploadCursor | None = None
+        self._next: UploadCursor | None = None
         self._abandoned: BaseSnapshotWriter | None = None
         self._spool: Spool | None = None  # of the last base snapshot
-        self._syncing, self._managing = _Task(), _Task()
-        self._synced_at = self._check_claim_at = self._verify_at = self._prune_at = 0.0
-        self._download_at = self._sync_started_at = 0.0
+        self._schedule = Schedule()
+        self._synced_at = 0.0
         self._is_outranked = False  # Whether a restore would yield another history.
         self._known_defects: dict[str, str] = {}  # for delete_expired
-        self._base_retry_seconds = RETRY_SECONDS
         self.failures = 0
 
     # -- Lifecycle and status ----------------------------------------------------------
@@ -169,8 +114,7 @@ class Uploader:
     def start(self) -> None:
         """Start both tasks, and serve the RPCs of the other members."""
         node, self._synced_at = self._node, self._clock.seconds()
-        # An idle cluster replaces its timeline once a day, so check it halfway.
-        self._download_at = self._synced_at + DOWNLOAD_SECONDS / 2
+        self._schedule.started(self._synced_at)
         node.on_leader_changed(lambda _: self._check_leadership())
         node.register_leader_rpc(_STATUS_RPC, lambda _: succeed(self._encode_status()))
         node.register_leader_rpc(
@@ -178,10 +122,7 @@ class Uploader:
         )
         self._timers.every(UPLOAD_SECONDS, self._run_sync)
         self._timers.every(UPLOAD_SECONDS / 4, self._check_backlog)
-        self._timers.every(
-            UPLOAD_SECONDS / 4,
-            lambda: Deferred.fromCoroutine(self._run(self._managing, self._manage)),
-        )
+        self._timers.every(UPLOAD_SECONDS / 4, self._run_manage)
 
     async def wait_for_timeline(self) -> None:
         """Before a shutdown, give a new leader ``STOP_SECONDS`` to open a timeline."""
@@ -245,7 +186,7 @@ class Uploader:
     @property
     def is_failing(self) -> bool:
         """Whether this member has a problem with the archive, which it has logged."""
-        return bool(self._syncing.error or self._managing.error)
+        return bool(self._schedule.syncing.error or self._schedule.managing.error)
 
     def _check_leadership(self) -> None:
         term = self._node.term if self._node.is_leader and self._timers.running else 0
@@ -257,19 +198,19 @@ class Uploader:
             self._tenure = Tenure(
                 self._source, self._store, self._log_worker, self._randbelow, term
             )
-            self._syncing.due_at = 0.0
+            self._schedule.syncing.resume()
             self._run_sync().addErrback(self._on_bug)
 
     def _set_cursors(
-        self, current: _UploadCursor | None, upcoming: _UploadCursor | None = None
+        self, current: UploadCursor | None, upcoming: UploadCursor | None = None
     ) -> None:
         self._current, self._next = current, upcoming
         indexes = [it.tip.position.log_index for it in (current, upcoming) if it]
         self._node.compactor.archived_index = min(indexes, default=None)
 
-    async def _run(self, task: _Task, work: Callable[[], Awaitable[bool]]) -> None:
+    async def _run(self, task: Task, work: Callable[[], Awaitable[bool]]) -> None:
         """Run a task if it is due. ``work`` returns False if it had nothing to do."""
-        if self._clock.seconds() < task.due_at:
+        if not task.is_due(self._clock.seconds()):
             return
         try:
             if await work() and task.error:
@@ -279,11 +220,10 @@ class Uploader:
         except Unavailable:
             pass  # There is no quorum, or another leader. The node logs that itself.
         except KvdError as error:
-            if task.error:
-                task.due_at = max(task.due_at, self._clock.seconds() + RETRY_SECONDS)
+            task.back_off(self._clock.seconds())
             self._report(task, error)
 
-    def _report(self, task: _Task, error: KvdError) -> None:
+    def _report(self, task: Task, error: KvdError) -> None:
         self.failures += 1
         is_news = isinstance(error, NotOwner) and str(error) != task.error
         if (is_news or not task.error) and self._timers.running:
@@ -293,14 +233,15 @@ class Uploader:
     # -- Claiming the archive and uploading entries ------------------------------------
 
     def _run_sync(self) -> Deferred[None]:
-        return self._uploading.run(self._run, self._syncing, self._sync)
+        return self._uploading.run(self._run, self._schedule.syncing, self._sync)
 
     async def _sync(self) -> bool:
-        tenure, self._sync_started_at = self._tenure, self._clock.seconds()
+        tenure, now = self._tenure, self._clock.seconds()
+        self._schedule.sync_started(now)
         if tenure is None:
             await self._follow_leader()
             return True
-        if not tenure.claim or self._clock.seconds() >= self._check_claim_at:
+        if not tenure.claim or self._schedule.is_claim_check_due(now):
             if self._directory and not tenure.claim:
                 await tenure.confirm()  # After a restart, the claims may be unapplied.
             own_ids = self._source.cluster.archive_claims
@@ -313,12 +254,12 @@ class Uploader:
     def _check_backlog(self) -> None:
         """Report an overdue upload, or start one early if a segment is already full."""
         cursor, log = self._current, self._source.log
-        if self._tenure is None or self._syncing.error:
+        if self._tenure is None or self._schedule.syncing.error:
             return
         if self._uploading.locked:
-            if self._clock.seconds() > self._sync_started_at + OVERDUE_SECONDS:
+            if self._schedule.is_sync_overdue(self._clock.seconds()):
                 error = ArchiveError("the archive is slow, or does not respond")
-                self._report(self._syncing, error)
+                self._report(self._schedule.syncing, error)
             return
         last = self._node.applied_index
         index = cursor.tip.position.log_index if cursor else last
@@ -340,10 +281,10 @@ class Uploader:
         synced_at, cursor = self._clock.seconds() - status["lag"], None
         if status["cursor"]:
             timeline, tip, is_verified = status["cursor"]
-            cursor = _UploadCursor(timeline, HashChainLink.from_name(tip), is_verified)
+            cursor = UploadCursor(timeline, HashChainLink.from_name(tip), is_verified)
             known = self._current
             if known and known.tip.position.claim != cursor.tip.position.claim:
-                self._managing.due_at = 0.0
+                self._schedule.managing.resume()
         # A leader without a timeline may have just started, and know less.
         self._synced_at = synced_at if cursor else min(synced_at, self._synced_at)
         self._set_cursors(cursor)
@@ -352,9 +293,10 @@ class Uploader:
         tenure = self._tenure
         if tenure is None:
             return b"the leader has changed; try again"
-        self._sync_started_at = self._clock.seconds()
+        self._schedule.sync_started(self._clock.seconds())
         if self._directory:
-            self._directory.is_expected, self._check_claim_at = None, 0.0
+            self._directory.is_expected = None
+            self._schedule.check_claim_now()
         try:
             with suppress(NotOwner):
                 await self._claim(tenure)
@@ -363,7 +305,7 @@ class Uploader:
                 self._resume(None)
         except ArchiveError as error:
             return str(error).encode()
-        self._syncing = _Task()
+        self._schedule.taken_over()
         return b""
 
     async def _claim(self, tenure: Tenure) -> None:
@@ -377,7 +319,7 @@ class Uploader:
             self._set_cursors(None)
             raise
         self._expect_archive()
-        self._check_claim_at = self._clock.seconds() + CLAIM_SECONDS
+        self._schedule.claim_checked(self._clock.seconds())
 
     def _expect_archive(self) -> None:
         """Take a missing directory for an unmounted share, and never recreate it."""
@@ -386,7 +328,7 @@ class Uploader:
 
     def _distrust_timeline(self) -> None:
         """Check everything again, since more than the claim may have changed."""
-        self._managing.due_at = self._verify_at = 0.0
+        self._schedule.verify_now()
         # Replace the cursors, so that work in flight cannot mark them as verified.
         cursor = self._current
         self._set_cursors(cursor and attrs.evolve(cursor, is_verified=False))
@@ -397,17 +339,17 @@ class Uploader:
         if timeline:
             _log.info("continuing backup timeline {name}", name=timeline.name)
             chain = timeline.chain
-            cursor = _UploadCursor(timeline.name, chain[-1], links=len(chain))
+            cursor = UploadCursor(timeline.name, chain[-1], links=len(chain))
             if known and known.timeline == timeline.name:
                 cursor.is_verified = known.is_verified
         self._set_cursors(cursor)
         self._is_outranked = False
-        self._managing.due_at = self._verify_at = 0.0
-        self._prune_at = self._clock.seconds() + PRUNE_SECONDS
+        self._schedule.claim_acquired(self._clock.seconds())
 
     async def _upload_entries(self, tenure: Tenure) -> None:
         position, log = tenure.position(), self._source.log
-        if self._current and not self._next and self._is_idle(self._current, position):
+        may_skip = not self._next and not self._schedule.syncing.error
+        if may_skip and self._current and self._current.is_up_to_date(position):
             self._record_progress(self._current, position, self._clock.seconds())
             return
         await tenure.confirm()
@@ -434,25 +376,15 @@ class Uploader:
             self._record_progress(cursor, position, now)
 
     def _prepare_upload(
-        self, cursor: _UploadCursor, end: Position
+        self, cursor: UploadCursor, end: Position
     ) -> Callable[[], HashChainLink]:
         first = cursor.tip.position.log_index + 1
         entries = self._source.log.slice(first, end.log_index)
         upload = timelines.upload_log_entries
         return partial(upload, self._store, cursor.timeline, cursor.tip, entries, end)
 
-    def _is_idle(self, cursor: _UploadCursor, position: Position) -> bool:
-        """Return whether there is no entry, heartbeat or clock jump to upload."""
-        tip = cursor.tip.position
-        return (
-            tip.log_index == position.log_index
-            and position.elapsed_ms - tip.elapsed_ms < HEARTBEAT_SECONDS * 1000
-            and position.has_same_clock(tip)
-            and not self._syncing.error
-        )
-
     def _record_progress(
-        self, cursor: _UploadCursor, position: Position, at_seconds: float
+        self, cursor: UploadCursor, position: Position, at_seconds: float
     ) -> None:
         cursor.current_ns = position.time_ns
         if cursor.is_verified:
@@ -489,6 +421,9 @@ class Uploader:
 
     # -- Starting, verifying and deleting timelines ------------------------------------
 
+    def _run_manage(self) -> Deferred[None]:
+        return Deferred.fromCoroutine(self._run(self._schedule.managing, self._manage))
+
     async def _manage(self) -> bool:
         tenure, cursor, now = self._tenure, self._current, self._clock.seconds()
         if tenure is None and cursor:
@@ -496,76 +431,74 @@ class Uploader:
             check = partial(check_shared_archive, self._store, claim_id)
             await self._base_worker.call(check)
             if self._tenure is None:
-                self._managing.due_at = now + HEARTBEAT_SECONDS
+                self._schedule.shared_archive_checked(now)
             return True
         if tenure is None or not tenure.claim:
             return False
-        if self._abandoned or now >= self._prune_at:
+        if self._abandoned or self._schedule.is_pruning_due(now):
             await self._delete_garbage(tenure)
-        if cursor and not cursor.is_broken and now >= self._verify_at:
-            is_good = await self._verify(tenure, cursor)
-            return is_good and not self._needs_new_base(tenure, cursor)
-        if cursor is None or self._needs_new_base(tenure, cursor):
+        retention = self._retention_seconds
+        step = next_step(
+            self._schedule,
+            cursor,
+            now,
+            elapsed_ms=tenure.elapsed_ms,
+            retention_seconds=retention,
+        )
+        if step is Step.START_TIMELINE:
             await self._start_timeline(tenure)
+        elif step is Step.VERIFY and cursor:
+            is_good = await self._verify(tenure, cursor)
+            return is_good and not cursor.needs_new_base(tenure.elapsed_ms, retention)
         return False
 
-    def _needs_new_base(self, tenure: Tenure, cursor: _UploadCursor) -> bool:
-        age_ms = tenure.elapsed_ms - TimelineName.parse(cursor.timeline).elapsed_ms
-        return (
-            cursor.is_broken
-            or cursor.links >= TIMELINE_LINKS_MAX
-            or cursor.bytes_left < 0
-            or age_ms / 1000 >= TIMELINE_SECONDS_MAX
-            or age_ms / 1000 >= self._retention_seconds / 2 > 0
-        )
-
-    async def _verify(self, tenure: Tenure, cursor: _UploadCursor) -> bool:
+    async def _verify(self, tenure: Tenure, cursor: UploadCursor) -> bool:
         """Return True if a restore would work, or False if the claim is in doubt."""
-        tip, now = cursor.tip.position, self._clock.seconds()
-        is_thorough = not cursor.is_verified or now >= self._download_at
-        pause = min(max(cursor.links, VERIFY_SECONDS_MIN), VERIFY_SECONDS_MAX)
-        self._verify_at = now + RETRY_SECONDS  # in case this attempt fails
+        schedule, now = self._schedule, self._clock.seconds()
+        tip, links = cursor.tip.position, cursor.links
+        is_thorough = not cursor.is_verified or schedule.is_download_due(now)
+        schedule.verification_started(now)
         # If even listing fails, the archive is unreachable, and a new base cannot help.
         is_complete = is_thorough or self.is_failing
         plan = partial(_plan_restore, self._store, cursor.timeline, is_complete)
         claim, timeline, chosen = await tenure.call(plan, self._base_worker)
         if claim != tenure.claim:
             self._distrust_timeline()
-            self._check_claim_at, self._verify_at = 0.0, now + UPLOAD_SECONDS
+            schedule.claim_doubted(now)
             return False
         is_foreign = self._source.contradicts(chosen.last)
-        if not timeline.chain or timeline.chain[-1].position < tip:
-            defect = "an object is missing"
-        elif is_foreign and chosen is timeline:
-            defect = "it has another writer"
-        elif is_foreign or chosen.generation != timeline.generation:
+        found = verdict(timeline, chosen, tip, is_foreign=is_foreign)
+        if found is Verdict.OUTRANKED:
             self._is_outranked, cursor.is_verified = True, False
-            self._verify_at = now + pause
+            schedule.verification_finished(now, links)
             raise NotOwner(
                 f"a restore would use timeline {chosen.name}, to which another cluster "
                 "has written; run kvctl backup take-over"
             )
-        else:
+        if found is Verdict.COMPLETE:
             defect = await self._read_back(tenure, cursor, timeline, is_thorough)
+        else:
+            defect = found.value
         cursor.is_verified, cursor.is_broken = not defect, bool(defect)
         if defect:
-            self._managing.error = ""  # Log this, even after another failure.
+            schedule.managing.error = ""  # Log this, even after another failure.
             raise ArchiveCorrupt(
                 f"timeline {cursor.timeline} cannot be restored: {defect}; starting a "
                 "new one"
             )
         if cursor is not self._current:
             return False
-        self._is_outranked, self._verify_at = False, self._clock.seconds() + pause
+        self._is_outranked = False
+        schedule.verification_finished(self._clock.seconds(), links)
         if is_thorough:
-            self._download_at = now + DOWNLOAD_SECONDS
+            schedule.timeline_downloaded(now)
             self._known_defects = {}
         return True
 
     async def _read_back(
         self,
         tenure: Tenure,
-        cursor: _UploadCursor,
+        cursor: UploadCursor,
         timeline: BackupTimeline,
         is_thorough: bool,
     ) -> str:
@@ -593,18 +526,16 @@ class Uploader:
             cluster_id=self._node.cluster_id,
             nonce=self._randbelow(1 << 32),
         )
-        cursor = _UploadCursor(base.timeline, base.link, current_ns=position.time_ns)
+        cursor = UploadCursor(base.timeline, base.link, current_ns=position.time_ns)
         self._set_cursors(self._current, cursor)
         self._abandoned = base
         try:
             await self._upload_base_snapshot(base, cursor)
         except ArchiveError:
             self._set_cursors(self._current)
-            self._managing.due_at = self._clock.seconds() + self._base_retry_seconds
-            # Back off if the attempt leaves a whole snapshot that cannot be deleted.
-            if base.may_be_complete:
-                doubled = 2 * self._base_retry_seconds
-                self._base_retry_seconds = min(doubled, BASE_RETRY_SECONDS_MAX)
+            self._schedule.base_failed(
+                self._clock.seconds(), may_be_complete=base.may_be_complete
+            )
             raise
         # Bring the old timeline up to date before switching to the new one, so that no
         # point in time falls into a gap between the two.
@@ -616,12 +547,12 @@ class Uploader:
         cursor.is_verified = True
         cursor.bytes_left += base.size
         self._set_cursors(cursor)
-        self._abandoned, self._base_retry_seconds = None, RETRY_SECONDS
+        self._abandoned = None
         self._synced_at = max(now, self._synced_at)
-        self._verify_at = 0.0  # Only a check clears an earlier failure.
+        self._schedule.base_uploaded()
 
     async def _upload_base_snapshot(
-        self, base: BaseSnapshotWriter, cursor: _UploadCursor
+        self, base: BaseSnapshotWriter, cursor: UploadCursor
     ) -> None:
         """
         Encode and upload a base snapshot, one chunk per reactor iteration.
@@ -667,9 +598,9 @@ class Uploader:
         if base:
             with suppress(ArchiveError):
                 await call(base.discard if self._retention_seconds else lambda: None)
-        if now < self._prune_at or not self._retention_seconds:
+        if not self._schedule.is_pruning_due(now) or not self._retention_seconds:
             return
-        self._prune_at = now + PRUNE_SECONDS
+        self._schedule.pruning_started(now)
         cutoff_ms = tenure.elapsed_ms - int(self._retention_seconds * 1000)
         deletions = delete_expired(
             self._store, tenure.claim, cutoff_ms, self._known_defects
@@ -681,7 +612,7 @@ class Uploader:
         except ArchiveError as error:
             self.failures += 1
             _log.warn("cannot delete expired backups: {error}", error=error)
-            self._prune_at = now + 10 * PRUNE_SECONDS
+            self._schedule.pruning_failed(now)
 
 
 def _plan_restore(

@@ -8,7 +8,7 @@ from twisted.internet.task import Clock
 
 from kvd.config import Config
 from kvd.features.autopilot import archives
-from kvd.features.backup.uploader import HEARTBEAT_SECONDS
+from kvd.features.backup.schedule import HEARTBEAT_SECONDS
 from tests.features.backup.conftest import MemoryStore
 from tests.features.backup.planner_helpers import add_timeline, at
 

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from kvd.errors import ArchiveError
-from kvd.features.backup import ownership, uploader
+from kvd.features.backup import ownership, schedule
 from kvd.features.backup.claims import DIRECTORY, read_claims
 from kvd.features.backup.planner import RecoveryTarget
 from kvd.features.backup.timelines import archive_exists
@@ -38,7 +38,7 @@ def test_recreated_cluster_with_the_same_id_writes_only_after_a_handover(start, 
     assert first.leader.node.cluster_id == second.leader.node.cluster_id
     assert_does_not_write(second, store)
     assert_takes_over(second, store)
-    first.advance(uploader.CLAIM_SECONDS + 1)
+    first.advance(schedule.CLAIM_SECONDS + 1)
     assert_does_not_write(first, store)
     assert checksum(store.recover(RecoveryTarget("revision", 6))) == expected
     with pytest.raises(ArchiveError, match="different histories"):
@@ -101,7 +101,7 @@ def test_cluster_that_is_behind_its_archive_is_advised_to_restore_it(
     first = start(seed=1)
     first.write(writes)
     first.advance(1.2)
-    error = start(seed=2).leader.uploader._syncing.error
+    error = start(seed=2).leader.uploader._schedule.syncing.error
     assert advice in error
     assert ("take-over" in error) != ("kvd restore" in error)
 
@@ -152,7 +152,7 @@ def test_first_claim_is_retried_after_an_upload_with_an_unknown_outcome(start, s
 def test_leader_renews_a_claim_that_was_deleted(start, store):
     live = start()
     store.delete(DIRECTORY, store.list_objects(DIRECTORY))
-    live.advance(uploader.CLAIM_SECONDS + 1)
+    live.advance(schedule.CLAIM_SECONDS + 1)
     assert live.leader.cluster.archive_claims == (read_claims(store)[0].id,)
 
 

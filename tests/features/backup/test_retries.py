@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.errors import ArchiveError, UpgradeRequired
-from kvd.features.backup import replay, uploader
+from kvd.features.backup import replay, schedule
 from kvd.features.backup.retries import OUTAGE_SECONDS_MAX, RetryingStore
 from kvd.features.backup.stores import ArchiveCorrupt, ArchiveUnreachable
 from kvd.features.backup.timelines import timeline_names
@@ -106,7 +106,7 @@ def test_store_that_briefly_lists_nothing_does_not_hide_the_newest_timeline(
     live, store, monkeypatch, seconds
 ):
     with monkeypatch.context() as patch:
-        patch.setattr(uploader, "TIMELINE_SECONDS_MAX", 2)
+        patch.setattr(schedule, "TIMELINE_SECONDS_MAX", 2)
         live.advance(2)
     live.advance(2)
     live.write(value="only in the newest timeline")

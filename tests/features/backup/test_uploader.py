@@ -6,7 +6,7 @@ import pytest
 
 from kvd.client.v3 import prefix
 from kvd.errors import ArchiveError
-from kvd.features.backup import timelines, uploader
+from kvd.features.backup import schedule, timelines, uploader
 from kvd.features.backup.planner import RecoveryTarget
 from kvd.features.backup.stores import ArchiveUnreachable
 from kvd.replica.node import driver, log_compaction
@@ -111,7 +111,7 @@ def test_writes_are_archived_while_a_slow_base_snapshot_is_uploaded(
     start, store, latency, monkeypatch
 ):
     live = start()
-    monkeypatch.setattr(uploader, "TIMELINE_LINKS_MAX", 3)
+    monkeypatch.setattr(schedule, "TIMELINE_LINKS_MAX", 3)
     latency["kvd-backup-base"] = 3
     moments = []
     for number in range(20):
@@ -148,7 +148,7 @@ def test_base_snapshot_is_not_captured_while_an_entry_is_partly_applied(
     live = start()
     before = dict(store.objects)
     monkeypatch.setattr(driver.Driver, "is_apply_in_progress", True)
-    monkeypatch.setattr(uploader, "TIMELINE_LINKS_MAX", 1)
+    monkeypatch.setattr(schedule, "TIMELINE_LINKS_MAX", 1)
     live.advance(1)
     assert store.objects == before
     monkeypatch.setattr(driver.Driver, "is_apply_in_progress", False)
@@ -202,14 +202,14 @@ def test_lag_survives_a_failover_during_an_outage(start, store):
 def test_corrupt_timeline_is_unhealthy_until_a_new_one_replaces_it(
     start, store, latency, suffix, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "DOWNLOAD_SECONDS", 5)
+    monkeypatch.setattr(schedule, "DOWNLOAD_SECONDS", 5)
     live = start()
     live.write()
     live.advance(1.2)
     backup = live.leader.uploader
     store.objects[next(key for key in store.objects if key[1].endswith(suffix))] = b"?"
     latency["kvd-backup-base"] = 2
-    live.advance(uploader.VERIFY_SECONDS_MIN + 4)
+    live.advance(schedule.VERIFY_SECONDS_MIN + 4)
     live.write()
     live.advance(1.2)
     assert (backup.is_failing, backup.restorable_ns) == (True, 0)
@@ -227,9 +227,9 @@ def record_downloads(store):
 def test_base_snapshot_is_downloaded_once_a_day_and_not_after_a_failover(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MIN", 1)
-    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 1)
-    monkeypatch.setattr(uploader, "DOWNLOAD_SECONDS", 30)
+    monkeypatch.setattr(schedule, "VERIFY_SECONDS_MIN", 1)
+    monkeypatch.setattr(schedule, "VERIFY_SECONDS_MAX", 1)
+    monkeypatch.setattr(schedule, "DOWNLOAD_SECONDS", 30)
     live = start(3)
     live.advance(2)
     names = record_downloads(store)
@@ -243,11 +243,11 @@ def test_base_snapshot_is_downloaded_once_a_day_and_not_after_a_failover(
 def test_emptied_archive_is_not_restorable_once_the_claim_is_missed(
     start, store, latency, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MIN", 3600)
+    monkeypatch.setattr(schedule, "VERIFY_SECONDS_MIN", 3600)
     live = start()
     store.objects.clear()
     latency["kvd-backup-base"] = 2
-    live.advance(uploader.CLAIM_SECONDS + 0.5)
+    live.advance(schedule.CLAIM_SECONDS + 0.5)
     assert live.leader.uploader.restorable_ns == 0
     live.advance(20)
     assert not live.leader.uploader.is_failing
@@ -272,7 +272,7 @@ def test_hung_upload_is_reported_while_it_is_in_flight(start, latency):
     live = start()
     latency["kvd-backup-log"] = 30
     live.write()
-    live.advance(uploader.OVERDUE_SECONDS - 1)
+    live.advance(schedule.OVERDUE_SECONDS - 1)
     assert not live.leader.uploader.is_failing
     live.advance(3)
     assert live.leader.uploader.is_failing
@@ -325,8 +325,8 @@ def test_archive_that_accepts_writes_but_fails_reads_is_not_healthy(start, store
 def test_nothing_expires_after_a_clock_jump_or_with_a_retention_of_zero(
     start, store, monkeypatch, retention, jump
 ):
-    monkeypatch.setattr(uploader, "PRUNE_SECONDS", 1)
-    monkeypatch.setattr(uploader, "TIMELINE_SECONDS_MAX", 2)
+    monkeypatch.setattr(schedule, "PRUNE_SECONDS", 1)
+    monkeypatch.setattr(schedule, "TIMELINE_SECONDS_MAX", 2)
     live = start(backup_retention=retention)
     live.advance(8)
     before = set(store.objects)
@@ -348,7 +348,7 @@ def test_hung_archive_delays_neither_writes_nor_shutdown(start, latency):
 def test_leader_uploads_a_new_base_snapshot_if_its_current_backup_is_deleted(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 2)
+    monkeypatch.setattr(schedule, "VERIFY_SECONDS_MAX", 2)
     live = start()
     store.objects.clear()
     live.write()
@@ -359,7 +359,7 @@ def test_leader_uploads_a_new_base_snapshot_if_its_current_backup_is_deleted(
 def test_leader_uploads_a_new_base_snapshot_if_part_of_the_current_one_is_deleted(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 2)
+    monkeypatch.setattr(schedule, "VERIFY_SECONDS_MAX", 2)
     live = start()
     store.delete(read_timelines(store)[0].name, ["00000000.part"])
     live.write()
@@ -370,7 +370,7 @@ def test_leader_uploads_a_new_base_snapshot_if_part_of_the_current_one_is_delete
 def test_archive_that_a_rival_has_extended_is_unhealthy_until_a_handover(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "VERIFY_SECONDS_MAX", 2)
+    monkeypatch.setattr(schedule, "VERIFY_SECONDS_MAX", 2)
     live = start()
     (shared,) = read_timelines(store)
     ahead = shared.last._replace(log_index=9000)
@@ -403,7 +403,7 @@ def test_base_snapshot_is_freed_from_memory_when_its_upload_times_out(
 
     monkeypatch.setattr(live.leader.applier, "snapshot", snapshot)
     latency["kvd-backup-base"] = 1e6
-    monkeypatch.setattr(uploader, "TIMELINE_LINKS_MAX", 1)
+    monkeypatch.setattr(schedule, "TIMELINE_LINKS_MAX", 1)
     live.advance(15)
     assert events == ["captured", "released"]
     assert live.leader.uploader.failures == 1
@@ -412,8 +412,8 @@ def test_base_snapshot_is_freed_from_memory_when_its_upload_times_out(
 def test_failed_base_snapshot_uploads_are_cleaned_up_and_old_backups_still_expire(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "PRUNE_SECONDS", 1)
-    monkeypatch.setattr(uploader, "RETRY_SECONDS", 1)
+    monkeypatch.setattr(schedule, "PRUNE_SECONDS", 1)
+    monkeypatch.setattr(schedule, "RETRY_SECONDS", 1)
     monkeypatch.setattr(uploader, "OBJECT_BYTES", 1)
     live = start(backup_retention=8_000)
     live.advance(10)
@@ -434,8 +434,8 @@ def test_failed_base_snapshot_uploads_are_cleaned_up_and_old_backups_still_expir
 def test_only_the_backups_needed_to_cover_the_retention_period_are_kept(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(uploader, "PRUNE_SECONDS", 1)
-    monkeypatch.setattr(uploader, "HEARTBEAT_SECONDS", 1)
+    monkeypatch.setattr(schedule, "PRUNE_SECONDS", 1)
+    monkeypatch.setattr(schedule, "HEARTBEAT_SECONDS", 1)
     live = start(backup_retention=8_000)
     moments = []
     for number in range(30):
@@ -455,7 +455,7 @@ def test_backups_taken_under_random_faults_restore_only_states_the_cluster_had(
     start, store, latency, monkeypatch, seed
 ):
     random = Random(seed)
-    monkeypatch.setattr(uploader, "TIMELINE_LINKS_MAX", 6)
+    monkeypatch.setattr(schedule, "TIMELINE_LINKS_MAX", 6)
     live = start(3, seed=seed, snapshot_count=8, snapshot_catchup_entries=12)
     history = {}
     for step in range(20):

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvd.errors import ArchiveError
-from kvd.features.backup import claims, ownership, replay, timelines, uploader
+from kvd.features.backup import claims, ownership, replay, schedule, timelines, uploader
 from kvd.features.backup.encryption import BackupKey
 from kvd.features.backup.planner import LATEST, RecoveryTarget
 from kvd.features.backup.retries import RetryingStore
@@ -56,7 +56,8 @@ def simulate(seed):
     log = Logger(observer=simulation.observe)
     with ExitStack() as stack:
         for module, values in (
-            (uploader, {"_log": log, **_SCALED_DOWN}),
+            (schedule, _SCALED_DOWN),
+            (uploader, {"_log": log}),
             (ownership, {"_log": log}),
             (timelines, {"OBJECT_BYTES": 150, "_FIRST_NAMES": PAGE_NAMES}),
             (timelines, {"_run_in_thread": _run_lazily}),
