@@ -24,8 +24,8 @@ from kvd.cli.kvctl.commands.move.comparison import (
     join_by_key,
 )
 from kvd.cli.kvctl.commands.move.records import Record
-from kvd.cli.kvctl.commands.move.timeline import ReplayedWrite, WriteOrder
 from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store
+from kvd.cli.kvctl.commands.move.write_order import ReplayedWrite, WriteOrder
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
 from kvd.client import ClientError, Closed, KeysError, RequestRejected
 from kvd.client.v2 import Unauthorized, Watch
@@ -372,7 +372,7 @@ class StoreMigrator:
             self._written, self._written_bytes = set(), 0
             self._applied, self.is_in_sync, self._stale_comparisons = position, False, 0
             self._is_steady = False
-        timeline = WriteOrder(
+        order = WriteOrder(
             self.comparison.position, recreates=not self.is_within_one_cluster
         )
         batch = WriteBatch()
@@ -383,16 +383,16 @@ class StoreMigrator:
                 if change is not None:
                     await self._add_to_batch(batch, (change,))
             elif change is not None or target is not None:
-                timeline.add(source, target, is_equal=change is None)
+                order.add(source, target, is_equal=change is None)
         await self._write(batch)
         if not self.imports:
-            await self._restore_revision_order(timeline)
+            await self._restore_revision_order(order)
         self._preparations += self.is_preparing
         if only is None:
             is_few = self.full_comparison.count <= self.small_store_keys
             self._always_compares_all = is_few or not self.source.supports_partial_reads
 
-    async def _restore_revision_order(self, timeline: WriteOrder) -> None:
+    async def _restore_revision_order(self, order: WriteOrder) -> None:
         """
         Rewrite keys that are missing on the target, or whose revisions are in a
         different order than on the source.
@@ -400,7 +400,7 @@ class StoreMigrator:
         # Raise the target's revision first. Locks use a key's revision as a fencing
         # token, so no key may get a lower revision than on the source.
         await self._raise_revision(self.comparison.position)
-        stale, steps = timeline.plan(is_ahead=self.is_ahead)
+        stale, steps = order.plan(is_ahead=self.is_ahead)
         await self._replay_writes(stale, steps)
         if self.comparison is self.full_comparison:
             self._ordered_until, _ = await self.target.read_migration_marker()
@@ -409,7 +409,7 @@ class StoreMigrator:
         # replayed, it now has a higher revision on the target than keys that followed
         # it on the source. In that case, force a full comparison to restore the order.
         old = self.full_comparison.position
-        key = timeline.find_reordered_key(old, self._ordered_until)
+        key = order.find_reordered_key(old, self._ordered_until)
         if key is not None:
             self.comparison.different.add(key, _OUT_OF_ORDER)
         if key is not None or (steps and steps[0].revision <= old):
