@@ -22,6 +22,7 @@ from kvd.cli.kvctl.commands.move.migrator import (
     REVISION_MARGIN,
     StoreMigrator,
 )
+from kvd.cli.kvctl.commands.move.switchover import Phase
 from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import ProgressCallback
@@ -232,14 +233,15 @@ class Migration:
         The phase starts when all stores are ready for it.
         """
         for migrator in self.migrators:
-            migrator.is_preparing = True
+            migrator.switchover.request()
 
     def _poll_progress(self) -> None:
         """
         Report progress, and start the final phase (switchover) if all stores are ready.
         """
         is_wanted = all(
-            it.is_preparing and it.is_ready_for_switchover for it in self.migrators
+            it.switchover.phase is Phase.PREPARING and it.switchover.is_ready
+            for it in self.migrators
         )
         if is_wanted and self._switched_seconds is None:
             self._switched_seconds = self._clock.seconds()
@@ -247,12 +249,12 @@ class Migration:
                 self._report(f"warning: {line}")
             self._report("stop all clients that write to the source now")
             for migrator in self.migrators:
-                migrator.is_switching = True
+                migrator.switchover.start()
+        steps = [migrator.progress for migrator in self.migrators]
         if self._advance is not None:
-            slowest = max(self.migrators, key=lambda it: _remaining(*it.progress))
-            self._advance(*slowest.progress, str(slowest))
+            self._advance(*max(steps, key=lambda step: step.total - step.done))
             return
-        status = "; ".join(map(str, self.migrators))
+        status = "; ".join(step.text for step in steps)
         now = self._clock.seconds()
         is_due = now - self._reported_seconds >= _REPORT_INTERVAL_SECONDS
         if is_due and status != self._last_status:
@@ -262,7 +264,3 @@ class Migration:
 
 async def _has_keys(store: Store) -> bool:
     return bool(await store.count()) or await anext(store.records(), None) is not None
-
-
-def _remaining(done: int, total: int) -> int:
-    return total - done

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -24,6 +23,13 @@ from kvd.cli.kvctl.commands.move.comparison import (
     join_by_key,
 )
 from kvd.cli.kvctl.commands.move.records import Record
+from kvd.cli.kvctl.commands.move.switchover import (
+    ATTEMPTS_MAX,
+    Phase,
+    ReplicationLag,
+    Switchover,
+    WrittenKeys,
+)
 from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store
 from kvd.cli.kvctl.commands.move.write_order import ReplayedWrite, WriteOrder
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
@@ -36,7 +42,6 @@ POLL_SECONDS: Final = 0.3
 """How often the migration reads the source cluster's current revision."""
 SMALL_STORE_KEYS: Final = 10_000
 TRACKED_BYTES_MAX: Final = 16 << 20
-_ATTEMPTS_MAX: Final = 3
 _EXPIRY_GRACE_SECONDS: Final = 1.0
 """How long to wait for a cluster to delete the keys of a lease that has expired."""
 _READ_AHEAD: Final = 100
@@ -49,7 +54,6 @@ If the source's revision jumps by this much, assume that the source was restored
 backup.
 """
 _OUT_OF_ORDER: Final = "created or modified out of order"
-_NOT_POLLED: Final = (2**63, -1)
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
 PADDING_MAX: Final = 100_000
 """Maximum number of dummy writes that are used to raise the target's revision."""
@@ -62,6 +66,14 @@ member's restart uses a v2 index. The expiry of known leases and TTLs is allowed
 separately.
 """
 _PADDING_STEP: Final = 256
+
+
+class Progress(NamedTuple):
+    """The state of the progress bar, with a line that describes the current step."""
+
+    done: int
+    total: int
+    text: str
 
 
 @attrs.define(eq=False)
@@ -97,12 +109,6 @@ class StoreMigrator:
     :ivar imports: True if the target stores keys with the source's revisions. Otherwise
         they are written in the source's order (``docs/design/v3-store.rst``).
     :ivar is_ahead: False if the target's revision has to stay below the source's.
-    :ivar is_preparing: True once the switchover is requested. It starts when
-        :attr:`is_ready_for_switchover`.
-    :ivar is_switching: True once writers have been asked to stop. The migration
-        finishes when the stores are equal.
-    :ivar is_in_sync: True once a poll has found that the target has all changes.
-    :ivar behind: number of source revisions or indexes that the target lacks.
     :ivar comparison: the current or most recent comparison.
     :ivar full_comparison: the most recent comparison of all keys.
     :ivar compared_seconds: when the source's current revision was first compared.
@@ -115,10 +121,6 @@ class StoreMigrator:
     tracked_bytes_max: int = TRACKED_BYTES_MAX
     imports: bool = attrs.field(default=False, init=False)
     is_ahead: bool = attrs.field(default=True, init=False)
-    is_preparing: bool = attrs.field(default=False, init=False)
-    is_switching: bool = attrs.field(default=False, init=False)
-    is_in_sync: bool = attrs.field(default=False, init=False)
-    behind: int = attrs.field(default=0, init=False)
     comparison: ComparisonReport = attrs.field(
         factory=lambda: ComparisonReport(0), init=False
     )
@@ -126,58 +128,31 @@ class StoreMigrator:
         factory=lambda: ComparisonReport(0), init=False
     )
     compared_seconds: float = attrs.field(default=0.0, init=False)
-    # Keys written since the last full comparison started, or None if too many to track.
-    _written: set[bytes] | None = attrs.field(default=None, init=False)
-    _written_bytes: int = attrs.field(default=0, init=False)
-    # True if the final comparison of source and target reads all keys. False if it
-    # reads only the keys written since the last full comparison.
-    _always_compares_all: bool = attrs.field(default=False, init=False)
-    _preparations: int = attrs.field(default=0, init=False)
-    # How many times the final comparison had to be postponed, because clients were
-    # still writing to the source.
-    _stale_comparisons: int = attrs.field(default=0, init=False)
-    _is_following: bool = attrs.field(default=False, init=False)
-    _is_idle: bool = attrs.field(default=False, init=False)
-    # True once the backlog of changes to copy to the target has stopped shrinking. If
-    # the source is busy, the backlog never becomes empty.
-    _is_steady: bool = attrs.field(default=False, init=False)
-    # True if a source key was put (not just deleted) since the source was last polled.
-    _has_put: bool = attrs.field(default=False, init=False)
-    # The source revision or index up to which all changes have been written to the
-    # target.
-    _applied: int = attrs.field(default=0, init=False)
+    lag: ReplicationLag = attrs.field(factory=ReplicationLag, init=False)
+    _written: WrittenKeys = attrs.field(factory=WrittenKeys, init=False)
+    switchover: Switchover = attrs.field(init=False)
     # The highest revision or index seen on the source so far.
     _newest: int = attrs.field(default=0, init=False)
-    # The most revisions by which the target has lagged since it last caught up. This is
-    # the total of the progress bar.
-    _backlog: int = attrs.field(default=1, init=False)
-    # The source's revision and the last source revision copied to the target, both as
-    # recorded at the previous poll.
-    _last_poll: tuple[int, int] = attrs.field(default=_NOT_POLLED, init=False)
     # The target's revision after the last full comparison. Keys written to the target
     # up to this revision are in the same order as on the source.
     _ordered_until: int = attrs.field(default=0, init=False)
-    # The slow step that the progress bar currently shows, if any, as (description,
-    # writes done, total writes).
-    _task: tuple[str, int, int] | None = attrs.field(default=None, init=False)
+    # The slow step that the progress bar currently shows, if any.
+    _slow_step: Progress | None = attrs.field(default=None, init=False)
 
-    def __str__(self) -> str:
-        found, title = self.comparison, self.source.display_name
-        if self._task is not None:
-            name, done, total = self._task
-            return f"{title}: {name}, {done} of {total} writes"
-        if self._is_following:
-            return f"{title}: {self.behind} changes behind"
-        return f"{title}: {found.count} keys compared, {found.different.count} differed"
+    def __attrs_post_init__(self) -> None:
+        self.switchover = Switchover(self.lag, self._written)
 
     @property
-    def progress(self) -> tuple[int, int]:
-        """The (done, total) counts of the current phase, for the progress bar."""
-        if self._task is not None:
-            return self._task[1:]
-        if self._is_following:
-            return self._backlog - self.behind, self._backlog
-        return self.comparison.count, max(self.comparison.count, self.source.size)
+    def progress(self) -> Progress:
+        """The progress of the current step."""
+        found, lag, title = self.comparison, self.lag, self.source.display_name
+        if self._slow_step is not None:
+            return self._slow_step
+        if lag.is_following:
+            text = f"{title}: {lag.behind} changes behind"
+            return Progress(lag.peak - lag.behind, lag.peak, text)
+        text = f"{title}: {found.count} keys compared, {found.different.count} differed"
+        return Progress(found.count, max(found.count, self.source.size), text)
 
     @property
     def problem_keys(self) -> tuple[ProblemKeys, ...]:
@@ -186,27 +161,9 @@ class StoreMigrator:
         return latest.different, latest.rejected, self.full_comparison.lossy
 
     @property
-    def is_ready_for_switchover(self) -> bool:
-        """
-        True if clients can be asked to stop writing to the source now.
-
-        That is the case once further copying would not shorten their downtime.
-        """
-        return (
-            self._always_compares_all
-            or (self._has_caught_up and self._written is not None)
-            # If clients write too fast for the target to catch up, give up after a few
-            # attempts and ask them to stop anyway.
-            or self._preparations >= _ATTEMPTS_MAX
-        )
-
-    @property
-    def _has_caught_up(self) -> bool:
-        """
-        True if the target has all of the source's changes, or its lag has stopped
-        shrinking.
-        """
-        return self.is_in_sync or self._is_steady
+    def is_switching(self) -> bool:
+        """True once writers have been asked to stop."""
+        return self.switchover.phase is Phase.SWITCHING
 
     @property
     def is_within_one_cluster(self) -> bool:
@@ -256,7 +213,7 @@ class StoreMigrator:
         self.is_ahead = await advance_revision_with_writes(
             self.target, padded, mark, progress
         )
-        self._task = None
+        self._slow_step = None
         if self.is_within_one_cluster and not self.is_ahead:
             # In a v2-to-v3 migration within one cluster, use kvd's import API only if
             # dummy writes would take too long, because an import cancels all of the
@@ -264,7 +221,8 @@ class StoreMigrator:
             self.is_ahead = await self.target.import_migration_marker(mark, goal)
 
     def _set_progress_step(self, name: str, done: int, total: int) -> None:
-        self._task = name, done, total
+        text = f"{self.source.display_name}: {name}, {done} of {total} writes"
+        self._slow_step = Progress(done, total, text)
 
     async def run(self) -> None:
         """
@@ -281,7 +239,7 @@ class StoreMigrator:
             await self._compare()
             if self.is_switching and await self.is_source_unchanged():
                 tries += 1
-                if not self.comparison.different.count or tries == _ATTEMPTS_MAX:
+                if not self.comparison.different.count or tries == ATTEMPTS_MAX:
                     return
                 await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
             else:
@@ -326,7 +284,7 @@ class StoreMigrator:
                 if not is_next or not await self.source.is_expiry(change):
                     break
                 batch.add(changes)
-                found.position = self._applied = position
+                found.position = self.lag.applied = position
         await self._write(batch)
 
     async def _read_source_revision(self) -> int:
@@ -366,12 +324,12 @@ class StoreMigrator:
         if position != self.comparison.position:
             self.compared_seconds = self._clock.seconds()
         self.comparison = ComparisonReport(position, exact=self.imports)
-        only = await self._keys_to_recheck() if self.is_switching else None
+        only = await self._keys_to_recheck()
         if only is None:
             self.full_comparison = self.comparison
-            self._written, self._written_bytes = set(), 0
-            self._applied, self.is_in_sync, self._stale_comparisons = position, False, 0
-            self._is_steady = False
+            self._written.restart(self.small_store_keys, self.tracked_bytes_max)
+            self.lag.full_comparison_started(position)
+            self.switchover.full_comparison_started()
         order = WriteOrder(
             self.comparison.position, recreates=not self.is_within_one_cluster
         )
@@ -387,10 +345,12 @@ class StoreMigrator:
         await self._write(batch)
         if not self.imports:
             await self._restore_revision_order(order)
-        self._preparations += self.is_preparing
+        self.switchover.comparison_finished()
         if only is None:
             is_few = self.full_comparison.count <= self.small_store_keys
-            self._always_compares_all = is_few or not self.source.supports_partial_reads
+            self.switchover.always_compares_all = (
+                is_few or not self.source.supports_partial_reads
+            )
 
     async def _restore_revision_order(self, order: WriteOrder) -> None:
         """
@@ -413,7 +373,7 @@ class StoreMigrator:
         if key is not None:
             self.comparison.different.add(key, _OUT_OF_ORDER)
         if key is not None or (steps and steps[0].revision <= old):
-            self._written = None
+            self._written.invalidate()
 
     async def _replay_writes(
         self, stale: Sequence[bytes], steps: Sequence[ReplayedWrite]
@@ -449,27 +409,20 @@ class StoreMigrator:
                     batch, (attrs.evolve(record, revisions=revisions),)
                 )
         await self._write(batch)
-        self._task = None
+        self._slow_step = None
 
     async def _keys_to_recheck(self) -> Sequence[bytes] | None:
-        """
-        Return the keys that the migration's final comparison must read, or None for all
-        keys.
-        """
-        if (
-            self._always_compares_all
-            or self._written is None
-            or self._stale_comparisons == _ATTEMPTS_MAX
-        ):
+        """Return the keys that the next comparison must read, or None for all keys."""
+        if self.switchover.needs_full_comparison:
             return None
-        if self._applied < self.comparison.position:
-            self.comparison.position = self._applied
+        if self.lag.applied < self.comparison.position:
+            self.comparison.position = self.lag.applied
             # The source has new writes that have not been copied. Compare nothing this
             # time, so that the migration goes back to copying changes.
             if not await self.is_source_unchanged():
-                self._stale_comparisons += 1
+                self.switchover.comparison_postponed()
                 return ()
-        for _ in range(_ATTEMPTS_MAX):
+        for _ in range(ATTEMPTS_MAX):
             count = await self.source.count()
             # The key counts of source and target can differ briefly, because a lease
             # expires on one cluster before the other.
@@ -477,7 +430,7 @@ class StoreMigrator:
                 not await self.is_source_unchanged()
                 or count == await self.target.count()
             ):
-                return sorted(self._written)
+                return self._written.in_order()
             await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
         return None
 
@@ -493,38 +446,28 @@ class StoreMigrator:
         poll_timers.every(
             POLL_SECONDS, lambda: Deferred.fromCoroutine(self._poll_source(watch))
         )
-        self._last_poll = _NOT_POLLED
-        self._is_following = True
+        self.lag.watch_started()
         reader = BacklogReader(self.source, watch)
         reader.start()
-        previous_size = inf
         try:
             while True:
-                self._is_idle = True
                 backlog = await reader.next()
-                self._is_idle = False
-                self._has_put |= backlog.has_put
-                # The target is catching up as long as each batch of changes is smaller
-                # than the previous one. Compare only batches that reach the source's
-                # latest known revision, because the size of older batches says nothing
-                # about the remaining lag.
-                polled_position, _ = self._last_poll
-                is_recent = backlog.position >= polled_position
-                self._is_steady |= is_recent and backlog.size >= previous_size
-                previous_size = backlog.size if is_recent else inf
+                self.lag.backlog_received(
+                    backlog.position, backlog.size, has_put=backlog.has_put
+                )
                 await self._write_backlog(backlog)
-                self._applied = backlog.position
+                self.lag.backlog_written(backlog.position)
         except _DENIED:
             raise
         except Closed:
             return
         except ClientError:
-            self._written = None
+            self._written.invalidate()
             # The next comparison of source and target will find any changes that the
             # watch missed.
             await deferLater(self._clock, POLL_SECONDS)
         finally:
-            self._is_idle = self._is_following = False
+            self.lag.watch_closed()
             watch.close()
             poll_timers.stop()
 
@@ -554,27 +497,8 @@ class StoreMigrator:
         Close ``watch`` when it is time to stop following changes and compare keys
         again.
         """
-        position = await self._read_source_revision()
-        seen_position, seen_applied = self._last_poll
-        self._last_poll = position, self._applied
-        # Treat an idle watch as caught up even if the source's index is higher. The v2
-        # index also counts writes to hidden keys, which watches do not report.
-        is_quiet = self._is_idle and self._applied == seen_applied
-        self.behind = 0 if is_quiet else max(0, position - self._applied)
-        self._backlog = max(self.behind, self._backlog) if self.behind else 1
-        has_all = self._is_idle and (is_quiet or self._applied >= seen_position)
-        self.is_in_sync |= has_all
-        is_still = has_all and not self._has_put
-        self._has_put = False
-        is_finished = self.is_switching and (
-            is_still or (self._always_compares_all and position == seen_position)
-        )
-        is_late = (
-            self.is_preparing
-            and self._has_caught_up
-            and not self.is_ready_for_switchover
-        )
-        if is_finished or is_late:
+        poll = self.lag.polled(await self._read_source_revision())
+        if self.switchover.should_compare(poll):
             watch.close()
 
     async def _add_to_batch(
@@ -584,18 +508,12 @@ class StoreMigrator:
         if not batch.has_capacity(changes):
             await self._write(batch)
         batch.add(changes)
-        if self._written is not None:
-            new = {record.key for record in changes} - self._written
-            self._written |= new
-            self._written_bytes += sum(map(len, new))
-            is_few = len(self._written) <= self.small_store_keys
-            if not is_few or self._written_bytes > self.tracked_bytes_max:
-                self._written = None
+        self._written.add(record.key for record in changes)
 
     async def _write(self, batch: WriteBatch) -> None:
         for records in batch.drain():
             is_removed = any(record.value is None for record in records)
-            if is_removed and not self._is_following:
+            if is_removed and not self.lag.is_following:
                 # Before deleting keys from the target, check that the source's revision
                 # has not gone backward. If it has, the target may have the only copy,
                 # and this call raises.

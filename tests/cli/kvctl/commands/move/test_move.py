@@ -78,7 +78,7 @@ def test_writes_during_migration_reach_the_target(clusters):
     move = clusters.move(2, 3, when_equal=False)
     clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
-    clusters.until(lambda: all(item.is_in_sync for item in move.migrators))
+    clusters.until(lambda: all(item.lag.is_in_sync for item in move.migrators))
     source.result_of(source.v3.txn(then=[Put("/new", "2"), Delete("/removed")]))
     source.result_of(source.v2.set("/new", "2"))
     source.result_of(source.v2.delete("/removed", recursive=True))
@@ -122,7 +122,7 @@ def start_and_sync(clusters, *apis):
     move = clusters.move(*apis, when_equal=False)
     clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
-    clusters.until(lambda: all(item.is_in_sync for item in move.migrators))
+    clusters.until(lambda: all(item.lag.is_in_sync for item in move.migrators))
     return move, results
 
 
@@ -428,7 +428,7 @@ def test_copied_ttl_is_reduced_by_the_time_spent_reading_the_source(clusters):
     slow_down_reads(move.migrators[0].source, source.side.v3.clock, 0.03)
     clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
-    clusters.until(lambda: move.migrators[0].is_in_sync)
+    clusters.until(lambda: move.migrators[0].lag.is_in_sync)
     left = [item.result_of(item.v2.get("/299")).node.ttl for item in (source, target)]
     assert abs(left[0] - left[1]) <= 4
     switch_over(clusters, move, results)
@@ -532,8 +532,8 @@ def test_target_that_lags_behind_the_source_is_not_reported_as_in_sync(clusters)
     running = Deferred.fromCoroutine(move.run())
     clusters.until(lambda: only.comparison.count)
     put_all(source, {"/a": "2"})
-    clusters.until(lambda: only.behind)
-    assert not only.is_in_sync
+    clusters.until(lambda: only.lag.behind)
+    assert not only.lag.is_in_sync
     running.addErrback(lambda failure: failure.trap(CancelledError))
     running.cancel()
 
@@ -547,11 +547,11 @@ def test_memory_for_tracking_keys_written_during_migration_is_limited(clusters):
     only.small_store_keys, only.tracked_bytes_max = 3, 1000
     clusters.finish(clusters.start(move.prepare_target(delete_others=True)))
     results = clusters.start(move.run())
-    clusters.until(lambda: only.is_ready_for_switchover)
+    clusters.until(lambda: only.switchover.is_ready)
     for key, is_ready in (("/x" * 300, True), ("/x" * 300, True), ("/y" * 300, False)):
         put_all(source, {key: "1"})
         clusters.until(lambda key=key: key in target.values_by_key())
-        assert only.is_ready_for_switchover == is_ready
+        assert only.switchover.is_ready == is_ready
     switch_over(clusters, move, results)
 
 
@@ -595,7 +595,7 @@ def test_v2_to_v3_migration_copies_tree_and_follows_changes(clusters):
     results = clusters.start(move.prepare_target(delete_others=False))
     clusters.finish(results)
     results = clusters.start(move.run())
-    clusters.until(lambda: one.is_in_sync)
+    clusters.until(lambda: one.lag.is_in_sync)
     assert [key for key in source.values_by_key() if key.startswith("/")] == [
         *("/app/a", "/app/brief", "/app/dir-c", "/app/dir/b", "/apple")
     ]
@@ -620,10 +620,8 @@ def test_final_comparison_of_large_store_reads_only_changed_keys(
     only.small_store_keys = 3
     clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
-    clusters.until(lambda: only.is_in_sync)
-    assert (
-        not only.is_ready_for_switchover
-    )  # the initial copy wrote too many keys to track
+    clusters.until(lambda: only.lag.is_in_sync)
+    assert not only.switchover.is_ready  # the initial copy wrote too many keys to track
     move.request_switchover()
     clusters.until(lambda: only.is_switching)
     source.result_of(source.v3.txn(then=[Put("/1", "2"), Delete("/2")]))
@@ -654,7 +652,7 @@ def test_key_expiry_during_the_switchover_does_not_force_comparing_all_keys(clus
     only.small_store_keys = 3
     clusters.finish(clusters.start(move.prepare_target(delete_others=True)))
     results = clusters.start(move.run())
-    clusters.until(lambda: only.is_ready_for_switchover)
+    clusters.until(lambda: only.switchover.is_ready)
     only.target = LateExpiryTarget(target.side, LeaseMirror(source.side, target.side))
     switch_over(clusters, move, results)
     assert only.target.counts > 1
@@ -702,7 +700,7 @@ def test_source_write_just_before_the_final_comparison_still_reaches_the_target(
     only.source = LateWriteSource(source.side, LeaseMirror(source.side, target.side))
     clusters.finish(clusters.start(move.prepare_target(delete_others=True)))
     results = clusters.start(move.run())
-    clusters.until(lambda: only.is_ready_for_switchover)
+    clusters.until(lambda: only.switchover.is_ready)
     complete = only.full_comparison
     switch_over(clusters, move, results)
     assert "/5" not in target.values_by_key()

@@ -165,7 +165,7 @@ def test_source_writes_made_during_the_migration_keep_their_order_on_the_target(
     for _ in range(25):
         write_randomly(clusters.source, api, random, 2)
         clusters.pass_time()
-    clusters.until(lambda: migrator.is_in_sync)
+    clusters.until(lambda: migrator.lag.is_in_sync)
     if api == 3:  # the watch alone keeps the order, without a repair at the end
         assert_preserved(clusters, api, imports)
     move.request_switchover()
@@ -209,12 +209,12 @@ def test_migration_catches_up_even_if_the_source_is_faster_than_the_target(
     clock = source.side.v3.clock
     delay_writes(migrator.target, clock, STEP_SECONDS)
     results = start(clusters, move)
-    clusters.until(lambda: migrator.is_in_sync)
+    clusters.until(lambda: migrator.lag.is_in_sync)
     complete, lags = migrator.full_comparison, []
     for step in range(120):
         write_randomly(source, api, random, 4)
         clusters.pass_time()
-        lags.append(migrator.behind)
+        lags.append(migrator.lag.behind)
         if step == 10:
             move.request_switchover()
     assert migrator.is_switching, (
@@ -239,7 +239,7 @@ def test_batched_changes_keep_their_order_around_the_deletion_of_a_v2_directory(
     (migrator,) = move.migrators
     delay_writes(migrator.target, source.side.v3.clock, 1)
     results = start(clusters, move)
-    clusters.until(lambda: migrator.is_in_sync)
+    clusters.until(lambda: migrator.lag.is_in_sync)
     for key in ("/first", "/a/old"):
         source.result_of(source.v2.set(key, "1"))
     source.result_of(source.v2.delete("/a", recursive=True))
@@ -266,7 +266,7 @@ def test_resumed_migration_updates_the_revisions_of_keys_whose_value_is_unchange
     first = make_migration(clusters, api, imports, when_equal=False)
     clusters.finish(clusters.start(first.prepare_target(delete_others=False)))
     running = Deferred.fromCoroutine(first.run())
-    clusters.until(lambda: first.migrators[0].is_in_sync)
+    clusters.until(lambda: first.migrators[0].lag.is_in_sync)
     running.addErrback(lambda _: None).cancel()
     clusters.until(lambda: running.called)
     untouched = revisions(clusters.target, api)[KEYS[-1]]
@@ -332,7 +332,7 @@ def test_migration_aborts_if_the_source_is_restored_from_a_backup_meanwhile(
 ):
     move = clusters.move(api, when_equal=False)
     results = start(clusters, move)
-    clusters.until(lambda: move.migrators[0].is_in_sync)
+    clusters.until(lambda: move.migrators[0].lag.is_in_sync)
     if api == 2:
         indexes = {"created_index": RESTORED, "modified_index": RESTORED}
         clusters.source.result_of(clusters.source.v2.import_node("/a", "", **indexes))
@@ -367,7 +367,7 @@ def test_switchover_compares_all_keys_only_if_it_had_to_rewrite_a_preexisting_ke
     (migrator,) = move.migrators
     migrator.small_store_keys = 5
     results = start(clusters, move)
-    clusters.until(lambda: migrator.is_in_sync)
+    clusters.until(lambda: migrator.lag.is_in_sync)
     move.request_switchover()
     clusters.until(lambda: migrator.is_switching)
     complete = migrator.full_comparison
@@ -433,7 +433,7 @@ def test_v2_to_v3_migration_keeps_key_order_and_raises_the_revision_above_the_in
     )
     move = Migration([migrator], leases, clock, clusters.messages.append)
     results = start(clusters, move)
-    clusters.until(lambda: migrator.is_in_sync)
+    clusters.until(lambda: migrator.lag.is_in_sync)
     cluster.result_of(cluster.v2.set("/app/c", "2"))  # v2 gives it a new createdIndex
     move.request_switchover()
     clusters.finish(results)
