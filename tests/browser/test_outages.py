@@ -44,7 +44,7 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
 
     leader.kill()
     expect(page.locator(".health")).to_have_text("2 of 3 healthy")
-    expect(page.locator(".health")).to_have_class("health watch")
+    expect(page.locator(".health")).to_have_class("health warning")
     expect(cluster).to_contain_text(f"{leader.name}")
     assert not opened.accessibility()
 

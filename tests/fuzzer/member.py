@@ -259,10 +259,10 @@ class Member:
         self.virtual_time = virtual_time = _MeteredTime(clock)
         self.problems: list[BaseException] = []
         net = MemoryNetwork(virtual_time)
-        world = SimpleNamespace(
+        shared = SimpleNamespace(
             virtual_time=virtual_time, net=net, problems=self.problems, plan=None
         )
-        host = Host(world, 1, seed=0)
+        host = Host(shared, 1, seed=0)
         self.disk = host.disk
         config = Config(
             name=host.name,

@@ -130,7 +130,7 @@ def test_data_that_an_earlier_release_put_under_a_literal_tilde_is_still_used():
     assert Config(data_dir="~/data").data_dir == "~/data"
 
 
-def test_named_member_does_not_start_empty_beside_its_data_from_2_0():
+def test_member_with_a_name_does_not_start_empty_beside_its_data_from_2_0():
     Path("default.kvd/member").mkdir(parents=True)
     Path("default.kvd/member/identity").touch()
     with pytest.raises(ConfigError, match=r"set data-dir to default\.kvd"):

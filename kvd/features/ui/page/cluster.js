@@ -137,21 +137,21 @@ const two = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 2 });
 const milliseconds = (value) => (value < 1000 ? [two.format(value), "ms"] : [two.format(value / 1000), "s"]);
 const perSecond = (value) => [value < 10 ? two.format(value) : format.number(value), "per second"];
 
-// One entry per chart. `calm` is the minimum scale, so that small values look small. Heights are
+// One entry per chart. `minScale` is the minimum scale, so that small values look small. Heights are
 // square roots, so that other values stay visible next to a peak.
 const CHARTS = [
-  { name: "requests", title: "Requests", of: "all members", calm: 10, linear: true, text: perSecond },
-  { name: "request_ms", title: "Request latency", of: "mean, slowest member", calm: 100, text: milliseconds },
-  { name: "writes", title: "Writes", of: "all members", calm: 10, linear: true, text: perSecond },
-  { name: "fsync_ms", title: "fsync latency", of: "slowest member", calm: 100, text: milliseconds },
+  { name: "requests", title: "Requests", of: "all members", minScale: 10, linear: true, text: perSecond },
+  { name: "request_ms", title: "Request latency", of: "mean, slowest member", minScale: 100, text: milliseconds },
+  { name: "writes", title: "Writes", of: "all members", minScale: 10, linear: true, text: perSecond },
+  { name: "fsync_ms", title: "fsync latency", of: "slowest member", minScale: 100, text: milliseconds },
   {
     name: "lag",
     title: "Replication lag",
     of: "slowest follower",
-    calm: 100,
+    minScale: 100,
     text: (value) => [format.number(value), Math.round(value) === 1 ? "entry" : "entries"],
   },
-  { name: "loop_ms", title: "Event loop lag", of: "slowest member", calm: 100, text: milliseconds },
+  { name: "loop_ms", title: "Event loop lag", of: "slowest member", minScale: 100, text: milliseconds },
 ];
 
 const STEPS = [1 / 6, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720, 1440].map((minutes) => minutes * MINUTE);
@@ -219,7 +219,7 @@ function describeChart({ title, of, text }, values, peak) {
 // Label a chart's peak with the member that caused it.
 function Peak({ chart, peak, part }) {
   const at = peak ? part(peak.time) : -1;
-  if (at < 0 || at > 1 || peak.value < chart.calm / 2) return null;
+  if (at < 0 || at > 1 || peak.value < chart.minScale / 2) return null;
   const place = at < 0.7 ? { left: `calc(${percent(at)} + 6px)` } : { right: `calc(${percent(1 - at)} + 6px)` };
   return html`<em style=${place}>${peak.member}, ${chart.text(peak.value).join(" ")}</em>`;
 }
@@ -234,7 +234,7 @@ function Chart({ chart, series, part, critical, at, ...line }) {
   return html`<div class="plot">
     <span>${chart.title}<small>${chart.of}</small></span>
     <figure class="chart" role="img" aria-label=${describeChart(chart, values, series.peaks[chart.name])}>
-      <${Line} times=${series.times} values=${heights} top=${height(chart.calm)} at=${at} ...${line} />
+      <${Line} times=${series.times} values=${heights} top=${height(chart.minScale)} at=${at} ...${line} />
       <${Peak} chart=${chart} peak=${series.peaks[chart.name]} part=${part} />
     </figure>
     <span><b>${number}</b><small>${stopped ? `since ${minute(stopped)}` : unit}</small></span>
