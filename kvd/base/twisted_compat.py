@@ -1,5 +1,5 @@
 """
-The only module that uses private names of Twisted and pyOpenSSL.
+The only module that uses private names of Twisted, pyOpenSSL and Python itself.
 
 Each entry gives the measured gain, or the reason why no public API will do, and says
 what happens if a release lacks the names. An optimization falls back to the public
@@ -13,10 +13,12 @@ and ``tests/base/test_twisted_compat.py`` checks the other modules.
 
 from __future__ import annotations
 
+import atexit
 from collections.abc import Callable, Iterator
 from functools import cache
-from inspect import iscoroutine, isfunction
+from inspect import currentframe, iscoroutine, isfunction
 from operator import attrgetter
+from traceback import walk_stack
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -143,6 +145,34 @@ def log_observers(publisher: LogPublisher) -> list[ILogObserver]:
     """
     _require_twisted_internals(type(publisher), "logging", "_observers")
     return list(publisher._observers)
+
+
+def take_status_pipe() -> int | None:
+    """
+    Take the pipe on which ``twistd`` is about to report that its daemon has started.
+
+    A ``.tac`` file has no access to twistd's options, so this searches the call stack.
+    Only ``startApplication`` counts. After it, the options still name the descriptor,
+    but twistd has closed it, and another file has its number.
+
+    :return: None if twistd is not starting a daemon's services now, or if a name is
+        missing. The ``twistd`` command then does not wait for the member.
+    """
+    for frame, _ in walk_stack(currentframe()):
+        if frame.f_code.co_name == "startApplication":
+            options = getattr(frame.f_locals.get("self"), "config", None)
+            if isinstance(options, dict) and "statusPipe" in options:
+                return int(options.pop("statusPipe"))
+    return None
+
+
+def run_exit_functions() -> None:
+    """
+    Run the ``atexit`` functions, which ``os._exit`` would skip. No public API does.
+
+    If the name is missing, the process exits without them.
+    """
+    getattr(atexit, "_run_exitfuncs", lambda: None)()
 
 
 class TLSTransport(BufferingTLSTransport):

@@ -6,8 +6,8 @@ import atexit
 import os
 import sys
 from contextlib import suppress
-from inspect import currentframe
-from traceback import walk_stack
+
+from kvd.base.twisted_compat import take_status_pipe
 
 
 class DaemonLauncher:
@@ -32,11 +32,8 @@ class DaemonLauncher:
 
         The launcher fails if the process exits before :meth:`report_started`.
         """
-        # twistd gives a .tac file no access to its options, but it is our caller.
-        for frame, _ in walk_stack(currentframe()):
-            if frame.f_code.co_name == "postApplication" and self._pipe is None:
-                options = getattr(frame.f_locals.get("self"), "config", {})
-                self._pipe = options.pop("statusPipe", None)
+        if self._pipe is None:
+            self._pipe = take_status_pipe()
         if self._pipe is not None:
             atexit.register(self._report_exit)
 

@@ -6,10 +6,12 @@ import atexit
 import os
 import sys
 from contextlib import suppress
+from functools import partial
 
 from twisted.internet.error import ReactorNotRunning
 
 from kvd.base.reactor import Reactor
+from kvd.base.twisted_compat import run_exit_functions
 
 
 class ExitStatus(int):
@@ -46,14 +48,18 @@ def exit_after_shutdown(reactor: Reactor, status: int) -> None:
     """
     if status:
         atexit.register(_exit, status)
+        # Exit functions that are registered later than _exit would run twice, so get
+        # ahead of those that the application registers while it shuts down.
+        reactor.addSystemEventTrigger(
+            "after", "shutdown", partial(atexit.register, _exit, status)
+        )
     reactor.callWhenRunning(lambda: stop_reactor(reactor))
 
 
 def _exit(status: int) -> None:
-    # Only os._exit can change the status this late. It would skip the exit functions
-    # that were registered earlier, and Python has no public way to run them.
+    # Only os._exit can change the status this late.
     atexit.unregister(_exit)
-    atexit._run_exitfuncs()  # noqa: SLF001
+    run_exit_functions()
     for stream in (sys.stdout, sys.stderr, sys.__stdout__):
         with suppress(AttributeError, OSError, ValueError):  # It is missing or closed.
             stream.flush()  # type: ignore[union-attr]  # see above

@@ -89,6 +89,7 @@ class FakeReactor(Clock):
 
     callFromThread = callWhenRunning
     doIteration = staticmethod(lambda delay: None)
+    addSystemEventTrigger = staticmethod(lambda *_: None)
 
     def stop(self):
         self.stops += 1

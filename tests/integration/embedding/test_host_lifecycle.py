@@ -15,7 +15,7 @@ from tests.support.servers import HOST, free_ports
 
 BIN = Path(sys.executable).parent
 APPLICATION = """
-import atexit, sys
+import atexit, os, sys
 from pathlib import Path
 from twisted.application.service import Application, Service
 from twisted.internet import reactor, task
@@ -34,6 +34,7 @@ class Job(Service):
     def startService(self):
         reactor.callLater(0, member._on_removed, "planted removal")
     def stopService(self):
+        atexit.register(os.write, os.open("late", os.O_CREAT | os.O_WRONLY), b"once")
         return task.deferLater(reactor, 0.1, Path("cleaned").touch)
 Job().setServiceParent(member)
 """
@@ -42,6 +43,23 @@ class Database(Service):
     def startService(self):
         raise RuntimeError("no database")
 Database().setServiceParent(application)
+"""
+LATE_START = """
+member.disownServiceParent()
+def descriptors():
+    links = (f"/proc/self/fd/{number}" for number in range(100))
+    return {(link, os.readlink(link)) for link in links if os.path.lexists(link)}
+def start():
+    # Something must have the descriptor that twistd used for its status pipe.
+    files = [open(f"file{number}", "wb") for number in range(20)]
+    before = descriptors()
+    def report(_):
+        Path("lost").write_text(repr(before - descriptors()))
+        files.clear()
+        reactor.stop()
+    member.setServiceParent(application)
+    member.serving.addCallback(report)
+reactor.callLater(0, start)
 """
 RUNNERS = {
     "twistd": ["twistd", "-ny"],
@@ -87,6 +105,7 @@ def test_host_exits_with_the_reason_if_its_member_cannot_start(tmp_path, runner)
 def test_host_stops_cleanly_when_its_running_member_fails(tmp_path, runner, status):
     assert run_host(tmp_path, runner, REMOVED).returncode == status
     assert (tmp_path / "cleaned").exists()
+    assert (tmp_path / "late").read_text() == "once"
 
 
 @pytest.mark.parametrize("runner", ["twistd", "daemon"])
@@ -95,6 +114,11 @@ def test_host_exits_if_another_service_fails_to_start(tmp_path, runner):
     assert done.returncode == 1
     assert "no database" in done.stdout
     assert not (tmp_path / "data").exists()
+
+
+def test_member_that_a_daemon_starts_later_closes_none_of_its_descriptors(tmp_path):
+    assert run_host(tmp_path, "daemon", LATE_START).returncode == 0
+    assert (tmp_path / "lost").read_text() == "set()"
 
 
 def test_script_exits_without_stopping_a_member_that_has_threads(tmp_path):
