@@ -28,7 +28,13 @@ from kvd.frontend.v3.kv.responses import repeated_field_response
 from kvd.frontend.v3.lease.batcher import LeaseRequestBatcher
 from kvd.frontend.v3.lease.clock import RETRY_LATER, UNKNOWN, LeaseClock
 from kvd.frontend.v3.lease.deadlines import lease_id_of
-from kvd.frontend.v3.lease.sharing import Grant, SharedLeases
+from kvd.frontend.v3.lease.sharing import (
+    FIRST_SHARED_ID,
+    SHARED_ID_COUNT,
+    Grant,
+    SharedLeases,
+    is_shared_id,
+)
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.leases import Lease
@@ -117,8 +123,9 @@ class Leases:
         if request.TTL > TTL_MAX:
             raise RequestRejected(rpc_errors.LEASE_TTL_TOO_LARGE)
         ttl = max(request.TTL, self._ttl_min)
-        grant = partial(self._grant, caller, request.ID)
-        if is_shared := request.shared and not request.ID:
+        is_shared = request.shared and not request.ID
+        grant = partial(self._grant, caller, request.ID, is_shared)
+        if is_shared:
             user = "" if caller.principal is None else caller.principal.user
             granted = await self._shared.get(user, ttl, grant)
         else:
@@ -128,14 +135,19 @@ class Leases:
         )
         return self.headers.encode(granted.revision, response)
 
-    async def _grant(self, caller: Caller, requested_id: int, ttl: int) -> Grant:
+    async def _grant(
+        self, caller: Caller, requested_id: int, is_shared: bool, ttl: int
+    ) -> Grant:
         if (admitted := self._quota.admit_lease()) is not None:
             await admitted
         lease_id = requested_id
         while not lease_id or (
             not requested_id and lease_id in self.machine.lessor.leases
         ):
-            lease_id = 1 + self._randbelow(_IDS)
+            if is_shared:
+                lease_id = FIRST_SHARED_ID + self._randbelow(SHARED_ID_COUNT)
+            else:
+                lease_id = 1 + self._randbelow(_IDS)
         grant = pb.LeaseGrantRequest(TTL=min(ttl, TTL_MAX), ID=lease_id)
         if caller.audit_record is not None:
             caller.audit_record.set_request(grant)
@@ -145,6 +157,9 @@ class Leases:
     async def lease_revoke(
         self, caller: Caller, request: pb.LeaseRevokeRequest
     ) -> Encoded:
+        if is_shared_id(request.ID):
+            await self._member.read_index()
+            self._shared.check_revocation(request.ID, caller.principal)
         done = await propose(self._member, caller, request)
         return self.headers.encode(done.revision, pb.LeaseRevokeResponse())
 

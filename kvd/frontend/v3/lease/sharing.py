@@ -10,7 +10,14 @@ from typing import Final, NamedTuple
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.rpc_errors import (
+    PERMISSION_DENIED,
+    Rejection,
+    RequestRejected,
+    Status,
+)
 
 SLOTS_MAX: Final = 10_000
 """The number of leases that a member remembers. Forgetting one costs a new lease."""
@@ -22,7 +29,21 @@ A lease with this many keys is not handed out.
 Its keys expire in one revision, which a watcher receives as one message.
 """
 
+FIRST_SHARED_ID: Final = int.from_bytes(b"kvds") << 32
+"""Shared leases have IDs of their own, so that every member can recognize them."""
+
+SHARED_ID_COUNT: Final = 1 << 32
+
 _STEPS_PER_TTL_MIN: Final = 64
+_HAS_KEYS: Final = Rejection(
+    Status.FAILED_PRECONDITION,
+    "etcdserver: keys that are written with a TTL share this lease, so it cannot be "
+    "revoked; delete the keys instead",
+)
+
+
+def is_shared_id(lease_id: int) -> bool:
+    return FIRST_SHARED_ID <= lease_id < FIRST_SHARED_ID + SHARED_ID_COUNT
 
 
 class Grant(NamedTuple):
@@ -100,6 +121,26 @@ class SharedLeases:
             for waiter in self._waiting.pop(slot, ()):
                 waiter.callback(None)
         return granted
+
+    def check_revocation(self, lease_id: int, caller: V3Identity | None) -> None:
+        """
+        Let only its owner or a root user revoke a shared lease, and only without keys.
+
+        Otherwise, anyone could replace an empty lease of root's with one of their own,
+        and then control the key that root is about to attach.
+
+        :param caller: None without authentication.
+        :raises RequestRejected: the lease must not be revoked.
+        """
+        accounts, lease = self._store.accounts, self._store.lessor.leases.get(lease_id)
+        if lease is None:
+            return
+        if lease.keys:
+            raise RequestRejected(_HAS_KEYS)
+        if caller is not None and self._has_other_owner(lease_id, caller.user):
+            user = accounts.users.get(caller.user)
+            if user is None or not accounts.effective_permissions(user).is_root:
+                raise RequestRejected(PERMISSION_DENIED)
 
     def _is_full(self, slot: _Slot) -> bool:
         known = self._grants.get(slot)

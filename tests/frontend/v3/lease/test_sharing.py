@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from twisted.internet.defer import gatherResults
 
-from kvd.client import CompareFailed, v3
+from kvd.client import CompareFailed, RequestRejected, v3
 from kvd.frontend.v3.lease import sharing
 from kvd.testing import InMemoryCluster, InMemoryMember
 
@@ -88,10 +88,26 @@ def test_failed_write_deletion_and_expiry_leave_other_keys_alone(member):
 @pytest.mark.parametrize("new_ttl", [None, 60, 2 * DAY])
 def test_lease_that_is_revoked_or_has_another_deadline_is_replaced(member, new_ttl):
     lease = put(member, "/k", DAY)
+    member.result_of(member.v3_client().delete("/k"))
     call(member, "lease/revoke", ID=lease)
     if new_ttl:
         call(member, "lease/grant", ID=lease, TTL=new_ttl)
     assert lease != put(member, "/k", DAY) == put(member, "/k", DAY)
+
+
+@pytest.mark.parametrize("keys", ["a", "ab"])
+def test_shared_lease_with_keys_cannot_be_revoked_through_any_member(keys):
+    with InMemoryCluster() as cluster:
+        client = cluster.v3_client(cluster.leader)
+        for key in keys:
+            cluster.result_of(client.put(key, "", ttl=DAY))
+        message = {"ID": cluster.result_of(client.get("a")).lease}
+        for member in cluster.members:
+            with pytest.raises(RequestRejected, match="delete the keys instead"):
+                cluster.result_of(
+                    cluster.v3_client(member).call("lease/revoke", message)
+                )
+        assert len(cluster.result_of(client.range(v3.prefix("")))) == len(keys)
 
 
 def test_plain_grant_and_grant_with_an_id_are_never_shared(member):
@@ -102,23 +118,40 @@ def test_plain_grant_and_grant_with_an_id_are_never_shared(member):
         assert (int(granted["TTL"]), granted.get("shared")) == (DAY, None)
 
 
-def test_user_never_gets_a_lease_that_another_user_can_revoke(member):
-    root, eve = ("root", "secret"), ("eve", "secret")
-    for name, password in root, eve:
-        call(member, "auth/user/add", name=name, password=password)
+@pytest.fixture
+def as_user(member):
+    """Enable authentication, and return a function that calls the Lease service."""
+    for name in "root", "eve":
+        call(member, "auth/user/add", name=name, password="secret")
     call(member, "auth/user/grant", user="root", role="root")
     call(member, "auth/enable")
-    clients = {auth: member.v3_client(auth=auth) for auth in (root, eve)}
+    return lambda name, method, **message: call(
+        member, f"lease/{method}", (name, "secret"), **message
+    )
 
-    def request(auth, method, **message):
-        return member.result_of(clients[auth].call(f"lease/{method}", message))
 
-    grant = partial(request, method="grant", TTL=DAY, shared=True)
-    first = grant(root)
-    assert grant(eve)["ID"] != first["ID"] == grant(root)["ID"]
-    request(eve, "revoke", ID=first["ID"])
-    request(eve, "grant", ID=first["ID"], TTL=first["TTL"])
-    assert grant(root)["ID"] != first["ID"]
+def test_user_never_gets_a_lease_that_another_user_can_revoke(as_user):
+    grant = partial(as_user, method="grant", TTL=DAY, shared=True)
+    first = grant("root")
+    assert grant("eve")["ID"] != first["ID"] == grant("root")["ID"]
+    as_user("root", "revoke", ID=first["ID"])
+    as_user("eve", "grant", ID=first["ID"], TTL=first["TTL"])
+    assert grant("root")["ID"] != first["ID"]
+
+
+def test_user_cannot_replace_a_lease_between_roots_grant_and_put(as_user):
+    """As the owner of the replacement, eve could delete the key that root attaches."""
+    lease = as_user("root", "grant", TTL=DAY, shared=True)["ID"]
+    with pytest.raises(v3.PermissionDenied):
+        as_user("eve", "revoke", ID=lease)
+
+
+@pytest.mark.parametrize("name", ["eve", "root"])
+def test_owner_and_root_can_revoke_a_shared_lease_without_keys(as_user, name):
+    lease = as_user("eve", "grant", TTL=DAY, shared=True)["ID"]
+    as_user(name, "revoke", ID=lease)
+    with pytest.raises(v3.LeaseNotFound):
+        as_user(name, "revoke", ID=lease)
 
 
 def test_follower_keeps_sharing_after_an_election():
