@@ -35,6 +35,7 @@ from kvd.client.recipes.shared_locks import (
     Semaphore,
     WriteLock,
 )
+from kvd.client.recipes.shutdown import run_until_shutdown
 from kvd.client.recipes.subscription import (
     Delivery,
     DurableSubscription,
@@ -90,4 +91,5 @@ __all__ = [
     "Topic",
     "WriteLock",
     "AmbiguousWrite",
+    "run_until_shutdown",
 ]

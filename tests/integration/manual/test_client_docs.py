@@ -13,8 +13,12 @@ import textwrap
 import pytest
 from twisted.internet.task import Clock
 
+from kvd.client.sync import Client
+from kvd.client.v3 import prefix
 from tests.support.certificates import make_certificates
 from tests.support.docs_runner import ROOT
+from tests.support.pages import File, steps
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import Implementation, kill_all, single_member, start_all
 
 _BLOCK = re.compile(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", re.MULTILINE)
@@ -63,12 +67,46 @@ def test_client_docs_example_prints_the_expected_output(alone, word):
         [sys.executable, "-c", program],
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     version = re.search(rb'"etcdserver":"([^"]+)', alone.fetch("/version")[2])
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout == EXPECTED_OUTPUT[word].format(version=version[1].decode())
+
+
+def terminate_once_waiting(alone, program, path, count):
+    """Send SIGTERM once ``count`` keys exist. Return the keys that are left."""
+    program = program.replace("http://127.0.0.1:2379", alone.url)
+    with (
+        Client(alone.url) as client,
+        subprocess.Popen(
+            [sys.executable, "-c", program], stderr=subprocess.PIPE
+        ) as run,
+    ):
+        try:
+            until(lambda: client.range(prefix(path)).count == count)
+            run.terminate()
+            _, errors = run.communicate(timeout=WAIT_TIMEOUT_SECONDS)
+        finally:
+            run.kill()
+        assert (run.returncode, errors) == (0, b"")
+        return [kv.name for kv in client.range(prefix(path))]
+
+
+def test_lock_example_leaves_the_wait_queue_on_sigterm(alone):
+    files = (it for it in steps("docs/python/recipes.rst") if isinstance(it, File))
+    (program,) = (file.text for file in files if file.name == "report.py")
+    with Client(alone.url) as client, client.lock("/locks/report") as held:
+        assert terminate_once_waiting(alone, program, "/locks/report/", 2) == [held.key]
+
+
+@pytest.mark.parametrize(
+    "change", [(", 2, ttl", ", 3, ttl"), ("...", "await Deferred()")], ids=["out", "in"]
+)
+def test_double_barrier_example_leaves_no_key_on_sigterm(alone, change):
+    program = example("DoubleBarrier(").replace(*change)
+    assert terminate_once_waiting(alone, program, "/barriers/step-1/present/", 2) == []
 
 
 def test_tls_example_accepts_generated_certificates(tmp_path, monkeypatch):

@@ -1,0 +1,73 @@
+"""Lets a Twisted program release what it holds or waits for when the reactor stops."""
+
+# Relax mypy, because Twisted has no type annotations for Failure.
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar, cast
+
+from twisted.internet.defer import CancelledError, Deferred, FirstError, maybeDeferred
+from twisted.internet.interfaces import IReactorCore
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from kvd.client import v3
+from kvd.client.ownership import run_shielded
+from kvd.client.recipes.keys import require_v3_client
+
+T = TypeVar("T")
+
+
+def run_until_shutdown(
+    client: v3.Client, work: Callable[[v3.Client], Coroutine[Any, Any, T]]
+) -> Deferred[T | None]:
+    """
+    Run ``work(client)``, cancel it if the reactor shuts down, and close the client.
+
+    On ``SIGTERM`` or Ctrl-C, the work therefore leaves its ``async with`` blocks and
+    withdraws from the locks that it waits for. The shutdown waits for that, so the work
+    must not ignore its cancellation.
+
+    :return: the result of the work, or None if the shutdown has canceled it.
+    :raises TypeError: the client is not a :class:`kvd.client.v3.Client`.
+
+    .. versionadded:: 27.1
+    """
+    reactor = cast(IReactorCore, require_v3_client(client).clock)
+    working: Deferred[Any] = maybeDeferred(work, client)
+    closed: Deferred[None] = Deferred()
+    is_working, is_stopping = True, False
+
+    def stop() -> Deferred[None]:
+        nonlocal is_stopping
+        is_stopping = True
+        if is_working:
+            working.cancel()
+        return closed
+
+    async def close() -> None:
+        # gatherResults reports the first cancellation before it cancels the others.
+        await deferLater(client.clock, 0)
+        await client.retries.when_released()
+        await client.close()
+        if not is_stopping:
+            reactor.removeSystemEventTrigger(trigger)
+        closed.callback(None)
+
+    def finish(result: object) -> Deferred[object]:
+        nonlocal is_working
+        is_working = False
+        if is_stopping and isinstance(result, Failure) and _is_cancellation(result):
+            result = None
+        return run_shielded(close()).addCallback(lambda _: result)
+
+    trigger = reactor.addSystemEventTrigger("before", "shutdown", stop)
+    return cast("Deferred[T | None]", working.addBoth(finish))
+
+
+def _is_cancellation(failure: Failure) -> bool:
+    if isinstance(failure.value, FirstError):
+        return _is_cancellation(failure.value.subFailure)
+    return isinstance(failure.value, CancelledError)
