@@ -23,10 +23,14 @@ from kvd.client.recipes import (
     ConfigWatcher,
     Counter,
     Election,
+    LimitMismatch,
     Lock,
     Queue,
+    ReadLock,
+    Semaphore,
     ServiceRegistry,
     Topic,
+    WriteLock,
 )
 from kvd.embedding import local_client, resource, v3_client
 from tests.support.certificates import make_certificates
@@ -192,6 +196,29 @@ async def locks(client, prefix):
     await passed
 
 
+async def shared_locks(client, prefix):
+    slots = Semaphore(client, f"{prefix}/slots", 2)
+    first, second = await slots.acquire(), await slots.acquire()
+    assert await slots.try_acquire() is None
+    waiting = slots.acquire()
+    with pytest.raises(LimitMismatch):
+        await Semaphore(client, f"{prefix}/slots", 3).acquire()
+    await first.release()
+    third = await waiting
+    assert [it.key for it in await slots.contenders()] == [second.key, third.key]
+    readers = [await ReadLock(client, f"{prefix}/rw").acquire() for _ in range(2)]
+    writing = WriteLock(client, f"{prefix}/rw").acquire()
+    for held in (second, third, *readers):
+        await held.release()
+    await (await writing).release()
+
+    async def work(held):
+        return await client.put(f"{prefix}/a", "1", ttl=60, when=[v3.owned(held)])
+
+    assert await Election(client, f"{prefix}/election").lead("ann", work)
+    assert await Election(client, f"{prefix}/election").leader() is None
+
+
 async def messages(client, prefix):
     queue = Queue(client, f"{prefix}/queue")
     taking = queue.take()
@@ -221,7 +248,14 @@ async def directories(client, prefix):
 
 @pytest.mark.parametrize(
     ("api", "scenario"),
-    [(v2, v2_keys), (v3, v3_keys), (v3, locks), (v3, messages), (v3, directories)],
+    [
+        (v2, v2_keys),
+        (v3, v3_keys),
+        (v3, locks),
+        (v3, shared_locks),
+        (v3, messages),
+        (v3, directories),
+    ],
     ids=lambda value: value.__name__.rpartition(".")[2],
 )
 def test_user_can_work_below_its_prefix(shop, way, api, scenario):
