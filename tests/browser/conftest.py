@@ -16,7 +16,14 @@ from playwright.sync_api import Browser, sync_playwright
 
 from tests.browser.visit import Visit
 from tests.integration.conftest import require
-from tests.support.servers import Implementation, Server, cluster, kill_all, start_all
+from tests.support.servers import (
+    CHEAP_PASSWORDS,
+    Implementation,
+    Server,
+    cluster,
+    kill_all,
+    start_all,
+)
 
 _HAS_FAILED = pytest.StashKey[bool]()
 
@@ -70,7 +77,9 @@ def make_members(tmp_path_factory) -> Iterator[Callable[..., list[Server]]]:
 
     def make(size: int, **options: object) -> list[Server]:
         directory = tmp_path_factory.mktemp("cluster")
-        servers = cluster(Implementation.KVD, directory, size, **options)
+        servers = cluster(
+            Implementation.KVD, directory, size, **CHEAP_PASSWORDS | options
+        )
         made.extend(servers)
         start_all(servers)
         return servers

@@ -12,7 +12,14 @@ from pathlib import Path
 from kvd.testing.servers import FORM
 from tests.support.certificates import make_certificates
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
-from tests.support.servers import HOST, Implementation, Server, cluster, free_ports
+from tests.support.servers import (
+    CHEAP_PASSWORDS,
+    HOST,
+    Implementation,
+    Server,
+    cluster,
+    free_ports,
+)
 
 
 class CertificateDirectory:
@@ -69,7 +76,7 @@ def tls_cluster(
 
     Each also has a plain HTTP client port, which the tests use for monitoring.
     """
-    servers = cluster(make, directory, size)
+    servers = cluster(make, directory, size, **CHEAP_PASSWORDS)
     ports = free_ports(size)
     for server, port in zip(servers, ports, strict=True):
         plain = str(server.options["listen-client-urls"])

@@ -11,7 +11,13 @@ import pytest
 
 from kvd.client import ClientError, sync
 from tests.support.polling import until
-from tests.support.servers import Implementation, call_v3, cluster, kill_all
+from tests.support.servers import (
+    CHEAP_PASSWORDS,
+    Implementation,
+    call_v3,
+    cluster,
+    kill_all,
+)
 
 ROOT = ("root", "secret")
 STARTED = "starting member"
@@ -47,7 +53,7 @@ def members(tmp_path):
     (tmp_path / "secret").write_text("0123456789abcdef")
     (tmp_path / "key").write_text("ab" * 32)
     (tmp_path / "archive").mkdir()
-    servers = cluster(Implementation.KVD, tmp_path, 2)
+    servers = cluster(Implementation.KVD, tmp_path, 2, **CHEAP_PASSWORDS)
     for server in servers:
         server.options |= {
             "autopilot": True,

@@ -11,6 +11,7 @@ from twisted.internet.defer import gatherResults
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
+from kvd.client import Limits
 from kvd.client.recipes import (
     Barrier,
     ClaimLost,
@@ -22,6 +23,7 @@ from kvd.client.recipes import (
 )
 from kvd.client.v3 import Client, prefix
 from tests.integration.conftest import require
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.reactor_thread import react
 from tests.support.servers import (
     Implementation,
@@ -155,8 +157,11 @@ def test_racing_workers_take_each_item_once_and_in_order(server):
     """Workers that lose a race claim with the most deeply nested transaction."""
 
     async def work(reactor):
-        client = Client(reactor, [server.url])
-        queue = Queue(client, "/race")
+        # A claim that times out, by default after 3 seconds, is withdrawn. Its item is
+        # then rightly claimed after newer ones.
+        limits = Limits(request_seconds=WAIT_TIMEOUT_SECONDS)
+        client = Client(reactor, [server.url], limits=limits)
+        queue = Queue(client, "/race", ttl=3600)
         texts = [str(number) for number in range(40)]
         for text in texts[:20]:
             await client.put(f"/race/items/{99 - int(text)}", text)

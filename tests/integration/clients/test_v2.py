@@ -28,6 +28,7 @@ from kvd.client.v2 import (
 from tests.integration.conftest import require
 from tests.support.reactor_thread import react
 from tests.support.servers import (
+    CHEAP_PASSWORDS,
     HOST,
     Implementation,
     cluster,
@@ -52,7 +53,7 @@ def make(request):
 @pytest.fixture(scope="module")
 def alone(make, tmp_path_factory):
     """A single member shared by tests that do not stop or reconfigure it."""
-    server = single_member(make, tmp_path_factory.mktemp("alone"))
+    server = single_member(make, tmp_path_factory.mktemp("alone"), **CHEAP_PASSWORDS)
     try:
         start_all([server])
         yield server

@@ -28,6 +28,7 @@ from kvd.client.v3 import (
 from tests.integration.conftest import require
 from tests.support.reactor_thread import react
 from tests.support.servers import (
+    CHEAP_PASSWORDS,
     Implementation,
     cluster,
     kill_all,
@@ -36,7 +37,8 @@ from tests.support.servers import (
     start_all,
 )
 
-GATEWAY = {"enable-grpc-gateway": True}  # off in etcd 3.4 with a config file
+# The gateway is off in etcd 3.4 with a config file.
+GATEWAY = {"enable-grpc-gateway": True, **CHEAP_PASSWORDS}
 TTL = 6
 
 

@@ -59,10 +59,13 @@ def create(reactor, on_exit):
 
 def resources(reactor):
     """Return what the process holds. Ports and file locks are descriptors."""
-    descriptors = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
+    descriptors = []
+    for name in os.listdir("/proc/self/fd"):
+        with suppress(FileNotFoundError):  # Another thread may close it at any time.
+            descriptors.append(os.readlink(f"/proc/self/fd/{name}"))
     shutdown = reactor._eventTriggers["shutdown"]
     return {
-        "descriptors": sorted(map(os.readlink, filter(os.path.lexists, descriptors))),
+        "descriptors": sorted(descriptors),
         "threads": [thread.name for thread in threading.enumerate()],
         "readers": len(reactor.getReaders()),
         "triggers": len(shutdown.before + shutdown.during + shutdown.after),

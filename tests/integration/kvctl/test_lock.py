@@ -165,7 +165,9 @@ def test_descendant_in_another_process_group_does_not_outlive_the_lock(
 ):
     work = "echo $ETCD_LOCK_KEY $PPID; exec sleep 600"
     script = f'{wrapper} sh -c "{work}"; sleep 600'
-    holder = lock("--ttl", "5", f"/{end}", "sh", "-c", script)
+    # Only a loss needs a short TTL, which a stall of the machine could exceed.
+    ttl = "5" if end == "loss" else "1h"
+    holder = lock("--ttl", ttl, f"/{end}", "sh", "-c", script)
     key, guard = holder.stdout.readline().split()
     {
         "signal": holder.terminate,

@@ -14,6 +14,7 @@ import pytest
 
 from tests.integration.conftest import require
 from tests.support.servers import (
+    CHEAP_PASSWORDS,
     Implementation,
     kill_all,
     missing_tools,
@@ -92,7 +93,9 @@ class Terminal:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    server = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
+    server = single_member(
+        Implementation.KVD, tmp_path_factory.mktemp("alone"), **CHEAP_PASSWORDS
+    )
     try:
         start_all([server])
         yield server

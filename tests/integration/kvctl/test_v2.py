@@ -18,6 +18,7 @@ from tests.conformance.programs import COMMAND_SECONDS, LONG_TIMEOUTS
 from tests.integration.conftest import require, watchers
 from tests.support.polling import until
 from tests.support.servers import (
+    CHEAP_PASSWORDS,
     Implementation,
     kill_all,
     missing_tools,
@@ -34,7 +35,9 @@ SHOW = 'echo "$ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"'
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    made = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
+    made = single_member(
+        Implementation.KVD, tmp_path_factory.mktemp("alone"), **CHEAP_PASSWORDS
+    )
     made.options["advertise-client-urls"] = made.url
     made.options["listen-client-urls"] += ",unix://localhost:2379"
     try:

@@ -399,6 +399,8 @@ def test_documented_program_leaves_no_key_after_sigterm(
     for step in steps(f"docs/{page}.rst"):
         if isinstance(step, File):
             text = step.text.replace("http://127.0.0.1:2379", alone.url)
+            # An expiry must neither end the program nor hide a key that it has left.
+            text = re.sub(r"ttl=\d+", "ttl=3600", text)
             (programs.directory / step.name).write_text(text)
     with Client(alone.url) as client:
         client.queue("/queues/images").put("job")

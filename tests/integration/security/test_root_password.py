@@ -18,7 +18,14 @@ import pytest
 from kvd.store.protobuf.messages import PutRequest
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.support.polling import until
-from tests.support.servers import Implementation, call_v3, cluster, kill_all, start_all
+from tests.support.servers import (
+    CHEAP_PASSWORDS,
+    Implementation,
+    call_v3,
+    cluster,
+    kill_all,
+    start_all,
+)
 
 LEARNER = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
 HTTP_WRITES = (
@@ -72,7 +79,7 @@ def anonymous_writers(members):
 @pytest.fixture
 def protected(tmp_path):
     (tmp_path / "password").write_text("secret\n")
-    return {"root-password-file": f"{tmp_path}/password"}
+    return {"root-password-file": f"{tmp_path}/password", **CHEAP_PASSWORDS}
 
 
 @pytest.fixture
