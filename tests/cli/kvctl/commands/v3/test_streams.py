@@ -87,10 +87,10 @@ def test_watch_reconnects_when_the_heartbeats_stop(gateway, monkeypatch):
 
 def test_watch_reconnects_when_its_member_loses_a_race_of_probes(gateway, monkeypatch):
     def find_member(_transport, order, *_):
-        races.append(order)
-        return order[len(races) >= 3]  # The first one precedes the watch.
+        is_first_stream = len(gateway.sent) == 1
+        return order[1 if is_first_stream else 0]
 
-    races, package = [], "kvd.cli.kvctl.connection"
+    package = "kvd.cli.kvctl.connection"
     monkeypatch.setattr(f"{package}.transport._SILENCE_SECONDS_MAX", None)
     monkeypatch.setattr(f"{package}.failover._WATCH_PROBE_SECONDS", 0.01)
     monkeypatch.setattr("kvd.cli.kvctl.apis.endpoints.find_member", find_member)
