@@ -220,6 +220,9 @@ disk-budget: $(TESTS) ## overwrite a nearly full store during backups and restar
 large-queue: $(TESTS) ## fill and drain a queue of 100,000 items, and one of 500 MB
 	@$(PYTEST) -s tests/long/large_queue.py
 
+stable-leader: $(TESTS) tools ## check for elections and errors under saturation and a 1 GB snapshot
+	@$(PYTEST) -s tests/long/stable_leader.py
+
 large-move: $(TESTS) tools ## migrate 100,000 keys from etcd and back, under load
 	@KVD_MOVE_KEYS=100000 $(PYTEST) -s tests/integration/kvctl/test_move.py
 
@@ -320,8 +323,9 @@ VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"$$/\1/p' kvd/__init__.py)
 # The first seed depends on the commit, so that every release runs new ones.
 NEW_SEED = $(shell git log -1 --format=%ct)0000
 RELEASE_CHECKS = test-all 'on-native ON_NATIVE=tests/integration' upgrade s3 bad-network \
-	lock-contention memory-limit disk-budget large-queue large-move 'soak MINUTES=30' \
-	'fuzz MINUTES=30' 'seeds SEEDS=5000 SEED=$(NEW_SEED)' kubernetes release fresh
+	lock-contention memory-limit disk-budget large-queue large-move stable-leader \
+	'soak MINUTES=30' 'fuzz MINUTES=30' \
+	'seeds SEEDS=5000 SEED=$(NEW_SEED)' kubernetes release fresh
 # Run as root, with the tools that CONTRIBUTING.rst lists. The results are kept for each
 # version, so a second run continues with the checks that have not passed.
 release-checks: $(TESTS) ## run all checks of a release, or resume them; AGAIN="soak fuzz" repeats some

@@ -24,6 +24,7 @@ jobs:
           - target: seeds SEEDS=5000 SEED=${{ github.run_number }}0000
           - target: lock-contention
           - target: large-queue
+          - target: stable-leader
           - target: on-native ON_NATIVE=tests/integration
           - target: compiled bench-crowd
           - target: compiled bench-neighbors
