@@ -1,29 +1,33 @@
 """
-Benchmarks maintenance operations and write latency with a million v3 keys.
+Benchmarks large v3 stores, on one server at a time.
 
-``python -m bench run --large`` runs this. Each server runs alone and goes through the
-same phases, while another process puts one key every 20 ms to measure latency.
+``python -m bench run --large`` measures maintenance operations with a million keys,
+while another process puts one key every 20 ms to measure latency. ``--sizing`` measures
+the memory, disk space and time that a member needs for a store of a given size.
 """
 
 from __future__ import annotations
 
 import multiprocessing
+import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from multiprocessing.connection import Connection
+from pathlib import Path
+from random import Random
 from typing import TypeAlias
 
 import attrs
 import grpc
 
 from bench.conditions import iteration_counts, longest_iteration
-from bench.table import Measurement
-from bench.v3_loads import PREFIX_END, V3Client, key_of, load_keys, new_put
+from bench.table import BenchFailed, Measurement
+from bench.v3_loads import PREFIX_END, V3Client, key_of, load_keys, new_put, put_keys
 from kvd.store.protobuf import messages as pb
-from tests.support.servers import Server
+from tests.support.servers import Implementation, Server
 
 PROBE_SECONDS = 0.02
 TIMES_MIN = 20  # phases with fewer latency samples report no latency
@@ -32,6 +36,11 @@ SETTLE_SECONDS = 2.0
 PAGES, PAGE_KEYS = 40, 500
 LEASES_END_AFTER_SECONDS = 30  # from the first grant; granting all takes some seconds
 LEASED, LEASED_END = b"/leased/", b"/leased0"
+SIZING_PUTS_IN_TXN = 16
+SIZING_TIMEOUT_SECONDS = 1800
+_GIGABYTE = 1e9
+
+# -- Maintenance with a million keys ---------------------------------------------------
 
 
 @attrs.frozen
@@ -155,7 +164,9 @@ PHASES: dict[str, tuple[str, Phase]] = {
 }
 
 
-def measure(server: Server, scale: Scale) -> Iterator[tuple[str, Measurement, float]]:
+def measure_phases(
+    server: Server, scale: Scale
+) -> Iterator[tuple[str, Measurement, float]]:
     """
     Run all phases on a freshly started server.
 
@@ -232,3 +243,84 @@ def _probe(port: int, pipe: Connection) -> None:
 def _record_latency(times: list[float], due: float, future: grpc.Future) -> None:
     if future.code() is grpc.StatusCode.OK:  # fails if the server was killed
         times.append(time.monotonic() - due)
+
+
+# -- Sizing ----------------------------------------------------------------------------
+
+
+@attrs.frozen
+class StoreSize:
+    """The total size of the values, the size of each, and the order of their keys."""
+
+    gigabytes: float
+    value_bytes: int
+    is_shuffled: bool
+
+
+def measure_sizing(
+    first: Server, second: Server, size: StoreSize
+) -> Iterator[tuple[str, float]]:
+    """Load, kill and restart a member, add a second, and yield each named result."""
+    gigabytes = size.gigabytes
+    numbers = list(range(round(gigabytes * _GIGABYTE / size.value_bytes)))
+    if size.is_shuffled:
+        Random(0).shuffle(numbers)
+    for member in (first, second):
+        member.options["quota-backend-bytes"] = round((1 + 4 * gigabytes) * _GIGABYTE)
+        if member.implementation is Implementation.ETCD:
+            # The default since etcd 3.6. Older releases would never take a snapshot
+            # during this load, and keep the whole log in memory.
+            member.options["snapshot-count"] = 10_000
+    first.options["initial-cluster"] = f"{first.name}={_peer_url(first)}"
+    second.options["initial-cluster-state"] = "existing"
+
+    started = time.monotonic()
+    first.start()
+    first.wait_ready(index=-1)
+    put_keys(first, numbers, b"v" * size.value_bytes, SIZING_PUTS_IN_TXN)
+    yield from _costs("load", first, started)
+    yield "load, GB written", _bytes_written(first) / _GIGABYTE
+    first.kill()
+    files = first.location.directory.rglob("*")
+    yield "load, GB on disk", sum(f.stat().st_blocks * 512 for f in files) / _GIGABYTE
+
+    started = time.monotonic()
+    first.start()
+    _wait_for_key(first, pb.RangeRequest(key=key_of(numbers[-1])))
+    yield from _costs("restart", first, started)
+
+    with V3Client(first.port) as client:
+        add = pb.MemberAddRequest(peerURLs=[_peer_url(second)], isLearner=True)
+        client.call("Cluster/MemberAdd")(add)
+    started, leader_seconds = time.monotonic(), first.cpu_seconds()
+    second.start()
+    _wait_for_key(second, pb.RangeRequest(key=key_of(numbers[-1]), serializable=True))
+    yield from _costs("new member", second, started)
+    yield "new member, leader's CPU seconds", first.cpu_seconds() - leader_seconds
+
+
+def _peer_url(member: Server) -> str:
+    return str(member.options["listen-peer-urls"])
+
+
+def _wait_for_key(member: Server, request: pb.RangeRequest) -> None:
+    deadline = time.monotonic() + SIZING_TIMEOUT_SECONDS
+    with V3Client(member.port) as client:
+        while member.running and time.monotonic() < deadline:
+            with suppress(grpc.RpcError):
+                response = client.call("KV/Range")(request, timeout=5)
+                if pb.RangeResponse.FromString(response).count:
+                    return
+            time.sleep(0.1)
+    raise BenchFailed(f"the member does not serve its data:\n{member.log_tail()}")
+
+
+def _costs(phase: str, member: Server, started: float) -> Iterator[tuple[str, float]]:
+    yield f"{phase}, seconds", time.monotonic() - started
+    yield f"{phase}, CPU seconds", member.cpu_seconds()
+    yield f"{phase}, peak GB of memory", member.peak_resident_bytes() / _GIGABYTE
+
+
+def _bytes_written(member: Server) -> int:
+    text = Path(f"/proc/{member.pid}/io").read_text(encoding="ascii")
+    return int(re.findall(r"^wchar:\s+(\d+)", text, re.MULTILINE)[0])

@@ -36,7 +36,7 @@ from pathlib import Path
 
 import attrs
 
-from bench import failover, faults, large, secure, sizing, v3_loads
+from bench import failover, faults, large, secure, v3_loads
 from bench.conditions import CpuTime, Machine, use_build
 from bench.loads import KEYS, fan_out, load_keys, wrk
 from bench.table import BenchFailed, BenchResult, Measurement, align_columns, table
@@ -138,17 +138,17 @@ class Bench:
         self._secure_calls()
         self._failovers()
 
-    def run_sizing(self, loads: Sequence[sizing.Load]) -> None:
-        """Measure a store for each load, on one server at a time."""
+    def run_sizing(self, sizes: Sequence[large.StoreSize]) -> None:
+        """Measure a store of each size, on one server at a time."""
         names = [*self._etcds, "kvd"]
-        for load in loads:
+        for size in sizes:
             rows: dict[str, list[str]] = {}
             for who in names:
                 with self._cluster(who, 2) as (first, second):
-                    for name, value in sizing.measure(first, second, load):
+                    for name, value in large.measure_sizing(first, second, size):
                         rows.setdefault(name, [name]).append(f"{value:.2f}")
                         _log(f"{who}: {name}: {value:.2f}")
-            self.tables.append([[f"{load.gigabytes:g} GB", *names], *rows.values()])
+            self.tables.append([[f"{size.gigabytes:g} GB", *names], *rows.values()])
 
     def run_large(self, scale: large.Scale) -> None:
         """Run the large-store benchmark on one server at a time."""
@@ -156,7 +156,7 @@ class Bench:
         for who in (*self._etcds, "kvd"):
             loads[who] = {}
             with self._servers(1, only=who) as servers:
-                for name, load, iteration in large.measure(servers[who], scale):
+                for name, load, iteration in large.measure_phases(servers[who], scale):
                     loads[who][name] = load
                     if iteration:
                         self.longest_iterations[name] = iteration
@@ -587,7 +587,8 @@ def main() -> int:
                 bench.run_large(LARGE_QUICK if arguments.quick else LARGE)
             elif arguments.sizing:
                 shape = arguments.value_bytes, arguments.shuffle
-                bench.run_sizing([sizing.Load(gb, *shape) for gb in arguments.sizing])
+                sizes = [large.StoreSize(gb, *shape) for gb in arguments.sizing]
+                bench.run_sizing(sizes)
             else:
                 bench.run()
         except (BenchFailed, ServerFailed) as failed:

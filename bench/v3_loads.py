@@ -9,7 +9,7 @@ import re
 import subprocess
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -29,6 +29,7 @@ LEASE = 77
 _CALLS_IN_FLIGHT = 50
 _H2LOAD_SECONDS_MAX = 300
 PUTS_IN_TXN = 100
+_VALUE = VALUE.encode() * 4
 CONNECTION_PREFACE = (
     frames.PREFACE
     + frames.settings({frames.INITIAL_WINDOW_SIZE: frames.WINDOW_MAX})
@@ -44,7 +45,7 @@ def key_of(number: int) -> bytes:
 
 
 def new_put(key: bytes, lease: int = 0) -> pb.PutRequest:
-    return pb.PutRequest(key=key, value=VALUE.encode() * 4, lease=lease)
+    return pb.PutRequest(key=key, value=_VALUE, lease=lease)
 
 
 CALLS: dict[str, tuple[str, pb.Message]] = {
@@ -173,16 +174,23 @@ def grant_lease(server: Server) -> None:
 
 def load_keys(server: Server, count: int) -> None:
     """Put every key once, a hundred in a transaction."""
+    put_keys(server, range(count), _VALUE, PUTS_IN_TXN)
+
+
+def put_keys(
+    server: Server, numbers: Sequence[int], value: bytes, puts_in_txn: int
+) -> None:
+    """Put the keys with these numbers, in this order."""
     # Concatenating encoded messages is ten times as fast as building a million puts,
     # which keeps the server as the bottleneck.
-    put = pb.RequestOp(request_put=new_put(key_of(0)))
+    put = pb.RequestOp(request_put=pb.PutRequest(key=key_of(0), value=value))
     before, after = pb.TxnRequest(success=[put]).SerializeToString().split(key_of(0))
     txns = (
         b"".join(
             before + key_of(number) + after
-            for number in range(first, min(first + PUTS_IN_TXN, count))
+            for number in numbers[first : first + puts_in_txn]
         )
-        for first in range(0, count, PUTS_IN_TXN)
+        for first in range(0, len(numbers), puts_in_txn)
     )
     with V3Client(server.port) as client:
         client.call_each("KV/Txn", txns)
