@@ -10,6 +10,7 @@ import re
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from typing import Self
 
@@ -138,6 +139,20 @@ class Machine:
             f"{verdict}: other processes used {self.others:.0%} of {self.processors} "
             f"cores; load average before the run: {self.load:.1f}"
         )
+
+
+def observe_machine() -> Callable[[], Machine]:
+    """Return a function that describes the background load from now until its call."""
+    load, before = os.getloadavg()[0], CpuTime.now()
+    return lambda: Machine(
+        os.cpu_count() or 1, load, CpuTime.now().others_share(before)
+    )
+
+
+def etcd_version(program: str | Path) -> str:
+    """Return the version that an etcd binary reports."""
+    output = subprocess.check_output([program, "--version"], text=True)
+    return output.partition("\n")[0].removeprefix("etcd Version: ")
 
 
 def iteration_counts(metrics: bytes) -> Counter[float]:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
 import re
 import resource
 import tempfile
@@ -25,7 +24,7 @@ from pathlib import Path
 
 import attrs
 
-from bench.conditions import CpuTime, Machine, use_build
+from bench.conditions import observe_machine, use_build
 from bench.crowd_workloads import WORKLOADS, Crowd, Workload
 from kvd.net.tls.generate import generate
 from kvd.testing.servers import free_ports
@@ -134,7 +133,7 @@ def main() -> int:
     _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     print(f"kvd      {use_build(options.build)}\n\n{_HEADING}", flush=True)
-    load, before = os.getloadavg()[0], CpuTime.now()
+    describe_machine = observe_machine()
     failures = []
     for name in options.names:
         errors = Counter()
@@ -151,6 +150,6 @@ def main() -> int:
             errors[server] = result.errors.total()
         if errors["kvd"] and not errors["etcd"]:
             failures.append(f"FAILED: {name}")
-    machine = Machine(os.cpu_count() or 1, load, CpuTime.now().others_share(before))
+    machine = describe_machine()
     print("", *failures, f"machine  {machine}", sep="\n")
     return 1 if failures else 0

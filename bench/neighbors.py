@@ -15,7 +15,6 @@ from __future__ import annotations
 import argparse
 import itertools
 import multiprocessing
-import os
 import tempfile
 import threading
 import time
@@ -29,10 +28,9 @@ import grpc
 
 from bench import attacks
 from bench.conditions import (
-    CpuTime,
-    Machine,
     iteration_counts,
     longest_iteration,
+    observe_machine,
     use_build,
 )
 from bench.v3_loads import PREFIX, PREFIX_END, V3Client, load_keys
@@ -348,7 +346,7 @@ def main() -> int:
     options = _arguments()
     options.data_dir.mkdir(parents=True, exist_ok=True)
     print(f"kvd      {use_build(options.build)}\n\n{_HEADING}", flush=True)
-    load, before = os.getloadavg()[0], CpuTime.now()
+    describe_machine = observe_machine()
     notes, status = [], 0
     for name, auth, server in itertools.product(
         [name for name in attacks.ATTACKS if options.only in name],
@@ -362,8 +360,5 @@ def main() -> int:
         if server == "kvd" and result.missed_goals:
             notes.append(f"{row}: FAILED: {', '.join(result.missed_goals)}")
             status = 1
-    others = CpuTime.now().others_share(before)
-    print(
-        "", *notes, f"machine  {Machine(os.cpu_count() or 1, load, others)}", sep="\n"
-    )
+    print("", *notes, f"machine  {describe_machine()}", sep="\n")
     return status

@@ -34,7 +34,7 @@ from statistics import median
 
 import attrs
 
-from bench.conditions import CpuTime, Machine, use_build
+from bench.conditions import etcd_version, observe_machine, use_build
 from bench.table import BenchFailed, align_columns
 from bench.v3_loads import V3Client
 from kvd.store.protobuf import messages as pb
@@ -404,10 +404,9 @@ def main() -> int:
     if arguments.build:
         directory = os.path.abspath(arguments.build)
         builds = {str(use_build(directory)): directory, **builds}
-    version = subprocess.check_output([arguments.etcd, "--version"], text=True)
-    version = version.partition("\n")[0].removeprefix("etcd Version: ")
+    version = etcd_version(arguments.etcd)
     arguments.data_dir.mkdir(parents=True, exist_ok=True)
-    load, before = os.getloadavg()[0], CpuTime.now()
+    describe_machine = observe_machine()
     try:
         results = {
             size: _run(arguments, by_size[size], builds, size) for size in by_size
@@ -415,7 +414,7 @@ def main() -> int:
     except (BenchFailed, ServerFailed) as failed:
         print(failed, file=sys.stderr)
         return 1
-    machine = Machine(os.cpu_count() or 1, load, CpuTime.now().others_share(before))
+    machine = describe_machine()
     arguments.json.parent.mkdir(parents=True, exist_ok=True)
     document = {"machine": machine, "etcd": version, "members": results}
     text = json.dumps(document, indent=1, default=attrs.asdict)

@@ -15,7 +15,6 @@ CPU time of a read that it serves itself.
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
@@ -24,7 +23,7 @@ from pathlib import Path
 from statistics import median
 from threading import Lock
 
-from bench.conditions import CpuTime, Machine, use_build
+from bench.conditions import observe_machine, use_build
 from bench.v3_loads import V3Client, fan_out, h2load, key_of, new_put
 from kvd.store.protobuf import messages as pb
 from tests.support.servers import Implementation, Server, cluster, kill_all, start_all
@@ -136,14 +135,14 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     print(use_build(options.build))
-    before, load = CpuTime.now(), os.getloadavg()[0]
+    describe_machine = observe_machine()
     with tempfile.TemporaryDirectory() as directory:
         servers = configure(Path(directory), max(options.replicas))
         try:
             costs = run(servers, options)
         finally:
             kill_all(servers)
-    print(Machine(os.cpu_count() or 1, load, CpuTime.now().others_share(before)))
+    print(describe_machine())
     if not {0, 1} <= costs.keys():
         return 0
     share = costs[1] / costs[0]

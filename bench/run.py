@@ -33,11 +33,12 @@ from datetime import UTC, datetime
 from functools import partial
 from itertools import product
 from pathlib import Path
+from typing import Any
 
 import attrs
 
 from bench import failover, faults, large, secure, v3_loads
-from bench.conditions import CpuTime, Machine, use_build
+from bench.conditions import etcd_version, observe_machine, use_build
 from bench.loads import KEYS, fan_out, load_keys, wrk
 from bench.table import BenchFailed, BenchResult, Measurement, align_columns, table
 from kvd.net.tls.generate import generate
@@ -179,23 +180,17 @@ class Bench:
                 load_keys(server, KEYS)
             for name, load, count in rows:
                 method, query = LOADS[load]
-
-                def measure(
-                    server: Server,
-                    method: str = method,
-                    query: str = query,
-                    count: int = count,
-                ) -> Measurement:
-                    return wrk(
-                        server,
-                        self._directory,
-                        method,
-                        connections=count,
-                        seconds=self._size.seconds,
-                        query=query,
-                    )
-
+                measure = partial(self._wrk, method, connections=count, query=query)
                 self._rounds(name, "requests/s", servers, measure)
+
+    def _wrk(
+        self, method: str, server: Server, *, tls: bool = False, **options: Any
+    ) -> Measurement:
+        if tls:
+            options["url"] = str(server.options["listen-client-urls"]).partition(",")[0]
+        return wrk(
+            server, self._directory, method, seconds=self._size.seconds, **options
+        )
 
     def _run_tls(self) -> None:
         """Measure TLS requests, and handshakes with a new connection per request."""
@@ -217,20 +212,9 @@ class Bench:
             for server in servers.values():
                 load_keys(server, KEYS)
             for name, unit, method, reconnect in rows:
-
-                def measure(
-                    server: Server, method: str = method, reconnect: bool = reconnect
-                ) -> Measurement:
-                    return wrk(
-                        server,
-                        self._directory,
-                        method,
-                        connections=count,
-                        seconds=self._size.seconds,
-                        url=str(server.options["listen-client-urls"]).partition(",")[0],
-                        reconnect=reconnect,
-                    )
-
+                measure = partial(
+                    self._wrk, method, connections=count, reconnect=reconnect, tls=True
+                )
                 self._rounds(name, unit, servers, measure)
 
     def _fan_out(self) -> None:
@@ -470,17 +454,13 @@ def _find_etcds(directories: Sequence[str]) -> dict[str, str]:
     :raises OSError: a binary is missing.
     :raises subprocess.CalledProcessError: ``etcd --version`` failed.
     """
-    etcds = {}
     # The servers start in their own directories.
     programs = [os.path.abspath(f"{directory}/etcd") for directory in directories]
-    for program in programs or ["etcd"]:
-        output = subprocess.check_output([program, "--version"], text=True)
-        etcds[output.partition("\n")[0].removeprefix("etcd Version: ")] = program
-    return etcds
+    return {etcd_version(program): program for program in programs or ["etcd"]}
 
 
-def _has_v2(etcd_version: str) -> bool:
-    return tuple(map(int, etcd_version.split(".")[:2])) < (3, 6)
+def _has_v2(version: str) -> bool:
+    return tuple(map(int, version.split(".")[:2])) < (3, 6)
 
 
 def _log(text: str) -> None:
@@ -577,7 +557,7 @@ def main() -> int:
     if arguments.rounds:
         size = attrs.evolve(size, rounds=arguments.rounds, rounds_max=arguments.rounds)
     build = use_build(arguments.build)
-    load, before = os.getloadavg()[0], CpuTime.now()
+    describe_machine = observe_machine()
     arguments.data_dir.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=arguments.data_dir) as directory:
         place = Path(directory).resolve()
@@ -597,8 +577,7 @@ def main() -> int:
     if not bench.figures and not bench.tables:
         print(f"no row name contains {arguments.only!r}", file=sys.stderr)
         return 2
-    others = CpuTime.now().others_share(before)
-    machine = Machine(os.cpu_count() or 1, load, others)
+    machine = describe_machine()
     arguments.json.parent.mkdir(parents=True, exist_ok=True)
     result = {
         "machine": attrs.asdict(machine) | {"quiet": machine.quiet},

@@ -31,10 +31,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from bench.conditions import (
-    CpuTime,
-    Machine,
     iteration_counts,
     longest_iteration,
+    observe_machine,
     use_build,
 )
 from bench.soak_checker import Violation
@@ -301,7 +300,7 @@ def main() -> int:
     build = use_build(arguments.build)
     log(f"seed {arguments.seed}, kvd: {build}, logs and data: {directory}")
     soak = Soak(directory, minutes=arguments.minutes, seed=arguments.seed)
-    load, before = os.getloadavg()[0], CpuTime.now()
+    describe_machine = observe_machine()
     # Shells start background jobs with SIGINT ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     status = 0
@@ -321,8 +320,7 @@ def main() -> int:
     finally:
         for servers in soak.servers.values():
             kill_all(servers)
-    others = CpuTime.now().others_share(before)
-    print(f"machine {Machine(os.cpu_count() or 1, load, others)}\n\n{soak.table()}\n")
+    print(f"machine {describe_machine()}\n\n{soak.table()}\n")
     print(
         f"longest event-loop iteration: at most {soak.longest_iteration * 1e3:.0f} ms"
     )
