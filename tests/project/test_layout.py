@@ -25,6 +25,22 @@ def test_architecture_diagram_shows_the_layers_that_the_import_linter_enforces()
     assert re.findall(r"^    \| (\w+(?: \| \w+)*) ", page, re.MULTILINE) == layers
 
 
+def test_every_kvctl_command_is_in_the_independence_contract():
+    """Unlike a contract for layers, this one cannot be declared exhaustive."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    (listed,) = (
+        contract["modules"]
+        for contract in project["tool"]["importlinter"]["contracts"]
+        if contract["name"] == "no kvctl command imports another"
+    )
+    with_handlers = {
+        f"kvd.cli.kvctl.{module}"
+        for table in (ROOT / "kvd/cli/kvctl/commands").rglob("table.py")
+        for module in re.findall(r'"(commands\.\w+)[.:]', table.read_text())
+    }
+    assert with_handlers == set(listed)
+
+
 def test_each_package_documents_what_it_may_import():
     undocumented = [
         path
