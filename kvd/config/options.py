@@ -68,6 +68,7 @@ WRITE_BYTES_MAX: Final = 60 << 20
 _COUNT_MAX: Final = 1_000_000_000
 _HOUR: Final = 3_600_000
 _GIBIBYTE: Final = 1 << 30
+# Config.key_files treats options of this type as keys or certificates.
 _FILE: Final = Text("FILE", path=True)
 _VERSIONS: Final = Choice(("", "TLS1.2", "TLS1.3"))
 

@@ -1,5 +1,5 @@
 """
 ``kvctl check``: diagnoses the cluster, disks, clocks, DNS and TLS, and suggests fixes.
 
-This package may import the layers below ``cli``, and siblings that do not import it.
+This package may import ``apis`` and what lies below it, but no other command.
 """
