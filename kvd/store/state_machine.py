@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from enum import Enum
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeGuard, TypeVar, cast
 
 import attrs
@@ -51,6 +52,35 @@ def run_to_completion(steps: Generator[None, None, T]) -> T:
             next(steps)
         except StopIteration as done:
             return cast(T, done.value)
+
+
+class RequiredSpace(Enum):
+    """
+    How much disk space must be free for a proposal to be accepted.
+
+    Each value is a divisor of the ``disk-reserve-bytes`` option: 2 means half of it.
+    """
+
+    FULL = 1
+    """Proposals that add data need all of ``disk-reserve-bytes`` to be free on disk."""
+
+    HALF = 2
+    """
+    Proposals that free space or keep existing clients working need only half of
+    ``disk-reserve-bytes``, at most 32 MiB, to be free on disk.
+    """
+
+    QUARTER = 4
+    """
+    Proposals that help operators recover, and that clients cannot repeat indefinitely,
+    need only a quarter of ``disk-reserve-bytes``, at most 16 MiB, to be free on disk.
+    """
+
+    NOTHING = 0
+    """
+    Proposals that a member makes only once per restart or election are accepted
+    regardless of the free disk space.
+    """
 
 
 class EmulatedV2Write(NamedTuple):
@@ -148,6 +178,14 @@ class StateMachine(Protocol):
         Apply a committed request, and return its result or error.
 
         :param time_ns: the proposer's clock, in nanoseconds since the epoch.
+        """
+
+    def required_space(self, body: bytes) -> RequiredSpace:
+        """
+        Return the free disk space below which a request is rejected.
+
+        The result depends only on ``body``. An unknown or malformed request needs
+        ``RequiredSpace.FULL``.
         """
 
     def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:

@@ -12,7 +12,12 @@ from twisted.python.failure import Failure
 from kvd.errors import RequestError, Unavailable
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.state_machine import EmulatedV2Write, RestoreSteps, SnapshotSection
+from kvd.store.state_machine import (
+    EmulatedV2Write,
+    RequiredSpace,
+    RestoreSteps,
+    SnapshotSection,
+)
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 
@@ -47,6 +52,9 @@ class Ledger:
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         del time_ns
         return self.lines.setdefault(body.decode(), index)
+
+    def required_space(self, body: bytes) -> RequiredSpace:
+        return RequiredSpace.FULL
 
     def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         self._writes += len(writes)

@@ -28,6 +28,8 @@ class ObservedApplier:
         self.index = start
         self.due_requests = inner.due_requests
         self.is_request_supported = inner.is_request_supported
+        self.required_space = inner.required_space
+        self.required_entry_space = inner.required_entry_space
         self.snapshot_bytes = inner.snapshot_bytes
         self.has_compacted_history = inner.has_compacted_history
         self.checksums = inner.checksums

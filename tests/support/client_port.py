@@ -27,6 +27,7 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.net.http.bridge import ResourceBridge
 from kvd.raft.messages import ConfigChange, Configuration, RaftRole
 from kvd.raft.status import ProgressStatus, RaftStatus
+from kvd.replica.apply.applier import Applier
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import AppliedResult, MemberStatus
 from kvd.replica.node.raft_traffic import RaftTraffic
@@ -60,7 +61,9 @@ class FakeMember:
         self.is_leader = True
         self.out_of_space = False
         self.snapshots = SimpleNamespace(written_bytes=0)
-        self.disk_space = DiskSpaceGuard(0, lambda: None)
+        self.disk_space = DiskSpaceGuard(
+            0, Applier([auth, v2], ClusterMachine()), lambda: None
+        )
         self.is_stalled = False
         self.saved_index = self.last_index = 8
         self.ready = True

@@ -17,6 +17,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import (
     ChecksumSteps,
     IncrementalApply,
+    RequiredSpace,
     RestoreSteps,
     StateMachine,
     V2WriteSource,
@@ -130,6 +131,27 @@ class Applier:
             level_aware is None
             or level_aware.required_feature_level(body) <= self._feature_level
         )
+
+    def required_space(self, name: str, body: bytes) -> RequiredSpace:
+        """Return the free disk space that a request to a state machine needs."""
+        machine = self._all_machines.get(name)
+        if machine is not None:
+            return machine.required_space(body)
+        return RequiredSpace.HALF if name == checksums.NAME else RequiredSpace.FULL
+
+    def required_entry_space(self, kind: EntryKind, data: bytes) -> RequiredSpace:
+        """Return the free disk space that a Raft entry of any kind needs."""
+        if kind is EntryKind.CHANGE:
+            # On a nearly full disk, operators may need to add a member with a larger
+            # one.
+            return RequiredSpace.QUARTER
+        if kind is not EntryKind.NORMAL:
+            return RequiredSpace.NOTHING
+        try:
+            request = decode_request(data)
+        except RequestError:
+            return RequiredSpace.FULL
+        return self.required_space(request.machine, request.body)
 
     def _sync_feature_level(self) -> None:
         """Enable the state machines and request types that the feature level allows."""

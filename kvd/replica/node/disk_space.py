@@ -2,160 +2,31 @@
 Rejects proposals and a leader's entries when disk space is low.
 
 Proposals that add data are rejected first. Deletes and other requests that help the
-cluster recover are accepted for longer.
+cluster recover are accepted for longer. Each state machine classifies its own requests,
+in ``required_space``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from enum import Enum
 from typing import Final
 
 from twisted.logger import Logger
 
-from kvd.errors import RequestError, Unavailable, UnavailableReason
+from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.log import Log
 from kvd.raft.messages import Entry, EntryKind
-from kvd.replica.apply.checksums import NAME as CHECKSUMS
-from kvd.replica.apply.request import decode_request
 from kvd.replica.node.disk_budget import DiskUsage
+from kvd.replica.node.interfaces import EntryApplier
 from kvd.replica.node.settings import required_free_bytes
-from kvd.store.membership.codec import load_json
-from kvd.store.mvcc.txn_costs import iter_txn_puts
-from kvd.store.protobuf.messages import ENTRY_TRAITS, DecodeError, Request
-from kvd.store.v2.auth_codec import decode_auth_request
-from kvd.store.v2.commands import decode_command, is_renewal
+from kvd.store.state_machine import RequiredSpace
 
 _log: Final = Logger(__name__)
-MEMBERSHIP: Final = "membership"
-"""
-The key under which membership changes are looked up in the table of disk space
-requirements. Other proposals use the name of their state machine.
-"""
+_FULL: Final = RequiredSpace.FULL
+_NOTHING: Final = RequiredSpace.NOTHING
 
 _ENTRY_BYTES: Final = 200
 """The approximate WAL overhead of a proposal, in addition to its body."""
-
-
-class RequiredSpace(Enum):
-    """
-    How much disk space must be free for a proposal to be accepted.
-
-    Each value is a divisor of the ``disk-reserve-bytes`` option: 2 means half of it.
-    """
-
-    FULL = 1
-    """Proposals that add data need all of ``disk-reserve-bytes`` to be free on disk."""
-
-    HALF = 2
-    """
-    Proposals that free space or keep existing clients working need only half of
-    ``disk-reserve-bytes``, at most 32 MiB, to be free on disk.
-    """
-
-    QUARTER = 4
-    """
-    Proposals that help operators recover, and that clients cannot repeat indefinitely,
-    need only a quarter of ``disk-reserve-bytes``, at most 16 MiB, to be free on disk.
-    """
-
-    NOTHING = 0
-    """
-    Proposals that a member makes only once per restart or election are accepted
-    regardless of the free disk space.
-    """
-
-
-_FULL, _HALF, _QUARTER = RequiredSpace.FULL, RequiredSpace.HALF, RequiredSpace.QUARTER
-_NOTHING: Final = RequiredSpace.NOTHING
-
-REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
-    ("cluster", "publish"): _NOTHING,
-    ("cluster", "version"): _NOTHING,
-    ("cluster", "level"): _NOTHING,
-    ("cluster", "archive"): _NOTHING,
-    # Allow membership changes on a nearly full disk, since operators may need to add a
-    # member with a larger one.
-    (MEMBERSHIP, ""): _QUARTER,
-    (CHECKSUMS, ""): _HALF,
-    ("v2", "SET"): _FULL,
-    ("v2", "CREATE"): _FULL,
-    ("v2", "CREATE_IN_ORDER"): _FULL,
-    ("v2", "UPDATE"): _FULL,
-    ("v2", "COMPARE_AND_SWAP"): _FULL,
-    ("v2", "IMPORT"): _FULL,
-    # Refreshing a TTL is allowed on low disk space, so that a client can keep its lock.
-    ("v2", "refresh"): _HALF,
-    ("v2", "DELETE"): _HALF,
-    ("v2", "COMPARE_AND_DELETE"): _HALF,
-    ("v2", "SYNC"): _HALF,
-    ("auth", "PutUser"): _FULL,
-    ("auth", "PutRole"): _FULL,
-    ("auth", "RemoveUser"): _HALF,
-    ("auth", "RemoveRole"): _HALF,
-    ("auth", "SetAuthEnabled"): _HALF,
-    **{
-        ("v3", kind): _HALF if traits.allowed_on_low_disk else _FULL
-        for kind, traits in ENTRY_TRAITS.items()
-    },
-    ("v3", "txn that puts"): _FULL,
-    # Renewing a lease proposes a lease checkpoint that clears its stored remaining TTL.
-    # Allow that on a nearly full disk, so that clients keep their leases.
-    ("v3", "lease_checkpoint cleared"): _QUARTER,
-}
-"""
-The free disk space that a proposal needs, by state machine and proposal type. Unlisted
-proposals need all of ``disk-reserve-bytes`` to be free.
-"""
-
-
-def _proposal_kind(machine: str, body: bytes) -> str:
-    """
-    Classify a proposal, for example as "put" or "SET", to look up its required space.
-
-    :returns: the name used in :data:`REQUIRED_SPACE_BY_PROPOSAL`.
-    :raises RequestError: the body cannot be decoded (``DecodeError`` for v3).
-    """
-    if machine == "cluster":
-        return str(next(iter(load_json(body)), ""))
-    if machine == "auth":
-        return type(decode_auth_request(body).change).__name__
-    if machine == "v2":
-        command = decode_command(body)
-        return "refresh" if is_renewal(command) else command.op.name
-    if machine == "v3":
-        request = Request.FromString(body)
-        kind = request.WhichOneof("request") or ""
-        if kind == "txn" and any(iter_txn_puts(request.txn)):
-            return "txn that puts"
-        if kind == "lease_checkpoint" and not any(
-            lease.remaining_TTL for lease in request.lease_checkpoint.checkpoints
-        ):
-            return "lease_checkpoint cleared"
-        return kind
-    return ""
-
-
-def required_space(machine: str, body: bytes) -> RequiredSpace:
-    """Return the free disk space below which this proposal is rejected."""
-    try:
-        return REQUIRED_SPACE_BY_PROPOSAL.get(
-            (machine, _proposal_kind(machine, body)), RequiredSpace.FULL
-        )
-    except (RequestError, DecodeError):
-        return RequiredSpace.FULL
-
-
-def _required_space_of_entry(kind: EntryKind, data: bytes) -> RequiredSpace:
-    if kind is EntryKind.CHANGE:
-        return required_space(MEMBERSHIP, data)
-    if kind is not EntryKind.NORMAL:
-        return _NOTHING
-    try:
-        request = decode_request(data)
-    except RequestError:
-        return _FULL
-    return required_space(request.machine, request.body)
 
 
 class DiskSpaceGuard:
@@ -165,6 +36,7 @@ class DiskSpaceGuard:
     Free space is measured periodically. Between measurements, the size of each entry is
     subtracted from it.
 
+    :param applier: classifies requests, which is needed only while space is low.
     :param measure: requests an early measurement, because much has been written.
     :ivar usage: the last measurement, or None before the first one.
     :ivar is_low: whether the last measurement was below ``disk-reserve-bytes``.
@@ -172,8 +44,11 @@ class DiskSpaceGuard:
     :ivar is_quorum_low: whether this leader needs followers that are nearly full.
     """
 
-    def __init__(self, reserve_bytes: int, measure: Callable[[], None]) -> None:
+    def __init__(
+        self, reserve_bytes: int, applier: EntryApplier, measure: Callable[[], None]
+    ) -> None:
         self._reserve_bytes = reserve_bytes
+        self._applier = applier
         self._measure = measure
         self._remaining_bytes = 1 << 62
         self._measure_below_bytes = 0
@@ -228,10 +103,14 @@ class DiskSpaceGuard:
         :raises Unavailable: too little space is free for this type of proposal.
         """
         if self._remaining_bytes < self._reserve_bytes or self.is_quorum_low:
-            reason = self._rejection_for(required_space(machine, body))
-            if reason is not None:
-                raise Unavailable(reason, may_take_effect=False)
+            self._require(self._applier.required_space(machine, body))
         self._subtract(len(body) + _ENTRY_BYTES)
+
+    def reserve_for_config_change(self, context: bytes) -> None:
+        """Like :meth:`reserve_for_proposal`, for a membership change's context."""
+        if self._remaining_bytes < self._reserve_bytes or self.is_quorum_low:
+            self._require(self._applier.required_entry_space(EntryKind.CHANGE, context))
+        self._subtract(len(context) + _ENTRY_BYTES)
 
     def reserve_for_forwarded(
         self, kind: EntryKind, data: bytes
@@ -239,7 +118,7 @@ class DiskSpaceGuard:
         """Reserve disk space for a follower's proposal, or return why there is none."""
         reason = None
         if self._remaining_bytes < self._reserve_bytes or self.is_quorum_low:
-            reason = self._rejection_for(_required_space_of_entry(kind, data))
+            reason = self._rejection_for(self._applier.required_entry_space(kind, data))
         if reason is None:
             self._subtract(len(data))
         return reason
@@ -258,7 +137,7 @@ class DiskSpaceGuard:
         for count, entry in enumerate(entries):
             if entry.index <= log.offset or log.term(entry.index) == entry.term:
                 continue
-            required = _required_space_of_entry(entry.kind, entry.data)
+            required = self._applier.required_entry_space(entry.kind, entry.data)
             divisor = 2 if required is _FULL else 8
             spare = required_free_bytes(self._reserve_bytes, divisor)
             fits = self._remaining_wal_bytes() - len(entry.data) >= spare
@@ -283,6 +162,11 @@ class DiskSpaceGuard:
         self._remaining_bytes -= size
         if self._remaining_bytes < self._measure_below_bytes:
             self._measure()
+
+    def _require(self, required: RequiredSpace) -> None:
+        reason = self._rejection_for(required)
+        if reason is not None:
+            raise Unavailable(reason, may_take_effect=False)
 
     def _rejection_for(self, required: RequiredSpace) -> UnavailableReason | None:
         """Return why a low disk rejects a proposal, or None if it does not."""

@@ -11,12 +11,19 @@ from twisted.python.failure import Failure
 
 from kvd.base.value_class import ValueClass
 from kvd.errors import KvdError
-from kvd.raft.messages import ConfigChange, Entry, HardState, Message, SnapshotMeta
+from kvd.raft.messages import (
+    ConfigChange,
+    Entry,
+    EntryKind,
+    HardState,
+    Message,
+    SnapshotMeta,
+)
 from kvd.raft.status import RaftStatus
 from kvd.replica.apply.applier import EntryResult
 from kvd.replica.apply.checksums import ChecksumReports
 from kvd.replica.node.disk_budget import DiskUsage
-from kvd.store.state_machine import RestoreSteps
+from kvd.store.state_machine import RequiredSpace, RestoreSteps
 
 
 class EntryApplier(Protocol):
@@ -33,6 +40,8 @@ class EntryApplier(Protocol):
         self, entry: Entry, change: ConfigChange
     ) -> EntryResult: ...
     def is_request_supported(self, name: str, body: bytes) -> bool: ...
+    def required_space(self, name: str, body: bytes) -> RequiredSpace: ...
+    def required_entry_space(self, kind: EntryKind, data: bytes) -> RequiredSpace: ...
     def deliver_watch_events(self, is_paused: bool = False) -> bool: ...
     def due_requests(self, time_ns: int) -> list[tuple[str, bytes]]: ...
     def snapshot_bytes(self) -> int: ...

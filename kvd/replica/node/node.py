@@ -52,7 +52,7 @@ from kvd.replica.node.change_gate import ChangeRequest
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.corruption_check import CorruptionCheck
 from kvd.replica.node.disk_health import DiskHealth
-from kvd.replica.node.disk_space import MEMBERSHIP, DiskSpaceGuard
+from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.driver import Driver, DriverCallbacks
 from kvd.replica.node.forwarded_requests import ForwardedRequests
 from kvd.replica.node.housekeeping import Housekeeping
@@ -138,7 +138,9 @@ class Node:
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
         self._readiness = Readiness(context.cluster)
-        self.disk_space = DiskSpaceGuard(settings.disk_reserve_bytes, self._check_disk)
+        self.disk_space = DiskSpaceGuard(
+            settings.disk_reserve_bytes, context.applier, self._check_disk
+        )
         self._membership = MembershipTracker(
             context,
             remotes=remotes,
@@ -576,7 +578,7 @@ class Node:
             )
         request_id = self.proposals.next_request_id()
         try:
-            self.disk_space.reserve_for_proposal(MEMBERSHIP, change.context)
+            self.disk_space.reserve_for_config_change(change.context)
             result = self.proposals.wait_for_result(request_id, now=now)
         except Unavailable as error:
             return fail(error)

@@ -20,6 +20,7 @@ from kvd.store.membership.feature_level import (
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.state_machine import (
     EmulatedV2Write,
+    RequiredSpace,
     RestoreSteps,
     SnapshotSection,
     V2WriteSourceBase,
@@ -30,6 +31,9 @@ FORMER_MAX = 100
 
 _VERSION = 1
 _CHUNK_BYTES = 32 << 10
+# Members propose these requests only once per restart or election, and cannot become
+# ready without some of them.
+_ALLOWED_ON_FULL_DISK = ("publish", "version", "level", "archive")
 
 
 class ClusterMachine(V2WriteSourceBase):
@@ -249,6 +253,16 @@ class ClusterMachine(V2WriteSourceBase):
         except RequestError as error:
             return error
         return RequestError(300, "undecodable cluster request")
+
+    def required_space(self, body: bytes) -> RequiredSpace:
+        """Return the free disk space that a cluster request needs: none, if known."""
+        try:
+            kind = next(iter(codec.load_json(body)), "")
+        except RequestError:
+            return RequiredSpace.FULL
+        if kind in _ALLOWED_ON_FULL_DISK:
+            return RequiredSpace.NOTHING
+        return RequiredSpace.FULL
 
     def _swap_archive_claims(self, expected: object, ids: object) -> bool:
         if self.feature_level < ARCHIVE_CLAIMS or expected != list(self.archive_claims):

@@ -40,7 +40,7 @@ from kvd.store.mvcc.transaction import (
     Transaction,
     fast_path_compare_succeeds,
 )
-from kvd.store.mvcc.txn_costs import count_keys, txn_cost, txn_cost_limit
+from kvd.store.mvcc.txn_costs import count_keys, iter_txn_puts, txn_cost, txn_cost_limit
 from kvd.store.mvcc.watch_hub import UNDELIVERED_BYTES_MAX, WatchHub
 from kvd.store.mvcc.watchers import (
     MATCHES_MAX,
@@ -64,6 +64,7 @@ from kvd.store.state_machine import (
     ChecksumSteps,
     EmulatedV2Write,
     IncrementalApply,
+    RequiredSpace,
     RestoreSteps,
     SnapshotSection,
     run_to_completion,
@@ -134,6 +135,25 @@ class V3:
         """Return the feature level that an encoded v3 request needs."""
         # A tag has one or two bytes. As in kvd 1.0, an unknown one needs level 4.
         return _LEVELS_BY_TAG.get(body[:1]) or _LEVELS_BY_TAG.get(body[:2], V3_USERS)
+
+    def required_space(self, body: bytes) -> RequiredSpace:
+        """Return the free disk space that an encoded v3 request needs."""
+        try:
+            request = Request.FromString(body)
+        except DecodeError:
+            return RequiredSpace.FULL
+        kind = request.WhichOneof("request")
+        if kind is None or (kind == "txn" and any(iter_txn_puts(request.txn))):
+            return RequiredSpace.FULL
+        # Renewing a lease proposes a checkpoint that clears its stored remaining TTL.
+        # Allow that on a nearly full disk, so that clients keep their leases.
+        if kind == "lease_checkpoint" and not any(
+            lease.remaining_TTL for lease in request.lease_checkpoint.checkpoints
+        ):
+            return RequiredSpace.QUARTER
+        if ENTRY_TRAITS[kind].allowed_on_low_disk:
+            return RequiredSpace.HALF
+        return RequiredSpace.FULL
 
     def set_feature_level(self, feature_level: int) -> None:
         """

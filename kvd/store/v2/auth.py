@@ -8,6 +8,7 @@ from typing import NamedTuple
 from kvd.errors import RequestError, StorageError
 from kvd.store.state_machine import (
     EmulatedV2Write,
+    RequiredSpace,
     RestoreSteps,
     SnapshotSection,
     V2WriteSourceBase,
@@ -194,6 +195,16 @@ class AuthStore(V2WriteSourceBase):
         if isinstance(change, RemoveRole):
             return self._remove_role(change.name)
         return self._set_enabled(change)
+
+    def required_space(self, body: bytes) -> RequiredSpace:
+        """Return the free disk space that a v2 auth request needs."""
+        try:
+            change = decode_auth_request(body).change
+        except RequestError:
+            return RequiredSpace.FULL
+        if isinstance(change, (RemoveUser, RemoveRole, SetAuthEnabled)):
+            return RequiredSpace.HALF
+        return RequiredSpace.FULL
 
     def _put_user(self, change: PutUser) -> AuthResult | AuthRejection:
         name = change.name

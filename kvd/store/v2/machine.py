@@ -10,6 +10,7 @@ from kvd.store.membership.feature_level import IMPORTS
 from kvd.store.state_machine import (
     ChecksumSteps,
     EmulatedV2Write,
+    RequiredSpace,
     RestoreSteps,
     SnapshotSection,
 )
@@ -22,6 +23,7 @@ from kvd.store.v2.commands import (
     decode_command,
     encode_command,
     is_import,
+    is_renewal,
 )
 from kvd.store.v2.events import Event
 from kvd.store.v2.stats import StoreStats
@@ -54,6 +56,7 @@ _OPERATIONS: dict[Op, Callable[[Store, Command, int], object]] = {
     Op.SYNC: mutations.expire,
     Op.IMPORT: mutations.import_node,
 }
+_REMOVALS = (Op.DELETE, Op.COMPARE_AND_DELETE, Op.SYNC)
 
 
 class V2:
@@ -112,6 +115,20 @@ class V2:
         Return the feature level that a v2 command needs: 5 for an import, otherwise 1.
         """
         return IMPORTS if is_import(body) else self.since_feature_level
+
+    def required_space(self, body: bytes) -> RequiredSpace:
+        """
+        Return the free disk space that a v2 command needs.
+
+        Refreshing a TTL is allowed on a low disk, so that a client can keep its lock.
+        """
+        try:
+            command = decode_command(body)
+        except RequestError:
+            return RequiredSpace.FULL
+        if command.op in _REMOVALS or is_renewal(command):
+            return RequiredSpace.HALF
+        return RequiredSpace.FULL
 
     def set_feature_level(self, feature_level: int) -> None:
         """

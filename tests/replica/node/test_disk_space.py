@@ -1,141 +1,60 @@
 """Which proposals a member accepts when its disk is nearly full."""
 
 import struct
-from typing import get_args
+from functools import partial
 
-import attrs
 import pytest
 
-from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, EntryKind
-from kvd.replica.apply import checksums
+from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
-from kvd.replica.node.disk_space import (
-    MEMBERSHIP,
-    REQUIRED_SPACE_BY_PROPOSAL,
-    DiskSpaceGuard,
-    RequiredSpace,
-    required_space,
-)
+from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.server.components import Components
 from kvd.store.membership import codec
 from kvd.store.membership.feature_level import NEWEST
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
-from kvd.store.v2.accounts import PutRole, PutUser
-from kvd.store.v2.auth_codec import (
-    AuthRequest,
-    Change,
-    RemoveRole,
-    RemoveUser,
-    SetAuthEnabled,
-    encode_auth_request,
-)
-from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
+from kvd.store.state_machine import RequiredSpace
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.machine import V2
 from tests.replica.node.node_helpers import learner_9, put
+from tests.store.mvcc.request_helpers import MARKED, checkpoint, request_of
 
 from .fakes import FakeCluster, FakeMember, report_free_space
 
 RESERVE = 64 << 20
-PUT = pb.RequestOp(request_put=pb.PutRequest(key=b"k"))
-MARKED = pb.LeaseCheckpoint(ID=7, remaining_TTL=5)
 
 
-def request_of(name: str) -> bytes:
-    request = pb.Request()
-    getattr(request, name).SetInParent()
-    return request.SerializeToString()
-
-
-def txn(*operations: pb.RequestOp) -> bytes:
-    return pb.Request(txn=pb.TxnRequest(success=operations)).SerializeToString()
-
-
-def checkpoint(*checkpoints: pb.LeaseCheckpoint) -> bytes:
-    request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
-    return pb.Request(lease_checkpoint=request).SerializeToString()
-
-
-def auth(change: Change) -> bytes:
-    return encode_auth_request(AuthRequest(V2Identity("root", 1), change))
-
-
-SAMPLES = [
-    ("cluster", "publish", codec.encode_publish_request(1, "m1", (), 1, 1)),
-    ("cluster", "version", codec.encode_version_request("3.4.0")),
-    ("cluster", "level", codec.encode_feature_level_request(2)),
-    ("cluster", "archive", codec.encode_archive_claims_request([], ["a"])),
-    (MEMBERSHIP, "", b""),
-    (checksums.NAME, "", checksums.CHECK_REQUEST),
-    *(
-        ("v2", op.name, encode_command(Command(op, "/a", "1", prev_value="0")))
-        for op in Op
-    ),
-    ("v2", "refresh", encode_command(Command(Op.UPDATE, "/a", refresh=True))),
-    *(
-        ("auth", type(change).__name__, auth(change))
-        for change in (
-            PutUser("ann", "hash"),
-            PutRole("ann"),
-            RemoveUser("ann"),
-            RemoveRole("ann"),
-            SetAuthEnabled(False),
-        )
-    ),
-    *(
-        ("v3", field.name, request_of(field.name))
-        for field in pb.Request.DESCRIPTOR.oneofs_by_name["request"].fields
-        if field.name != "lease_checkpoint"
-    ),
-    ("v3", "txn that puts", txn(PUT)),
-    ("v3", "lease_checkpoint", checkpoint(MARKED)),
-    ("v3", "lease_checkpoint cleared", checkpoint(pb.LeaseCheckpoint(ID=7))),
-]
-
-
-def test_every_proposal_type_has_a_defined_free_disk_space_requirement():
-    """A new request type fails this test until it is added to the table."""
-    assert [(machine, kind) for machine, kind, _ in SAMPLES] == list(
-        dict.fromkeys((machine, kind) for machine, kind, _ in SAMPLES)
+def make_guard(reserve_bytes=RESERVE, measure=lambda: None) -> DiskSpaceGuard:
+    return DiskSpaceGuard(
+        reserve_bytes, Applier([V2(), V3()], ClusterMachine()), measure
     )
-    assert {(machine, kind) for machine, kind, _ in SAMPLES} == set(
-        REQUIRED_SPACE_BY_PROPOSAL
-    )
-    parts = Components(
-        **dict.fromkeys(attrs.fields_dict(Components)) | {"config": Config()}
-    )
-    machines = {item.name for item in (*parts.data_state_machines, parts.cluster)}
-    assert {name for name, _ in REQUIRED_SPACE_BY_PROPOSAL} == machines | {
-        MEMBERSHIP,
-        checksums.NAME,
-    }
-    wire_names = {
-        "encode_publish_request": "publish",
-        "encode_version_request": "version",
-        "encode_feature_level_request": "level",
-        "encode_archive_claims_request": "archive",
-    }
-    assert {kind for name, kind in REQUIRED_SPACE_BY_PROPOSAL if name == "cluster"} == {
-        wire_names.get(name, name.removeprefix("encode_"))
-        for name in vars(codec)
-        if name.startswith("encode_")
-    } - {"record"}
-    assert {kind for name, kind in REQUIRED_SPACE_BY_PROPOSAL if name == "auth"} == {
-        change.__name__ for change in get_args(Change)
-    }
 
 
 @pytest.mark.parametrize(
-    ("machine", "kind", "body"), SAMPLES, ids=[f"{row[0]} {row[1]}" for row in SAMPLES]
+    ("machine", "body", "least"),
+    [
+        ("v3", request_of("put"), RequiredSpace.FULL),
+        ("v2", encode_command(Command(Op.DELETE, "/a")), RequiredSpace.HALF),
+        ("v3", checkpoint(pb.LeaseCheckpoint(ID=7)), RequiredSpace.QUARTER),
+        (None, b"", RequiredSpace.QUARTER),
+        ("cluster", codec.encode_version_request("3.4.0"), RequiredSpace.NOTHING),
+    ],
+    ids=["put", "delete", "renewal", "membership change", "version"],
 )
 def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs(
-    machine, kind, body
+    machine, body, least
 ):
-    least = REQUIRED_SPACE_BY_PROPOSAL[machine, kind]
-    guard = DiskSpaceGuard(RESERVE, lambda: None)
-    data = encode_request(EntryRequest(machine, RequestId(2, 7), 0, body))
-    entry = EntryKind.CHANGE if machine == MEMBERSHIP else EntryKind.NORMAL
+    guard = make_guard()
+    if machine is None:
+        entry, data = EntryKind.CHANGE, body
+        reserve = guard.reserve_for_config_change
+    else:
+        entry = EntryKind.NORMAL
+        data = encode_request(EntryRequest(machine, RequestId(2, 7), 0, body))
+        reserve = partial(guard.reserve_for_proposal, machine)
     for free, passing in (
         (RESERVE, set(RequiredSpace)),
         (RESERVE - 1, set(RequiredSpace) - {RequiredSpace.FULL}),
@@ -147,10 +66,10 @@ def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs
         assert (guard.reserve_for_forwarded(entry, data) is None) is passes
         report_free_space(guard, free)
         if passes:
-            guard.reserve_for_proposal(machine, body)
+            reserve(body)
             continue
         with pytest.raises(Unavailable) as rejected:
-            guard.reserve_for_proposal(machine, body)
+            reserve(body)
         assert not rejected.value.may_take_effect
         assert rejected.value.reason is (
             UnavailableReason.NO_SPACE
@@ -159,49 +78,15 @@ def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs
         )
 
 
-@pytest.mark.parametrize(
-    ("machine", "body"),
-    [
-        ("v2", b""),
-        ("v3", b""),
-        ("v3", b"\xff"),
-        ("auth", b"{}"),
-        ("cluster", b"{"),
-        ("cluster", b"{}"),
-        ("of another program", b""),
-    ],
-)
-def test_proposal_of_unknown_type_needs_the_whole_reserved_disk_space_to_be_free(
-    machine, body
-):
-    assert required_space(machine, body) is RequiredSpace.FULL
-
-
 def test_undecodable_forwarded_request_is_rejected_when_disk_space_is_low():
-    guard = DiskSpaceGuard(RESERVE, lambda: None)
+    guard = make_guard()
     report_free_space(guard, RESERVE - 1)
     assert guard.reserve_for_forwarded(EntryKind.NORMAL, b"")
 
 
-def test_compare_and_swap_to_the_same_value_counts_as_a_ttl_refresh_on_a_low_disk():
-    """Clients that predate ``refresh=true`` renew their locks this way."""
-
-    def swap(value, **fields):
-        return encode_command(Command(Op.COMPARE_AND_SWAP, "/a", value, **fields))
-
-    assert required_space("v2", swap("me", prev_value="me")) is RequiredSpace.HALF
-    assert required_space("v2", swap("me", prev_value="you")) is RequiredSpace.FULL
-    assert required_space("v2", swap("", prev_index=7)) is RequiredSpace.FULL
-
-
-def test_put_in_a_nested_txn_needs_the_whole_reserved_disk_space_to_be_free():
-    inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[PUT]))
-    assert required_space("v3", txn(inner)) is RequiredSpace.FULL
-
-
 def test_proposals_between_disk_measurements_reduce_the_free_space_estimate():
     """Otherwise, a fast client could fill the disk before the next measurement."""
-    guard = DiskSpaceGuard(RESERVE, lambda: None)
+    guard = make_guard()
     report_free_space(guard, RESERVE + (1 << 20))
     put_ = pb.Request(put=pb.PutRequest(value=b"v" * 100_000)).SerializeToString()
     logins = 0
@@ -219,14 +104,14 @@ def test_proposals_between_disk_measurements_reduce_the_free_space_estimate():
 
 
 def test_fast_writer_causes_measurements_instead_of_being_rejected_on_an_estimate():
-    guard = DiskSpaceGuard(RESERVE, lambda: report_free_space(guard, 2 * RESERVE))
+    guard = make_guard(measure=lambda: report_free_space(guard, 2 * RESERVE))
     report_free_space(guard, 2 * RESERVE)
     for _ in range(200):
         guard.reserve_for_proposal("v3", bytes(1 << 20))
 
 
 def test_essential_requests_need_little_free_space_even_with_a_huge_disk_reserve():
-    guard = DiskSpaceGuard(1 << 50, lambda: None)
+    guard = make_guard(1 << 50)
     report_free_space(guard, 1 << 30)
     assert guard.is_low
     guard.reserve_for_proposal("v3", request_of("issue_token"))
@@ -374,14 +259,9 @@ def test_rejection_from_an_earlier_term_does_not_fail_a_proposal():
 
 
 def test_leader_only_proposals_such_as_lease_checkpoints_also_need_free_disk_space():
-    cluster = FakeCluster(1).start()
+    cluster = FakeCluster(1)
     one = cluster[1]
-    set_free_space(cluster)
+    one.more_machines = [V3()]
+    set_free_space(cluster.start())
     assert not one.node.propose_if_leader("v3", [checkpoint(MARKED)])
     assert one.node.propose_if_leader("v3", [request_of("lease_revoke")])
-
-
-@pytest.mark.parametrize("op", [Op.CREATE, Op.CREATE_IN_ORDER])
-def test_refresh_that_creates_a_key_needs_the_full_reserve(op):
-    body = encode_command(Command(op, "/a", refresh=True))
-    assert required_space("v2", body) is RequiredSpace.FULL

@@ -36,11 +36,7 @@ from kvd.raft.progress import Progress, check_match_advance
 from kvd.raft.state import State
 from kvd.replica.apply.applier import Applier
 from kvd.replica.node import driver
-from kvd.replica.node.disk_space import (
-    REQUIRED_SPACE_BY_PROPOSAL,
-    DiskSpaceGuard,
-    RequiredSpace,
-)
+from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.node import Node
@@ -48,6 +44,9 @@ from kvd.replica.storage import snapshots
 from kvd.replica.transport.listener import PeerListener
 from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds
 from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.machine import V3
+from kvd.store.protobuf.messages import Request
+from kvd.store.state_machine import RequiredSpace
 from kvd.store.v2 import mutations
 from kvd.store.v2.commands import Op, decode_command
 from kvd.store.v2.machine import V2, WatchResult
@@ -995,19 +994,29 @@ def test_simulator_finds_full_disks_that_keep_restarted_members_from_becoming_re
     )
 
 
+def is_v3(kind):
+    return lambda body: Request.FromString(body).HasField(kind)
+
+
 @pytest.mark.parametrize(
-    ("kind", "pattern"),
+    ("owner", "is_affected", "pattern"),
     [
-        (("v3", "lease_checkpoint cleared"), "a lease cannot be kept alive"),
-        (("v3", "issue_token"), "a login by"),
-        (("v2", "DELETE"), "a deletion by"),
-        (("membership", ""), "a new member by"),
+        (V3, is_v3("lease_checkpoint"), "a lease cannot be kept alive"),
+        (V3, is_v3("issue_token"), "a login by"),
+        (V2, lambda body: decode_command(body).op is Op.DELETE, "a deletion by"),
+        (Applier, lambda kind, _: kind is EntryKind.CHANGE, "a new member by"),
     ],
 )
 def test_simulator_finds_requests_wrongly_rejected_when_disk_space_is_low(
-    monkeypatch, kind, pattern
+    monkeypatch, owner, is_affected, pattern
 ):
-    monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FULL)
+    name = "required_entry_space" if owner is Applier else "required_space"
+    classify = getattr(owner, name)
+
+    def require_the_whole_reserve(self, *request):
+        return RequiredSpace.FULL if is_affected(*request) else classify(self, *request)
+
+    monkeypatch.setattr(owner, name, require_the_whole_reserve)
     expect(f"full disks: {pattern}", faults=("kill",), availability=True)
 
 
