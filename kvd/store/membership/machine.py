@@ -257,9 +257,10 @@ class ClusterMachine(V2WriteSourceBase):
     def required_space(self, body: bytes) -> RequiredSpace:
         """Return the free disk space that a cluster request needs: none, if known."""
         try:
-            kind = next(iter(codec.load_json(body)), "")
+            document = codec.load_json(body)
         except RequestError:
             return RequiredSpace.FULL
+        kind = next(iter(document), "") if isinstance(document, dict) else ""
         if kind in _ALLOWED_ON_FULL_DISK:
             return RequiredSpace.NOTHING
         return RequiredSpace.FULL

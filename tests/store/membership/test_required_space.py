@@ -22,6 +22,8 @@ def test_cluster_request_is_accepted_on_a_full_disk(encoder):
     assert ClusterMachine().required_space(body) is RequiredSpace.NOTHING
 
 
-@pytest.mark.parametrize("body", [b"{", b"{}", b'{"unknown": 1}'])
+@pytest.mark.parametrize(
+    "body", [b"{", b"{}", b'{"unknown": 1}', b"5", b"null", b'["level"]']
+)
 def test_malformed_cluster_request_needs_the_whole_reserve(body):
     assert ClusterMachine().required_space(body) is RequiredSpace.FULL
