@@ -48,9 +48,11 @@ from kvd.replica.apply.request import (
     select_requests,
     split_request_id_from_change,
 )
+from kvd.replica.node.availability import RequestKind, unavailable_reason
 from kvd.replica.node.change_gate import ChangeRequest
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.corruption_check import CorruptionCheck
+from kvd.replica.node.data_loss import DataLossDetector
 from kvd.replica.node.disk_health import DiskHealth
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.driver import Driver, DriverCallbacks
@@ -83,6 +85,9 @@ from kvd.store.membership.feature_level import APPEND_RECEIPTS
 from kvd.store.membership.members import MemberRecord
 
 _log: Final = Logger(__name__)
+# Every request uses one of these, and looking up an enum member is slow.
+_WRITE: Final = RequestKind.WRITE
+_READ: Final = RequestKind.READ
 
 
 class Node:
@@ -133,7 +138,7 @@ class Node:
         self._stall_callbacks: list[Callable[[bool], None]] = []
         self._stopping = False
         self._transfers = 0  # The number of leadership transfers in progress.
-        self._data_loss_reported_since: float | None = None
+        self._data_loss = DataLossDetector(settings.election_timeout_seconds)
         self._has_lost_messages = False  # On the way to the leader.
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
@@ -385,16 +390,15 @@ class Node:
             level is too low.
         """
         request_id = self.proposals.next_request_id()
+        now = self._clock.seconds()
         try:
-            self._admit_proposal(machine, body)
-            result = self.proposals.wait_for_result(
-                request_id, now=self._clock.seconds()
-            )
+            self._admit_proposal(machine, body, now)
+            result = self.proposals.wait_for_result(request_id, now=now)
         except (RequestError, Unavailable) as error:
             return fail(error)
         if observer is not None:
             self.proposals.add_apply_observer(request_id, observer)
-        self._enqueue_proposal(request_id, machine, body)
+        self._enqueue_proposal(request_id, machine, body, now)
         return result
 
     def propose_with_listener(
@@ -413,47 +417,53 @@ class Node:
         :raises RequestError: the request is too large.
         :raises Unavailable: the request was rejected before it was proposed.
         """
-        self._admit_proposal(machine, body)
+        now = self._clock.seconds()
+        self._admit_proposal(machine, body, now)
         request_id = self.proposals.next_request_id()
-        self.proposals.add_result_listener(
-            request_id, listener, now=self._clock.seconds()
-        )
+        self.proposals.add_result_listener(request_id, listener, now=now)
         if observer is not None:
             self.proposals.add_apply_observer(request_id, observer)
-        self._enqueue_proposal(request_id, machine, body)
+        self._enqueue_proposal(request_id, machine, body, now)
         return request_id.sequence
 
     def abandon_proposal(self, proposal: int) -> None:
         """Stop waiting for a proposal, which may still take effect."""
         self.proposals.abandon_proposal(proposal)
 
-    def _admit_proposal(self, machine: str, body: bytes) -> None:
+    def _unavailable_reason(
+        self, kind: RequestKind, now: float
+    ) -> UnavailableReason | None:
+        return unavailable_reason(
+            kind,
+            is_stopping=self._stopping,
+            is_leaving=self._membership.is_leaving,
+            is_stalled=self._disk_health.is_stalled,
+            is_paused=self.timeout_reasons.was_process_just_paused(now=now),
+        )
+
+    def _admit_proposal(self, machine: str, body: bytes, now: float) -> None:
         """
         Raise if a request cannot be proposed now, or else reserve disk space for it.
         """
-        reason = None
-        if self._stopping or self._membership.is_leaving:
-            reason = UnavailableReason.STOPPED
-        elif self.is_stalled:
-            reason = UnavailableReason.DISK_STALLED
-        elif self.timeout_reasons.was_process_just_paused(now=self._clock.seconds()):
-            reason = UnavailableReason.TIMED_OUT
-        elif not self._applier.is_request_supported(machine, body):
-            reason = UnavailableReason.FEATURE_LEVEL
-        elif len(body) > self._settings.request_bytes_max:
-            raise RequestError(ErrorCode.INVALID_FORM, "request too large")
-        elif not self.proposals.has_capacity(len(body)):
-            reason = UnavailableReason.TOO_MANY_REQUESTS
+        reason = self._unavailable_reason(_WRITE, now)
         if reason is not None:
             raise Unavailable(reason, may_take_effect=False)
+        if not self._applier.is_request_supported(machine, body):
+            raise Unavailable(UnavailableReason.FEATURE_LEVEL, may_take_effect=False)
+        if len(body) > self._settings.request_bytes_max:
+            raise RequestError(ErrorCode.INVALID_FORM, "request too large")
+        if not self.proposals.has_capacity(len(body)):
+            raise Unavailable(
+                UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
+            )
         self.disk_space.reserve_for_proposal(machine, body)
 
     def _enqueue_proposal(
-        self, request_id: RequestId, machine: str, body: bytes
+        self, request_id: RequestId, machine: str, body: bytes, now: float
     ) -> None:
         request = EntryRequest(machine, request_id, self._wall_time_ns(), body)
         data = encode_request(request)
-        self.proposals.enqueue(request_id, data, now=self._clock.seconds())
+        self.proposals.enqueue(request_id, data, now=now)
         self.driver.wake()
 
     def _propose_without_waiting(self, machine: str, body: bytes) -> None:
@@ -463,7 +473,8 @@ class Node:
         if not self._stopping:
             with suppress(Unavailable):
                 self.disk_space.reserve_for_proposal(machine, body)
-                self._enqueue_proposal(self.proposals.next_request_id(), machine, body)
+                request_id = self.proposals.next_request_id()
+                self._enqueue_proposal(request_id, machine, body, self._clock.seconds())
 
     def propose_if_leader(self, machine: str, bodies: Sequence[bytes]) -> bool:
         """
@@ -502,7 +513,22 @@ class Node:
 
         :raises Unavailable: no confirmation within ``request_timeout_seconds``.
         """
-        return self._request_read_index(needs_apply=True)
+        # This hot path skips _unavailable_reason, because reads ignore pauses.
+        reason = unavailable_reason(
+            _READ,
+            is_stopping=self._stopping,
+            is_leaving=self._membership.is_leaving,
+            is_stalled=self._disk_health.is_stalled,
+            is_paused=False,
+        )
+        if reason is not None:
+            return fail(Unavailable(reason, may_take_effect=False))
+        try:
+            result = self.reads.wait_for_read_index(now=self._clock.seconds())
+        except Unavailable as error:
+            return fail(error)
+        self.driver.wake()
+        return result
 
     def confirm_leadership(self) -> Deferred[int]:
         """
@@ -513,21 +539,11 @@ class Node:
         :returns: a commit index that covers every write acknowledged before the call.
         :raises Unavailable: no confirmation within ``request_timeout_seconds``.
         """
-        return self._request_read_index(needs_apply=False)
-
-    def _request_read_index(self, *, needs_apply: bool) -> Deferred[int]:
-        if self._stopping or self._membership.is_leaving:
-            return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
-        if needs_apply and self.is_stalled:
-            return fail(
-                Unavailable(UnavailableReason.DISK_STALLED, may_take_effect=False)
-            )
-        try:
-            result = self.reads.wait_for_read_index(
-                now=self._clock.seconds(), needs_apply=needs_apply
-            )
-        except Unavailable as error:
-            return fail(error)
+        now = self._clock.seconds()
+        reason = self._unavailable_reason(RequestKind.LEADERSHIP_CHECK, now)
+        if reason is not None:
+            return fail(Unavailable(reason, may_take_effect=False))
+        result = self.reads.wait_for_read_index(now=now, needs_apply=False)
         self.driver.wake()
         return result
 
@@ -558,14 +574,9 @@ class Node:
             another one is in flight.
         """
         now = self._clock.seconds()
-        if self._stopping:
-            return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
-        if self.timeout_reasons.was_process_just_paused(now=now):
-            return fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
-        if self.is_stalled:
-            return fail(
-                Unavailable(UnavailableReason.DISK_STALLED, may_take_effect=False)
-            )
+        reason = self._unavailable_reason(RequestKind.MEMBERSHIP_CHANGE, now)
+        if reason is not None:
+            return fail(Unavailable(reason, may_take_effect=False))
         known = self._cluster.member(change.member_id)
         if (
             change.kind is ConfigChangeKind.ADD_VOTER
@@ -851,33 +862,15 @@ class Node:
         self._membership.removal_reported(member_id, reason)
 
     def data_loss_reported(self, reason: str) -> None:
-        """
-        Handle a peer's report that this member has lost its original data directory.
-
-        The peer knows this member by the random ID of another data directory. Normally
-        the member lost its data and joined again through peers that did not know that
-        ID. The other peers will never accept it, so it stops.
-
-        The report is ignored as out of date if the Raft log records the ID of the
-        current directory, or if this member was elected leader. Because that entry may
-        be about to be applied, a member that has log entries stops only if the reports
-        continue for an election timeout.
-        """
-        if self._raft.applied_index < self._raft.commit:
-            return
+        """Stop if a peer is right that this member has lost its data directory."""
         own = self._cluster.member(self.member_id)
         is_named = own is not None and own.directory_id == self._settings.directory_id
-        if is_named or self.is_leader:
-            self._data_loss_reported_since = None
-            return
-        now = self._clock.seconds()
-        if self._data_loss_reported_since is None:
-            self._data_loss_reported_since = now
-        has_lasted = (
-            now - self._data_loss_reported_since
-            >= self._settings.election_timeout_seconds
-        )
-        if has_lasted or not self._raft.status().last_index:
+        if self._data_loss.record_report(
+            now=self._clock.seconds(),
+            is_applying=self.applied_index < self.commit_index,
+            is_recognized=is_named or self.is_leader,
+            has_entries=self.last_index > 0,
+        ):
             self.driver.fail(DataLost(f"{reason}{MISSING_DATA_ADVICE}"))
 
     # -- Driver callbacks --------------------------------------------------------------
