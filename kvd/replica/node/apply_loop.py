@@ -14,6 +14,7 @@ from kvd.replica.apply.applier import EntryResult
 from kvd.replica.apply.request import RequestId, split_request_id_from_change
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.fan_out import FanOut
+from kvd.replica.node.forwarding_origin import OriginSide
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.proposals import ProposalTracker
 from kvd.store.membership.members import MemberRecord
@@ -35,6 +36,7 @@ class ApplyLoop:
         self,
         context: NodeContext,
         proposals: ProposalTracker,
+        origin: OriginSide,
         fan_out: FanOut,
         *,
         schedule: Callable[[], None],
@@ -44,6 +46,7 @@ class ApplyLoop:
         self._applier: Final = context.applier
         self._clock: Final = context.clock
         self._proposals: Final = proposals
+        self._origin: Final = origin
         self._fan_out: Final = fan_out
         self._schedule_iteration: Final = schedule
         self._membership_changed: Final = membership_changed
@@ -113,7 +116,7 @@ class ApplyLoop:
         resolve = self._proposals.deliver_result
         for request_id, applied, seconds in results:
             resolve(request_id, applied, seconds)
-        self._proposals.requeue_lost(applied_term=last.term)
+        self._origin.requeue_lost(applied_term=last.term)
         # Deliver at most one batch of watch events per reactor iteration. If there was
         # a backlog, that batch was already delivered at the start of this iteration.
         if not self._fan_out.has_pending_events:

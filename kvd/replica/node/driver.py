@@ -58,13 +58,12 @@ from kvd.replica.node.change_gate import ChangeGate
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_budget import SnapshotDecision
 from kvd.replica.node.fan_out import FanOut
-from kvd.replica.node.leader_contact import LeaderContact
+from kvd.replica.node.forwarding_origin import OriginSide
 from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.log_compaction import LogCompactor
 from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.replica.node.snapshots import Snapshotter
-from kvd.store.membership.feature_level import BOUND_PROPOSALS
 from kvd.store.state_machine import RestoreSteps
 
 _log: Final = Logger(__name__)
@@ -108,7 +107,6 @@ class Driver:
         self._context: Final = context
         self.raft: Final = context.raft
         self._applier: Final = context.applier
-        self._cluster: Final = context.cluster
         self._persistence: Final = context.persistence
         self._transport: Final = context.transport
         self._clock: Final = context.clock
@@ -116,7 +114,10 @@ class Driver:
         self._traffic = traffic
         self._proposals = proposals
         self._reads = reads
-        self.leader_contact: Final = LeaderContact(context, reads, self.wake)
+        self.forwarding_origin: Final = OriginSide(
+            context, proposals, reads, wake=self.wake, run_guarded=self.run_guarded
+        )
+        self._leader_contact: Final = self.forwarding_origin.contact
         self.change_gate: Final = ChangeGate(context)
         self._snapshots = snapshots
         self._compactor = compactor
@@ -127,6 +128,7 @@ class Driver:
         self.apply_loop: Final = ApplyLoop(
             context,
             proposals,
+            self.forwarding_origin,
             self._fan_out,
             schedule=self._schedule_iteration,
             membership_changed=callbacks.membership_changed,
@@ -246,7 +248,7 @@ class Driver:
             self._fan_out.notify_watchers()
         now = self._clock.seconds()
         self.apply_loop.deadline = now + APPLY_SECONDS
-        may_propose = self.leader_contact.may_send_proposals(now=now)
+        may_propose = self._leader_contact.may_send_proposals(now=now)
         self.change_gate.advance()
         self._run_ready_loop(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
@@ -275,7 +277,7 @@ class Driver:
                 and self._proposals.has_queued_proposals
                 and not self._transport.is_congested(raft.leader)
             ):
-                self._propose_batch()
+                self.forwarding_origin.propose_batch()
             if self._reads.has_queued_reads:
                 self._reads.start_read_index_round(now=self._clock.seconds())
             if not raft.has_ready():
@@ -292,17 +294,6 @@ class Driver:
                 break
         else:
             self._schedule_iteration()
-
-    def _propose_batch(self) -> None:
-        proposals, term = self._proposals, self.raft.term
-        if proposals.awaits_earlier_term(term):
-            return
-        batch = proposals.peek_batch()
-        bound = self._cluster.feature_level >= BOUND_PROPOSALS
-        if self.raft.propose(batch, bound=bound):
-            if bound:
-                proposals.retain_batch(len(batch), term)
-            proposals.dequeue_batch(len(batch))
 
     def _handle_ready(self, ready: Ready) -> None:
         for notice in ready.notices:
@@ -413,8 +404,7 @@ class Driver:
             "started a snapshot restore while another was in progress",
         )
         self._snapshots.on_leader_snapshot_installed(meta)
-        # The snapshot does not show which of this member's requests it includes.
-        self._proposals.forget_retained()
+        self.forwarding_origin.snapshot_installed()
         # Discard any partly applied entry, since the snapshot replaces the whole state.
         self.apply_loop.unfinished = None
         self._restoring = Deferred.fromCoroutine(self._restore_snapshot(meta))

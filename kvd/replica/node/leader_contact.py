@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from math import inf
 from typing import Final
 
@@ -51,8 +51,11 @@ class LeaderContact:
         self._pause_seconds = settings.tick_seconds + min(
             settings.election_timeout_seconds / 2, PAUSE_SECONDS_MAX
         )
+        self._retry_seconds = settings.election_timeout_seconds / 2
         self._checked_at = inf
         self._in_doubt = False
+        # Whether the connection to the leader has failed, and is not back yet.
+        self._awaits_connection = False
         self._probe: Deferred[int] | None = None
 
     def may_send_proposals(self, *, now: float) -> bool:
@@ -75,7 +78,15 @@ class LeaderContact:
 
     def mark_leader_unreachable(self) -> None:
         """Hold back proposals, because messages to the leader were dropped."""
-        self._in_doubt = True
+        self._in_doubt = self._awaits_connection = True
+
+    def retry_reads(self, connected: Collection[int], *, now: float) -> None:
+        """Retry overdue reads, or all of them once a lost connection is back."""
+        overdue = now - self._retry_seconds
+        if self._awaits_connection and self._raft.leader in connected:
+            # Until now, requests may also have gone into the leader's dead connection.
+            self._awaits_connection, overdue = False, now
+        self._reads.retry_unconfirmed_reads(requested_before=overdue)
 
     def _start_leader_probe(self, now: float) -> None:
         probe = self._probe = self._reads.wait_for_read_index(

@@ -18,22 +18,18 @@ from kvd.errors import (
     DataLost,
     EntriesLost,
     ErrorCode,
-    InvariantViolated,
-    PeerError,
     ReconfigurationRejected,
     RequestError,
     StateDiverged,
     Unavailable,
     UnavailableReason,
 )
-from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
     AppendEntries,
     ConfigChange,
     ConfigChangeKind,
     ConfigChangeRejected,
     ConfigChangeRejection,
-    EntryKind,
     InstallSnapshot,
     Message,
     Propose,
@@ -46,7 +42,6 @@ from kvd.replica.apply.request import (
     add_request_id_to_change,
     encode_request,
     select_requests,
-    split_request_id_from_change,
 )
 from kvd.replica.node.availability import RequestKind, unavailable_reason
 from kvd.replica.node.change_gate import ChangeRequest
@@ -56,7 +51,7 @@ from kvd.replica.node.data_loss import DataLossDetector
 from kvd.replica.node.disk_health import DiskHealth
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.driver import Driver, DriverCallbacks
-from kvd.replica.node.forwarded_requests import ForwardedRequests
+from kvd.replica.node.forwarding import Forwarding
 from kvd.replica.node.housekeeping import Housekeeping
 from kvd.replica.node.interfaces import (
     AppliedResult,
@@ -72,7 +67,6 @@ from kvd.replica.node.leadership_transfer import (
 )
 from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.log_compaction import LogCompactor
-from kvd.replica.node.lost_forwards import LostForwards
 from kvd.replica.node.low_disks import LowDiskNotices
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.promotion import LearnerPromoter
@@ -139,7 +133,6 @@ class Node:
         self._stopping = False
         self._transfers = 0  # The number of leadership transfers in progress.
         self._data_loss = DataLossDetector(settings.election_timeout_seconds)
-        self._has_lost_messages = False  # On the way to the leader.
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
         self._readiness = Readiness(context.cluster)
@@ -201,7 +194,6 @@ class Node:
 
     def _make_peer_handlers(self, context: NodeContext) -> None:
         """Create the components that handle forwarded proposals and RPCs from peers."""
-        clock = self._clock
         self._leader_requests = LeaderRequests(context)
         self._low_disks = LowDiskNotices(
             context,
@@ -209,14 +201,13 @@ class Node:
             proposals=self.proposals,
             rpcs=self._leader_requests,
         )
-        self._forwarded = ForwardedRequests(
-            seen_max=self._settings.forwarded_ids_max,
+        self._forwarding = Forwarding(
+            context,
+            driver=self.driver,
+            proposals=self.proposals,
             disk_space=self.disk_space,
-            reject=self._low_disks.reject,
-            hold=lambda message: self.proposals.enqueue_forwarded(
-                message, now=clock.seconds()
-            ),
-            send=self._transport.send,
+            low_disks=self._low_disks,
+            timeout_reasons=self.timeout_reasons,
         )
 
     def _make_periodic_tasks(self, context: NodeContext) -> None:
@@ -237,9 +228,6 @@ class Node:
             snapshots=self.snapshots,
             transfer=self.transfer_leadership,
             on_stall_changed=self._stall_changed,
-        )
-        self._lost_forwards = LostForwards(
-            context, driver=self.driver, proposals=self.proposals, reads=self.reads
         )
         self.corruption_check = CorruptionCheck(
             context,
@@ -759,10 +747,10 @@ class Node:
         now = self._clock.seconds()
         self.traffic.record_received(message, now=now)
         if type(message) is Propose:
-            self._on_forwarded_proposals(message, now)
+            self._forwarding.proposals_received(message, now)
             return
         if type(message) is ConfigChangeRejected:
-            self._on_config_change_rejected(message)
+            self._forwarding.change_rejected(message)
             return
         if type(message) is AppendEntries and (entries := message.entries):
             count = self.disk_space.reserve_for_replicated(entries, self._raft.log)
@@ -776,62 +764,6 @@ class Node:
             self._persistence.discard_received_snapshot(message.meta)
         self.driver.wake()
 
-    def _on_forwarded_proposals(self, message: Propose, now: float) -> None:
-        if self.timeout_reasons.was_process_just_paused(now=now):
-            return
-        raft = self._raft
-        fresh = self._forwarded.admit(
-            message,
-            term=raft.term,
-            is_transferring=raft.is_transferring_leadership,
-            in_doubt=not self.driver.leader_contact.may_send_proposals(now=now),
-        )
-        if fresh is None:
-            return
-        changes = [data for kind, data in fresh.proposals if kind is EntryKind.CHANGE]
-        if changes:
-            for data in changes:
-                self._admit_forwarded_change(fresh, data)
-            others = [
-                (kind, data)
-                for kind, data in fresh.proposals
-                if kind is EntryKind.NORMAL
-            ]
-            fresh = fresh._replace(proposals=tuple(others))
-        accepted = raft.log.last + len(raft.held)
-        self.driver.run_guarded(partial(raft.step, fresh))
-        if raft.log.last + len(raft.held) == accepted:
-            self._forwarded.forget_dropped(fresh)
-        self.driver.wake()
-
-    def _admit_forwarded_change(self, message: Propose, data: bytes) -> None:
-        alone = message._replace(proposals=((EntryKind.CHANGE, data),))
-        request = ChangeRequest(
-            decode_config_change(data),
-            propose=partial(self._raft.step, alone),
-            reject=lambda reason: self._transport.send(
-                [ConfigChangeRejected(message.sender, message.to, 0, reason, data)]
-            ),
-        )
-        self.driver.run_guarded(partial(self.driver.change_gate.admit, request))
-
-    def _on_config_change_rejected(self, message: ConfigChangeRejected) -> None:
-        """
-        Fail a forwarded membership change that the leader has rejected.
-
-        :raises PeerError: the rejected change cannot be decoded.
-        """
-        try:
-            request_id, _ = split_request_id_from_change(
-                decode_config_change(message.change)
-            )
-        except InvariantViolated as error:
-            raise PeerError(
-                "the leader rejected a membership change that cannot be decoded: "
-                f"{error}"
-            ) from error
-        self._reject_config_change(request_id, message.reason)
-
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Dispatch an RPC from a peer to its registered handler."""
         return self._leader_requests.handle_rpc(kind.decode("ascii", "replace"), body)
@@ -839,10 +771,7 @@ class Node:
     def peer_unreachable(self, member_id: int) -> None:
         """Notify the Raft core that messages to a peer were lost."""
         self.traffic.record_unreachable(member_id)
-        if member_id == self._raft.leader:
-            self.driver.leader_contact.mark_leader_unreachable()
-            self._lost_forwards.mark_leader_unreachable()
-            self._has_lost_messages = True
+        self._forwarding.peer_unreachable(member_id)
         self.driver.run_guarded(partial(self._raft.report_unreachable, member_id))
         self.driver.wake()
 
@@ -921,12 +850,7 @@ class Node:
         self._leader_requests.tick(
             before=before, reason=self.timeout_reasons.reason_for
         )
-        overdue = now - self._settings.election_timeout_seconds / 2
-        if self._has_lost_messages and self._raft.leader in connected:
-            # Until now, requests may also have gone into the leader's dead connection.
-            self._has_lost_messages, overdue = False, now
-        self.reads.retry_unconfirmed_reads(requested_before=overdue)
-        self._lost_forwards.tick()
+        self._forwarding.tick(connected, now=now)
         self._disk_health.tick()
         self._low_disks.tick()
         if self._cluster.feature_level >= APPEND_RECEIPTS:

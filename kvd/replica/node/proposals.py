@@ -78,13 +78,9 @@ class ProposalTracker:
     Holds the outbox of requests not yet proposed, and the callers awaiting results.
 
     A request leaves the outbox when the Raft core accepts it. From then on it may take
-    effect, so it returns to the outbox only once the Raft log proves that it was lost
-    (``docs/design/failover.rst``). A request that is in the outbox at the request
-    timeout is dropped, whether or not a caller is waiting for it. ::
-
-        outbox -- proposed in term t --> retained -- applied --> result
-           ^                                |
-           +-- entry of a term > t applied -+
+    effect, so only ``OriginSide`` may decide to propose it again. A request that is in
+    the outbox at the request timeout is dropped, whether or not a caller is waiting for
+    it.
 
     :param pending_max: the maximum number of waiting callers. Further requests are
         rejected immediately.
@@ -93,6 +89,8 @@ class ProposalTracker:
         requests have the same limit, and those beyond it are not proposed again.
     :param sequence_start: must differ across restarts, so that an entry from before a
         restart is never matched to a new request.
+    :ivar retained: the proposed requests that may be sent again, in the format of the
+        outbox. Each has a waiter and has not been applied. Only this class changes it.
     :ivar expired: the number of requests that timed out.
     """
 
@@ -120,11 +118,8 @@ class ProposalTracker:
         # Large queued proposals count against their client's memory limit. This maps
         # the sequence number of each to its memory reservation.
         self._reservations: dict[int, MemoryReservation] = {}
-        # The proposed requests that can enter the Raft log only in _retained_term, in
-        # the format of the outbox. Each has a waiter and has not been applied.
-        self._retained: dict[int, tuple[float, bytes]] = {}
+        self.retained: dict[int, tuple[float, bytes]] = {}
         self._retained_bytes = 0
-        self._retained_term = 0
         self.expired = 0
 
     def __len__(self) -> int:
@@ -237,7 +232,7 @@ class ProposalTracker:
         self._pop_waiter(sequence)
 
     def _pop_waiter(self, sequence: int) -> ProposalWaiter | None:
-        retained = self._retained.pop(sequence, None)
+        retained = self.retained.pop(sequence, None)
         if retained is not None:
             self._retained_bytes -= len(retained[_DATA])
         return self._waiters.pop(sequence, None)
@@ -269,58 +264,23 @@ class ProposalTracker:
         for sequence in list(outbox)[:count]:
             self._remove_from_outbox(sequence)
 
-    def retain_batch(self, count: int, term: int) -> None:
-        """
-        Keep the oldest ``count`` queued requests, to propose them again if necessary.
-
-        :param term: the only term in which they can be appended to the Raft log.
-        """
-        self._retained_term = term
+    def retain_batch(self, count: int) -> None:
+        """Keep the oldest ``count`` queued requests, to send them again if needed."""
         for sequence, request in islice(self._outbox.items(), count):
             size = self._retained_bytes + len(request[_DATA])
             if sequence in self._waiters and size <= self._bytes_max:
-                self._retained[sequence] = request
+                self.retained[sequence] = request
                 self._retained_bytes = size
 
-    def oldest_retained_arrival(self, term: int) -> float | None:
-        """Return when the oldest request in flight in ``term`` arrived, if any."""
-        if self._retained_term == term:
-            for arrived_at, _ in self._retained.values():
-                return arrived_at
-        return None
-
-    def retained_sequences(self) -> list[int]:
-        """Return the sequence numbers of the requests in flight, oldest first."""
-        return list(self._retained)
-
-    def retained_requests(self, sequences: list[int], term: int) -> list[bytes]:
-        """Return those of the given requests that are still in flight in ``term``."""
-        retained = self._retained if self._retained_term == term else {}
-        return [retained[number][_DATA] for number in sequences if number in retained]
-
-    def awaits_earlier_term(self, term: int) -> bool:
-        """
-        Return whether requests from before ``term`` may have to be proposed again.
-
-        Newer requests wait meanwhile, so that they do not overtake those.
-        """
-        return self._retained_term < term and bool(self._retained)
-
-    def requeue_lost(self, *, applied_term: int) -> None:
-        """
-        Return the requests that can no longer commit to the front of the outbox.
-
-        :param applied_term: the term of the last applied entry. The results of all
-            applied entries must have been delivered.
-        """
-        if self._retained_term < applied_term and self._retained:
-            self._outbox = {**self._retained, **self._outbox}
-            self._outbox_bytes += self._retained_bytes
-            self.forget_retained()
+    def requeue_retained(self) -> None:
+        """Return the retained requests to the front of the outbox."""
+        self._outbox = {**self.retained, **self._outbox}
+        self._outbox_bytes += self._retained_bytes
+        self.forget_retained()
 
     def forget_retained(self) -> None:
         """Give up on proposing the requests that are in flight again."""
-        self._retained = {}
+        self.retained = {}
         self._retained_bytes = 0
 
     def deliver_result(

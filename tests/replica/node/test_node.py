@@ -399,7 +399,7 @@ def test_cache_of_request_ids_for_deduplicating_forwarded_proposals_is_bounded()
     cluster = FakeCluster(3, forwarded_ids_max=3).start()
     for n in range(10):
         cluster.result(put(cluster.followers[0], f"/k{n}", "v"))
-    assert len(cluster.leader.node._forwarded) <= 3
+    assert len(cluster.leader.node._forwarding.leader) <= 3
 
 
 def test_oversized_request_is_rejected_immediately():

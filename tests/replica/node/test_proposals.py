@@ -1,33 +1,15 @@
-"""The outbox, result delivery, and the proposals that are kept for the next leader."""
+"""The outbox and the delivery of results."""
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.task import Clock
+from twisted.internet.defer import CancelledError
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX, ProposalTracker
-from tests.support.admission import admission_control
-
-
-def make_tracker(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker:
-    return ProposalTracker(
-        admission_control(Clock()),
-        member_id=7,
-        sequence_start=100,
-        pending_max=pending_max,
-        bytes_max=bytes_max,
-    )
-
-
-def failure_of(deferred: Deferred) -> Exception:
-    caught = []
-    deferred.addErrback(lambda f: caught.append(f.value))
-    assert caught, "it has not failed"
-    return caught[0]
+from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX
+from tests.replica.node.proposal_helpers import failure_of, make_tracker
 
 
 def test_request_ids_have_the_member_id_and_an_increasing_sequence():
@@ -269,59 +251,3 @@ def test_result_callbacks_of_lost_proposals_do_not_accumulate():
     for value, request_id in enumerate(request_ids[:2]):
         proposals.deliver_result(request_id, AppliedResult(1, 1, value))
     assert results == [1]
-
-
-def propose_in_term(proposals: ProposalTracker, term: int, data: bytes) -> Deferred:
-    request_id = proposals.next_request_id()
-    result = proposals.wait_for_result(request_id, now=0.0)
-    proposals.enqueue(request_id, data, now=0.0)
-    proposals.retain_batch(1, term)
-    proposals.dequeue_batch(1)
-    return result
-
-
-def test_only_unapplied_proposals_with_a_caller_are_queued_again_in_a_later_term():
-    proposals = make_tracker()
-    propose_in_term(proposals, 2, b"applied")
-    propose_in_term(proposals, 2, b"lost")
-    canceled = propose_in_term(proposals, 2, b"canceled")
-    canceled.cancel()
-    assert isinstance(failure_of(canceled), CancelledError)
-    proposals.enqueue(proposals.next_request_id(), b"newer", now=1.0)
-    proposals.deliver_result(RequestId(7, 101), AppliedResult(5, 2, None))
-    proposals.requeue_lost(applied_term=2)
-    assert proposals.peek_batch() == [b"newer"]
-    proposals.requeue_lost(applied_term=3)
-    assert proposals.peek_batch() == [b"lost", b"newer"]
-    assert proposals.queue_size == (2, 9)
-
-
-def test_request_held_for_another_member_is_never_proposed_again():
-    """Its result has the other member's request ID, so it would always seem lost."""
-    proposals = make_tracker()
-    proposals.enqueue_forwarded(Propose(7, 8, 0, ((EntryKind.NORMAL, b"1"),)), now=0.0)
-    proposals.retain_batch(1, 2)
-    proposals.dequeue_batch(1)
-    proposals.requeue_lost(applied_term=3)
-    assert not proposals.has_queued_proposals
-
-
-def test_proposals_kept_for_the_next_leader_are_limited_in_size():
-    proposals = make_tracker(bytes_max=100)
-    propose_in_term(proposals, 2, b"a" * 60)
-    propose_in_term(proposals, 2, b"b" * 60)
-    proposals.deliver_result(RequestId(7, 101), AppliedResult(5, 2, None))
-    propose_in_term(proposals, 2, b"c" * 60)
-    proposals.requeue_lost(applied_term=3)
-    assert proposals.peek_batch() == [b"c" * 60]
-
-
-@pytest.mark.parametrize("is_known_lost", [False, True])
-def test_proposal_that_timed_out_is_not_proposed_again(is_known_lost):
-    proposals = make_tracker()
-    result = propose_in_term(proposals, 2, b"x")
-    proposals.requeue_lost(applied_term=3 if is_known_lost else 2)
-    proposals.expire(before=0.0, reason=lambda _: UnavailableReason.TIMED_OUT)
-    assert failure_of(result).may_take_effect != is_known_lost
-    proposals.requeue_lost(applied_term=4)
-    assert not proposals.has_queued_proposals

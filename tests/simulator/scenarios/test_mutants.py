@@ -37,6 +37,7 @@ from kvd.raft.state import State
 from kvd.replica.apply.applier import Applier
 from kvd.replica.node import driver
 from kvd.replica.node.disk_space import DiskSpaceGuard
+from kvd.replica.node.forwarding import Forwarding
 from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.node import Node
@@ -494,7 +495,7 @@ def test_simulator_finds_forwarded_write_proposed_twice():
     class Twice(Node):
         def __init__(self, context, **options):
             super().__init__(context, **options)
-            self._forwarded = Forgetful()
+            self._forwarding.leader = Forgetful()
 
     expect(
         "took effect more than once",
@@ -692,7 +693,7 @@ def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):
 def test_simulator_finds_rejected_membership_change_not_reported_to_its_client(
     monkeypatch,
 ):
-    monkeypatch.setattr(Node, "_on_config_change_rejected", lambda self, message: None)
+    monkeypatch.setattr(Forwarding, "change_rejected", lambda self, message: None)
     with pytest.raises(AssertionError):
         two_changes_at_once()
 

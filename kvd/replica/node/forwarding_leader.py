@@ -1,4 +1,4 @@
-"""Deduplicates and admits the proposals that followers forward to the leader."""
+"""The leader's side of forwarding, which appends each attempt at most once."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Each process starts at a random 63-bit number, which may be below its predecesso
 """
 
 
-class ForwardedRequests:
+class LeaderSide:
     """
     Filters the proposals that followers forward, dropping duplicates by request ID.
 

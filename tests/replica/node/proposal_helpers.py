@@ -1,0 +1,24 @@
+"""Helpers for the tests of the outbox and of forwarding."""
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from kvd.replica.node.proposals import ProposalTracker
+from tests.support.admission import admission_control
+
+
+def make_tracker(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker:
+    return ProposalTracker(
+        admission_control(Clock()),
+        member_id=7,
+        sequence_start=100,
+        pending_max=pending_max,
+        bytes_max=bytes_max,
+    )
+
+
+def failure_of(deferred: Deferred) -> Exception:
+    caught = []
+    deferred.addErrback(lambda f: caught.append(f.value))
+    assert caught, "it has not failed"
+    return caught[0]
