@@ -371,6 +371,23 @@ def test_client_certificates_authenticate_users_only_when_enabled(
     )
 
 
+def test_foreign_page_cannot_read_with_a_certificate_that_names_no_user(monkeypatch):
+    outer, read = MountedMember(), ("GET", "/v2/keys", "Origin: http://evil\r\n")
+    assert outer.request_site(*read).startswith(b"HTTP/1.1 200 ")
+    monkeypatch.setattr("kvd.embedding.mounted.has_peer_certificate", lambda _: True)
+    assert outer.request_site(*read).startswith(b"HTTP/1.1 403 ")
+
+
+def test_user_named_by_the_host_cannot_become_root_with_a_password():
+    outer = MountedMember(place="")
+    outer.users("ann")
+    head = f"Authorization: Basic {base64.b64encode(b'root:pw').decode()}\r\n"
+    read = ("GET", "/v2/auth/users", head)
+    assert outer.request_site(*read).startswith(b"HTTP/1.1 200 ")
+    outer.web.resource = MemberResource(outer.site, user="ann")
+    assert outer.request_site(*read).startswith(b"HTTP/1.1 401 ")
+
+
 def test_certificate_names_its_user_over_http2(monkeypatch):
     # Twisted needs this optional package only to order the bodies of responses.
     monkeypatch.setitem(sys.modules, "priority", MagicMock())

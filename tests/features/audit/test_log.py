@@ -156,6 +156,16 @@ def test_audit_log_is_reopened_after_rotation(lines, log_lines):
     assert "cannot reopen" in log_lines[0]
 
 
+def test_audit_file_is_hidden_from_other_users_whatever_the_umask(tmp_path):
+    log, umask = audit_log(str(tmp_path / "audit")), os.umask(0)
+    try:
+        log.open()
+    finally:
+        os.umask(umask)
+    Deferred.fromCoroutine(log.close())
+    assert (tmp_path / "audit").stat().st_mode & 0o777 == 0o640
+
+
 def test_unwritable_audit_file_is_a_config_error(tmp_path):
     with pytest.raises(ConfigError, match=r"^audit-log: cannot write to .*: Is a dir"):
         audit_log(str(tmp_path)).open()

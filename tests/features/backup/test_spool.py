@@ -11,7 +11,7 @@ from twisted.internet.task import deferLater
 from kvd.features.backup import uploader
 from kvd.frontend.v3.calls import Caller
 from kvd.replica import spool as spools
-from kvd.replica.node.disk_budget import DiskUsage
+from kvd.replica.node.disk_budget import DiskUsage, SnapshotDecision
 from kvd.replica.spool import SpoolAborted
 from kvd.replica.storage.persistence import TemporarySpoolFile
 from kvd.store.protobuf import messages as pb
@@ -185,6 +185,17 @@ def test_spool_file_is_given_up_before_the_disk_is_low(live):
     spool, _ = open_spool(live)
     live.advance(1)
     set_free_space(live, 70 * MIB)
+    assert not files(live)
+    with pytest.raises(SpoolAborted, match="disk space"):
+        next(spool)
+
+
+def test_spool_file_is_given_up_for_a_snapshot_that_waits_for_space(live):
+    spool, _ = open_spool(live)
+    live.advance(1)
+    assert files(live)
+    live.leader.node.snapshots.decide = lambda: SnapshotDecision.WAIT_FOR_SPACE
+    live.advance(1.5)
     assert not files(live)
     with pytest.raises(SpoolAborted, match="disk space"):
         next(spool)

@@ -5,7 +5,8 @@ import shutil
 import pytest
 
 from kvd.features.backup.planner import LATEST
-from kvd.features.backup.stores import open_store
+from kvd.features.backup.stores import ArchiveUnreachable, open_store
+from kvd.features.backup.timelines import is_archive_directory
 from kvd.server import components
 from tests.features.backup.conftest import checksum, restore
 
@@ -90,3 +91,16 @@ def test_encrypted_archive_is_missing_only_while_it_is_unmounted(
     live.advance(SECONDS)
     assert not live.leader.uploader.is_failing
     assert live.leader.uploader.lag_seconds < 3
+
+
+def test_unmounted_share_has_neither_missing_objects_nor_empty_directories(tmp_path):
+    """Either would tell the uploader that its backup is corrupt."""
+    share = Share(tmp_path, "archive")
+    store = open_store(share.url)
+    store.put("claims", "object", b"data")
+    store.is_expected = is_archive_directory
+    share.unmount()
+    with pytest.raises(ArchiveUnreachable, match="share is mounted"):
+        store.get("claims", "object")
+    with pytest.raises(ArchiveUnreachable, match="share is mounted"):
+        store.list_objects("claims")

@@ -2,10 +2,14 @@
 
 import gzip
 import random
+import tracemalloc
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import Deferred
 
+from kvd.frontend.grpc.messages import MessageReader
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, framed, grpc_status
 
@@ -46,6 +50,20 @@ def test_gzip_bomb_is_rejected_at_the_message_size_limit(port, client):
     status, text = grpc_status(put(client, flagged(gzip.compress(bytes(8 << 20)))))
     assert (status, port.requests) == (8, [])
     assert "after decompression larger than max" in text
+
+
+def test_gzip_bomb_is_not_inflated_beyond_the_message_size_limit():
+    headers = SimpleNamespace(fields=[(b"grpc-encoding", b"gzip")])
+    reader = MessageReader(100_000, headers)
+    reader.feed(flagged(gzip.compress(bytes(16 << 20))))
+    tracemalloc.start()
+    try:
+        with pytest.raises(RequestRejected):
+            reader.next_message()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 1 << 20
 
 
 @pytest.mark.parametrize(

@@ -554,6 +554,51 @@ def test_authenticated_connection_may_switch_users(port):
         assert client.output.startswith(b"HTTP/1.1 " + status)
 
 
+def connection_logged_in_as_ann(port):
+    """Return a function that reads /a with credentials, and returns the status."""
+    enable_auth(port)
+    client = port.connect()
+
+    def read_as(user, password="pw"):
+        field = basic_auth_header(user, password)
+        client.send(f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n")
+        port.settle()
+        return port.read(client.output)[0].status
+
+    # The connection remembers a login once the password cache has confirmed it.
+    assert [read_as("ann"), read_as("ann")] == [404, 404]
+    return read_as
+
+
+def test_remembered_login_does_not_cover_other_credentials_on_its_connection(port):
+    """A reverse proxy sends the requests of many clients on one connection."""
+    read_as = connection_logged_in_as_ann(port)
+    assert read_as("ann", "wrong") == 401
+
+
+def test_remembered_login_is_renewed_for_a_recreated_user(port):
+    read_as = connection_logged_in_as_ann(port)
+    apply_auth_change(port, RemoveUser("ann"))
+    apply_auth_change(port, PutUser("ann", HASH, roles=("a",)))
+    assert read_as("ann") == 404
+
+
+def test_guest_role_grants_no_writes_with_a_root_password_file(make_port):
+    for file, status in (("", 201), ("/password", 401)):
+        port = make_port(root_password_file=file)
+        enable_auth(port)
+        apply_auth_change(port, RemoveRole("guest"))
+        apply_auth_change(port, PutRole("guest", Permissions(("/*",), ("/*",))))
+        assert port.request("PUT", "/v2/keys/a", "value=1").status == status
+
+
+def test_overlong_account_path_is_rejected_before_it_is_routed(port):
+    for length, status in ((60_000, 201), (70_000, 404)):
+        name = "a" * length
+        body = {"role": name}
+        assert request_as(port, "PUT", f"{ROLES}/{name}", body=body).status == status
+
+
 def test_password_changed_during_its_bcrypt_check_is_verified_again(port):
     enable_auth(port)
     field = basic_auth_header("ann")
@@ -563,6 +608,18 @@ def test_password_changed_during_its_bcrypt_check_is_verified_again(port):
     port.settle()
     assert port.threads.ran == 2
     assert client.output.startswith(b"HTTP/1.1 401 ")
+
+
+def test_password_changed_while_its_request_waits_for_cpu_time_is_rejected(port):
+    enable_auth(port)
+    value = basic_auth_header("ann").partition(": ")[2].encode()
+    login = port.site.authentication.authenticate(value, "", lambda _: None)
+    port.site.scheduler.queue_task(lambda: None)  # the work of another client
+    port.threads.iterate()
+    assert (port.threads.ran, login.called) == (1, False)
+    apply_auth_change(port, PutUser("ann", hashed("new")))
+    port.settle()
+    assert login.result is None
 
 
 def test_unknown_user_takes_as_long_to_reject_as_a_wrong_password(port, monkeypatch):

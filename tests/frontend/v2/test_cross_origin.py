@@ -109,6 +109,24 @@ def test_link_or_image_on_another_site_cannot_create_a_token(port, header, statu
     assert bool(port.v2.index) == (status == 200)
 
 
+def test_rebound_dns_name_is_rejected_with_a_host_whitelist(make_port):
+    """After DNS rebinding, a foreign page has the same origin as the member."""
+    port = make_port(host_whitelist=("kvd",))
+    for host, status in (("kvd", 200), ("evil.example", 421)):
+        head = f"Host: {host}\r\nOrigin: http://{host}\r\n"
+        output, _ = port.fetch(f"GET /v2/keys HTTP/1.1\r\n{head}\r\n")
+        assert port.read(output)[0].status == status
+
+
+def test_certificate_is_a_browser_credential_even_if_it_names_no_user(
+    port, monkeypatch
+):
+    """With ``trusted-ca-file`` alone, the certificate is all that protects the data."""
+    assert port.request("GET", "/v2/keys", headers=EVIL).status == 200
+    monkeypatch.setattr("kvd.frontend.client_port.has_peer_certificate", lambda _: True)
+    assert port.request("GET", "/v2/keys", headers=EVIL).status == 403
+
+
 class TestWithAuthentication:
     def test_password_does_not_authorize_a_cross_origin_write(self, port):
         """A browser adds a password that it remembers to the forms of any page."""
@@ -174,6 +192,10 @@ class TestAmbientCredentials:
     ):
         assert port.request("GET", "/metrics", headers=credential + LINK).status == 200
         assert port.request("GET", "/metrics", headers=credential + EVIL).status == 403
+
+    def test_form_on_a_foreign_page_is_not_taken_for_a_link(self, port, credential):
+        headers = credential + LINK + EVIL
+        assert port.request("POST", "/metrics", headers=headers).status == 403
 
     @pytest.mark.parametrize("query", ["", "?quorum=true", "?wait=true"])
     def test_response_cannot_be_cached_or_embedded(self, port, credential, query):

@@ -163,3 +163,8 @@ def test_private_key_does_not_inherit_the_mode_of_a_leftover_temporary_file(tmp_
     (tmp_path / "ca.key.tmp").chmod(0o666)
     make_certificates([str(tmp_path)])
     assert (tmp_path / "ca.key").stat().st_mode & 0o777 == 0o600
+
+
+def test_new_certificate_directory_is_private(tmp_path):
+    make_certificates([str(tmp_path / "new")])
+    assert (tmp_path / "new").stat().st_mode & 0o777 == 0o700

@@ -10,7 +10,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from kvd.base.process.key_files import FILE_BYTES_MAX
+from kvd.base.process.key_files import FILE_BYTES_MAX, read_key_file
 from kvd.errors import ConfigError
 from kvd.net.tls.certificates import CLIENT, revoke
 from kvd.net.tls.contexts import inbound_context, outbound_context
@@ -211,3 +211,10 @@ def test_truncated_or_corrupt_tls_files_raise_only_config_error(certificates, se
     assert len(lines) > 75
     for line in lines:
         assert re.match(r"[a-z-]+-file: \S+ \S", line), line
+
+
+def test_oversized_key_file_is_not_read_completely(tmp_path):
+    """The path could be that of a device or a log file."""
+    with open(tmp_path / "large", "wb") as file:
+        file.truncate(2 * FILE_BYTES_MAX)
+    assert len(read_key_file(str(tmp_path / "large"))) == FILE_BYTES_MAX + 1

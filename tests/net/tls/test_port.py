@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import timedelta
 
 import attrs
@@ -10,6 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.name import _ASN1Type
+from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 from OpenSSL import SSL, crypto
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
@@ -17,7 +19,7 @@ from twisted.logger import capturedLogs, globalLogPublisher
 
 from kvd.errors import ConfigError, PeerError
 from kvd.net.certificate_names import is_valid_for_host
-from kvd.net.tls.certificates import CLIENT, revoke
+from kvd.net.tls.certificates import CLIENT, make_ca, revoke
 from kvd.net.tls.contexts import outbound_context
 from kvd.net.tls.handshake import HANDSHAKES_PER_TIMEOUT
 from kvd.net.tls.material import read_material
@@ -25,8 +27,10 @@ from kvd.net.tls.port import (
     REJECTION_LOG_SECONDS,
     REJECTIONS_LOGGED_MAX,
     SPARED_HANDSHAKES,
+    has_peer_certificate,
 )
 from kvd.net.tls.settings import TlsSettings
+from tests.conformance import certificate_cases as cases
 from tests.net.tls.helpers import (
     ADDRESS,
     NOW,
@@ -726,3 +730,99 @@ def test_serial_number_on_another_cas_list_counts_only_without_an_own_list():
         certificates.put("crl.pem", foreign + own)
         session = TlsSession(certificates.port(settings, clock), client_port)
         assert session.end().output == output
+
+
+def test_server_cannot_vouch_for_itself_if_no_ca_is_configured(certificates):
+    issued = certificates.issue("server", hosts=["localhost"])
+    certificates.add("server", issued, certificates.ca)
+    session = TlsSession(
+        server(certificates), certificates.port(TlsSettings(), Clock())
+    )
+    assert "it is signed by an untrusted CA" in handshake_error(session)
+
+
+def test_server_cannot_make_an_outbound_connection_renegotiate(certificates):
+    """Each renegotiation would cost a handshake that no limit counts."""
+    issued = certificates.issue("server", hosts=["localhost"])
+    context = SSL.Context(SSL.TLS_METHOD)
+    context.set_max_proto_version(SSL.TLS1_2_VERSION)
+    context.use_certificate(issued.certificate)
+    context.use_privatekey(issued.key)
+    hostile = SSL.Connection(context)
+    hostile.set_accept_state()
+    client = certificates.port(CA_ONLY, Clock()).outbound_connection("localhost")
+
+    def exchange_records():
+        for sender, receiver in 3 * ((client, hostile), (hostile, client)):
+            with suppress(SSL.Error):
+                sender.recv(1)
+            with suppress(SSL.WantReadError):
+                receiver.bio_write(sender.bio_read(1 << 16))
+
+    exchange_records()
+    first_handshake = client.client_random()
+    assert client.get_finished()
+    assert hostile.renegotiate()
+    hostile.do_handshake()
+    exchange_records()
+    assert client.client_random() == first_handshake
+
+
+def test_session_can_be_resumed_for_five_minutes_at_most(certificates):
+    """A resumed session skips the verification of the client's chain."""
+    session = TlsSession(server(certificates), certificates.port(CA_ONLY, Clock()))
+    accepted, _ = session.wire.ends[0]
+    assert accepted.getHandle().get_context().get_timeout() <= 300
+
+
+@pytest.mark.parametrize(("is_enabled", "names"), [(False, ()), (True, ("root",))])
+def test_certificate_names_a_user_only_with_client_cert_auth(
+    certificates, is_enabled, names
+):
+    certificates.add("client", certificates.issue("root", usage=CLIENT))
+    accepting, dialing = (
+        certificates.port(
+            certificates.settings(
+                name, trusted_ca_file="ca.pem", client_cert_auth=is_enabled
+            ),
+            Clock(),
+        )
+        for name in ("server", "client")
+    )
+    accepted, _ = TlsSession(accepting, dialing).wire.ends[0]
+    assert has_peer_certificate(accepted)
+    assert accepting.certificate_names_of(accepted) == names
+
+
+@pytest.mark.parametrize("usage", [Usage.SERVER_AUTH, Usage.EMAIL_PROTECTION])
+def test_system_ca_vouches_for_a_server_only_if_its_key_usage_allows_it(
+    certificates, monkeypatch, tmp_path, usage
+):
+    authority = cases.issue("system", None, cases.CA, cases.usages(usage))
+    issued = cases.issue("server", authority, cases.HOSTS)
+    certificates.put("server.pem", cases.pem(issued))
+    certificates.put("server.key", cases.key_pem(issued))
+    (tmp_path / "system.pem").write_bytes(cases.pem(authority))
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system.pem"))
+    client_port = certificates.port(TlsSettings(), Clock())
+    session = TlsSession(server(certificates), client_port, host="kvd.example")
+    assert bool(session.received) is (usage == Usage.SERVER_AUTH)
+
+
+def test_revoked_ca_above_the_trusted_one_rejects_the_client(certificates):
+    """Verification stops at the trusted CA, so OpenSSL never sees the revoked one."""
+    middle = certificates.middle
+    trusted = make_ca("trusted CA", now=NOW, days=10, issuer=middle)
+    client = certificates.issue("anna", authority=trusted, usage=CLIENT)
+    certificates.add("client", client, trusted, middle)
+    certificates.put("trusted.pem", trusted.certificate_pem)
+    settings = certificates.settings(
+        "server", trusted_ca_file="trusted.pem", crl_file="crl.pem"
+    )
+    client_port = certificates.port(
+        certificates.settings("client", trusted_ca_file="ca.pem"), Clock()
+    )
+    for revoked, received in (([], [b"hello"]), ([middle.certificate], [])):
+        certificates.put("crl.pem", revoke(certificates.ca, revoked, now=NOW))
+        server_port = certificates.port(settings, Clock())
+        assert TlsSession(server_port, client_port).received == received

@@ -13,6 +13,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.task import Clock
 
 from kvd.net.tls.certificates import CertificateWithKey, revoke
+from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.helpers import NOW, Certificates, TlsSession
 
 NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "home")])
@@ -155,3 +156,33 @@ def test_invalid_ca_is_rejected_even_if_it_has_the_same_name_as_the_certificate(
 ):
     home = SameNameCa(*authority.pop("extensions", ()), **authority)
     assert home.connect_with(same_name_certificate(home.ca.key)) == []
+
+
+@pytest.mark.parametrize(("bits", "is_trusted"), [(1024, False), (2048, True)])
+def test_short_ca_key_is_rejected_even_if_openssl_never_sees_the_ca(bits, is_trusted):
+    """With its CA's name and key type, a certificate looks self-signed to OpenSSL."""
+    home = SameNameCa(key=rsa.generate_private_key(65537, bits))
+    key = rsa.generate_private_key(65537, 2048)
+    home.certificates.add("host", same_name_certificate(home.ca.key, HOSTS, key=key))
+    received = home.connect_with(same_name_certificate(home.ca.key, key=key))
+    assert bool(received) is is_trusted
+
+
+def test_client_of_a_ca_with_an_oversized_rsa_key_is_rejected():
+    # Generating a key of this size would take seconds, so use two Mersenne primes.
+    p, q, exponent = 2**4423 - 1, 2**4253 - 1, 65537
+    d = pow(exponent, -1, (p - 1) * (q - 1))
+    public = rsa.RSAPublicNumbers(exponent, p * q)
+    numbers = rsa.RSAPrivateNumbers(
+        p, q, d, d % (p - 1), d % (q - 1), pow(q, -1, p), public
+    )
+    home = SameNameCa(key=numbers.private_key(unsafe_skip_rsa_key_validation=True))
+    assert home.connect_with(same_name_certificate(home.ca.key)) == []
+
+
+@pytest.mark.parametrize("is_ca", [False, True])
+def test_trusted_certificate_vouches_for_a_server_only_if_it_is_a_ca(is_ca):
+    made = SameNameCa(x509.BasicConstraints(ca=is_ca, path_length=None)).certificates
+    accepting = made.port(made.settings("host"), Clock())
+    dialing = made.port(TlsSettings(trusted_ca_file="home.pem"), Clock())
+    assert bool(TlsSession(accepting, dialing).received) is is_ca

@@ -391,6 +391,23 @@ def test_invalid_snapshot_transfer_is_aborted_and_its_file_deleted(boxes):
     assert [item.state for item in one.disk.writers if item.state != "aborted"] == []
 
 
+def test_snapshot_that_ends_early_is_rejected_even_if_its_checksum_matches():
+    cluster, one, _two = cluster_with_snapshot()
+    raw = RawPeerClient(cluster, one).hello(purpose=b"snapshot")
+    raw.write(start_box(size=11) + chunk_box(b"0123456789") + end_box(GOOD))
+    assert raw.closed
+    assert one.messages == []
+
+
+def test_bytes_beyond_the_announced_snapshot_size_never_reach_the_disk():
+    """Disk space has been checked only for the announced size."""
+    cluster, one, _two = cluster_with_snapshot()
+    raw = RawPeerClient(cluster, one).hello(purpose=b"snapshot")
+    raw.write(start_box(size=9) + chunk_box(b"0123456789"))
+    assert raw.closed
+    assert not any(writer.content for writer in one.disk.writers)
+
+
 def test_planted_bug_skipping_snapshot_verification_is_caught(monkeypatch):
     def end(self, checksum, response):
         self._end_response = response

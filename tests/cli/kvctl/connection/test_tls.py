@@ -1,4 +1,4 @@
-"""Tests for kvctl's error messages about TLS files and failed connections."""
+"""Tests which servers kvctl trusts, and its error messages about TLS."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import os
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from http.client import BadStatusLine, RemoteDisconnected
 
 import pytest
@@ -19,6 +20,8 @@ from kvd.cli.kvctl.connection.transport import (
 )
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
 from kvd.net.client_core import Verdict, parse_endpoint
+from kvd.net.tls.certificates import SERVER
+from tests.net.tls.helpers import Certificates
 from tests.support.certificates import make_certificates
 
 
@@ -122,3 +125,52 @@ def test_plain_text_after_the_request_was_sent_leaves_the_outcome_unknown(cert_d
             BlockingTransport(settings).send(endpoint, ClientRequest("PUT", "/"), None)
         serving.result()
     assert caught.value.verdict is Verdict.UNKNOWN
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    """A directory with ``ca.pem``, and the certificates that a server may present."""
+    made, directory = Certificates(), tmp_path_factory.mktemp("servers")
+    hosts = {"usage": SERVER, "hosts": ["localhost"]}
+    made.add("untrusted", made.issue("server", authority=made.other_ca, **hosts))
+    made.add("other host", made.issue("server", usage=SERVER, hosts=["other.example"]))
+    made.add("common name only", made.issue("localhost", usage=SERVER))
+    for name, data in made.files.items():
+        (directory / name).write_bytes(data)
+    return directory
+
+
+def connect_to(servers, presented):
+    """Connect to a server that pops a certificate from ``presented`` each time."""
+
+    def serve(plain, name):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(servers / f"{name}.pem", servers / f"{name}.key")
+        with plain, suppress(OSError):
+            context.wrap_socket(plain, server_side=True).close()
+
+    def dial():
+        near, far = socket.socketpair()
+        pool.submit(serve, far, presented.pop(0))
+        return near
+
+    trusting = files(servers, "ca.pem")
+    with ThreadPoolExecutor() as pool:
+        trusting.connect(dial, trusting.context(), "localhost").close()
+
+
+def test_server_cannot_replace_its_certificate_after_the_second_opinion(servers):
+    """The third connection is unverified, so it must present what the second did."""
+    connect_to(servers, ["untrusted", "server", "server"])
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connect_to(servers, ["untrusted", "server", "untrusted"])
+
+
+@pytest.mark.parametrize("name", ["untrusted", "other host", "common name only"])
+def test_invalid_server_gets_no_unverified_connection(servers, name, monkeypatch):
+    # --cacert replaces the system's CAs, which would trust the first certificate.
+    monkeypatch.setenv("SSL_CERT_FILE", str(servers / "other-ca.pem"))
+    presented = [name] * 3
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connect_to(servers, presented)
+    assert presented == [name]
