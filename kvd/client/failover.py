@@ -266,10 +266,13 @@ class Failover:
         # The next endpoint may be the silent former leader, so a request first probes.
         if verdict is not Verdict.NO_LEADER or request.long_poll:
             self.endpoints.mark_failed(endpoint)
+        return verdict, self._record_failure(endpoint, problem)
+
+    def _record_failure(self, endpoint: str, problem: str) -> Attempt:
         if not self._failures:
             self._failing_since_seconds = self._clock.seconds()
         self._failures[endpoint] = attempt = Attempt(endpoint, problem)
-        return verdict, attempt
+        return attempt
 
     async def _send_with_backoff(
         self, endpoint: str, request: ClientRequest

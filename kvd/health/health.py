@@ -113,6 +113,15 @@ def summarize_health(
         return summary
     if unreachable := [seen for seen in observations if not seen.is_reachable]:
         return _unreachable_members_summary(unreachable, failure_tolerance)
+    if summary := _catching_up_summary(observations, failure_tolerance):
+        return summary
+    return _healthy_summary(len(voters), failure_tolerance)
+
+
+def _catching_up_summary(
+    observations: Sequence[Observation], failure_tolerance: int
+) -> HealthSummary | None:
+    """Describe the member that is furthest behind, if any is catching up."""
     for seen in sorted(observations, key=lambda seen: seen.applied or 0):
         if progress := catch_up_progress(seen, observations):
             done = f"{progress.done:,} of {progress.of:,} entries"
@@ -120,7 +129,7 @@ def summarize_health(
             return HealthSummary(
                 Level.WARNING, title, "No action is needed.", failure_tolerance
             )
-    return _healthy_summary(len(voters), failure_tolerance)
+    return None
 
 
 def _failed_check_summary(

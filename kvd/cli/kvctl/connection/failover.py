@@ -154,17 +154,23 @@ class Cluster:
                 self._choose_endpoint(request, give_up)
                 untried, has_waited = len(self._endpoints), True
             else:
-                is_v2 = request.target.startswith(_V2_PATHS)
-                if is_v2 and documents.is_unknown_path(response.status, response.body):
-                    raise V2Disabled
-                if request.streamed:  # A stream ends when its member fails.
-                    self._probed_for.clear()
-                if request.is_watch and len(self._endpoints) > 1:
-                    return response._replace(lines=self._monitor(response, index))
-                return response
+                return self._accept_response(request, response, index)
         self._explain_timeout([*failures.values()])
         is_write = once or request.method in {"PUT", "DELETE"}
         raise AllEndpointsFailed([*failures.values()], is_write=is_write)
+
+    def _accept_response(
+        self, request: ClientRequest, response: EndpointResponse, index: int
+    ) -> EndpointResponse:
+        """Check the final response of endpoint ``index``, and monitor its stream."""
+        is_v2 = request.target.startswith(_V2_PATHS)
+        if is_v2 and documents.is_unknown_path(response.status, response.body):
+            raise V2Disabled
+        if request.streamed:  # A stream ends when its member fails.
+            self._probed_for.clear()
+        if request.is_watch and len(self._endpoints) > 1:
+            return response._replace(lines=self._monitor(response, index))
+        return response
 
     def _choose_endpoint(self, request: ClientRequest, deadline: float) -> None:
         """Prefer an endpoint that can serve the request, if there is a choice."""
