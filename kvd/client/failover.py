@@ -168,7 +168,7 @@ class Failover:
         for response in tuple(self._long_polls):
             response.cancel()
 
-    async def _try_endpoints(
+    async def _try_endpoints(  # noqa: C901 -- each verdict updates the same retry state
         self, request: ClientRequest, only: Sequence[str]
     ) -> RawResponse:
         untried = [*only] or self._attempt_order()

@@ -60,7 +60,7 @@ It is half of the 63-bit range, which leaves enough terms for future elections.
 """
 
 
-def step(state: State, message: Message) -> None:
+def step(state: State, message: Message) -> None:  # noqa: C901 -- one case per message type
     """Process a Raft message from a peer."""
     if message.to != state.me or message.sender == state.me:
         state.record_event("misaddressed_message", sender=f"{message.sender:x}")

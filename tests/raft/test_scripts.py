@@ -52,7 +52,7 @@ from .network import Disk, Network, configuration, log_of
 DATA = Path(__file__).parent / "data"
 
 
-def format_message(message):
+def format_message(message):  # noqa: C901 -- one case per message type
     """Format a Raft message as one line of script output."""
     words = [f"{message.sender}>{message.to} {type(message).__name__}"]
     if not isinstance(

@@ -177,7 +177,7 @@ class Trial:
 
     # -- Settling ----------------------------------------------------------------------
 
-    def settle(self) -> None:
+    def settle(self) -> None:  # noqa: C901 -- a linear sequence of liveness checks
         """
         Wait until a write succeeds, requests and TTLs finish, and members converge.
         """

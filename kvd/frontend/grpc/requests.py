@@ -65,7 +65,7 @@ def build_message_schema(
     return schema
 
 
-def exceeds_field_limit(schema: MessageSchema, body: bytes, fields_max: int) -> bool:
+def exceeds_field_limit(schema: MessageSchema, body: bytes, fields_max: int) -> bool:  # noqa: C901 -- a call per field would slow the scan
     """
     Return whether an encoded message has more than ``fields_max`` fields.
 

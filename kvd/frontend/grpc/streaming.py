@@ -179,7 +179,7 @@ class _RequestReader(StreamReceiver):
             # request in memory.
             self._reader.discard_consumed()
 
-    def _deliver_buffered_requests(self) -> None:
+    def _deliver_buffered_requests(self) -> None:  # noqa: C901 -- runs for every streamed message
         reader = self._reader
         stream = self._stream
         scheduler, flow = stream.layer.scheduler, stream.layer.flow

@@ -158,7 +158,7 @@ class FrameLayer(FrameSender):
             bool(self._unread) or self._open_block is not None or not self._has_preface
         )
 
-    def _read_frames(self, data: bytes) -> None:
+    def _read_frames(self, data: bytes) -> None:  # noqa: C901 -- a call per frame would slow every request
         at = 0
         end = len(data)
         self.has_backlog = self.is_blocked_on_memory = False

@@ -68,7 +68,7 @@ def check_fields(fields: list[Field]) -> None:
             raise MalformedRequestError
 
 
-def parse_request_headers(fields: list[Field]) -> RequestHeaders:
+def parse_request_headers(fields: list[Field]) -> RequestHeaders:  # noqa: C901 -- one pass checks RFC 9113 8.2 and 8.3
     """
     Build a request's headers from its decoded fields, including pseudo-headers.
 

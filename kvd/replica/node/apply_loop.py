@@ -65,7 +65,7 @@ class ApplyLoop:
         self.withheld_removals: list[tuple[RequestId, AppliedResult]] = []
         self.applied_term = 0
 
-    def apply_committed(self, committed: tuple[Entry, ...]) -> None:
+    def apply_committed(self, committed: tuple[Entry, ...]) -> None:  # noqa: C901 -- a call per entry would slow every write
         """Apply entries until ``deadline``, and report the progress to Raft."""
         if self._fan_out.has_pending_events and self._fan_out.must_wait_for_watchers():
             # Apply nothing until watchers catch up. The Raft core returns these entries

@@ -163,7 +163,7 @@ class V3:
         """
         self.feature_level = feature_level
 
-    def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
+    def apply(self, *, index: int, time_ns: int, body: bytes) -> object:  # noqa: C901 -- one case per request type, on the write path
         if not (self.accounts.enabled or self.alarms.active):
             plain = parse_put_entry(body)
             if plain is not None and fast_path_compare_succeeds(

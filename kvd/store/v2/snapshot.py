@@ -345,7 +345,7 @@ class _NodeReader(ChunkReader):
         return found
 
 
-def _read_tree(
+def _read_tree(  # noqa: C901 -- inner loop over every node of a snapshot
     source: _NodeReader, shared: _ValueDeduplicator, epoch: int
 ) -> Generator[None, None, tuple[Directory, ExpiryIndex, int, int]]:
     expiries = ExpiryIndex()

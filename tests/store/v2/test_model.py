@@ -47,7 +47,7 @@ class Model:
                 return (104, here)
         return None
 
-    def apply(self, c: Command):
+    def apply(self, c: Command):  # noqa: C901 -- the model states all operations in one place
         if c.op is Op.SYNC:
             done = []
             while True:
