@@ -24,7 +24,8 @@ from tests.support.servers import Implementation, cluster, kill_all, start_all, 
 SATURATION_SECONDS = 30
 SNAPSHOT_BYTES = 10**9
 VALUE = os.urandom(500_000)
-# Each one doubles the patience of two members, and three doublings end a member's part.
+# Each one doubles the suspicion timeout of two members, and three doublings end a
+# member's part.
 EARLY_ELECTIONS_MAX = 4
 
 
