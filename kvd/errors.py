@@ -145,8 +145,8 @@ class CorruptionError(StorageError):
     """A file that the member requires is missing or corrupt."""
 
 
-class NoSpaceForSegment(StorageError):
-    """A new WAL segment did not fit. The current one is unchanged and still usable."""
+class DiskFull(StorageError):
+    """Disk space, inodes or a disk quota have run out. The data is intact."""
 
 
 class Quarantined(StorageError):

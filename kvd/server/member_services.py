@@ -10,12 +10,12 @@ service whose start has failed or is still in progress.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 import attrs
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -24,6 +24,7 @@ from kvd.base.completion import completion_of
 from kvd.base.reactor import Reactor
 from kvd.bootstrap.identity import InitialLog
 from kvd.bootstrap.start import Bootstrap
+from kvd.errors import DiskFull
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.port import DRAIN_SECONDS, LAST_REQUEST_SECONDS
 from kvd.net.listeners.listeners import ListenerGroup
@@ -40,6 +41,11 @@ if TYPE_CHECKING:
 
 _log: Final = Logger("kvd.server.service.KvdService")
 _POLL_SECONDS: Final = 0.01
+# Each attempt to start on a full disk reads the snapshot and the WAL again.
+_FULL_DISK_SECONDS_MIN: Final = 0.25
+_FULL_DISK_SECONDS_MAX: Final = 8.0
+
+_WaitForSpace = Callable[[DiskFull], Awaitable[None]]
 
 
 @attrs.frozen
@@ -58,18 +64,21 @@ class PersistenceService(Service):
     Locks the data directory and recovers its WAL, or bootstraps or joins a cluster.
 
     :param peer_ports: where other new members reach this one in the meantime.
+    :param on_waiting: called with a description of what the member is waiting for.
     """
 
     _clock: Reactor
-    _open_storage: Callable[[], Deferred[OpenedStorage]]
+    _open_storage: Callable[[_WaitForSpace], Deferred[OpenedStorage]]
     _bootstrap: Bootstrap
     _autopilot: Autopilot | None
     _peer_ports: ListenerGroup
+    _on_waiting: Callable[[str], None]
 
     def __attrs_post_init__(self) -> None:
         self._storage: Storage | None = None
         self._results: list[RecoveredMember] = []
-        self._starting = succeed(None)
+        self._starting = self._pause = succeed(None)
+        self._pause_seconds = _FULL_DISK_SECONDS_MIN
 
     def startService(self) -> Deferred[None]:
         super().startService()
@@ -96,7 +105,18 @@ class PersistenceService(Service):
             self._storage = opened.persistence
             return opened
 
-        return self._open_storage().addCallback(remember)
+        return self._open_storage(self._wait_for_space).addCallback(remember)
+
+    async def _wait_for_space(self, error: DiskFull) -> None:
+        if not self.running:
+            raise CancelledError
+        seconds = self._pause_seconds
+        if seconds == _FULL_DISK_SECONDS_MIN:
+            _log.error("waiting for disk space: {error}", error=str(error))
+            self._on_waiting("disk space")
+        self._pause_seconds = min(2 * seconds, _FULL_DISK_SECONDS_MAX)
+        self._pause = deferLater(self._clock, seconds)
+        await self._pause
 
     def take_result(self) -> RecoveredMember:
         """Return what the start found, and forget it: the Raft log can be large."""
@@ -107,6 +127,7 @@ class PersistenceService(Service):
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
+        self._pause.cancel()
         self._bootstrap.cancel()
         if self._autopilot is not None:
             await self._autopilot.stop(is_graceful=False)

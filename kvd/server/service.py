@@ -258,16 +258,18 @@ class KvdService(PortService):
     def _create_persistence(self) -> PersistenceService:
         return PersistenceService(
             clock=self.reactor,
-            open_storage=lambda: open_storage(
+            open_storage=lambda wait_for_space: open_storage(
                 disk=self._disk,
                 worker=self._create_worker(),
                 settings=storage_settings(self.config),
                 random_bytes=secrets.token_bytes,
                 progress=self._log_recovery_progress,
+                wait_for_space=wait_for_space,
             ),
             bootstrap=self._bootstrap,
             autopilot=self._autopilot,
             peer_ports=self._peer_ports,
+            on_waiting=self._process.waiting,
         )
 
     def _create_audit_log(self) -> AuditLog:

@@ -11,6 +11,7 @@ from kvd.errors import (
     ConfigError,
     CorruptionError,
     DataLost,
+    DiskFull,
     EntriesLost,
     StorageError,
     UpgradeRequired,
@@ -285,7 +286,9 @@ class CheckedCluster(SimulatedCluster):
             self.counts["corruption_detected"] += 1
             run.machine.disk.repair()
             self.kill(run.machine)
-        elif isinstance(error, StorageError) and run.machine.storage_may_fail:
+        elif (isinstance(error, StorageError) and run.machine.storage_may_fail) or (
+            isinstance(error, DiskFull) and not run.ready  # Only a start may give up.
+        ):
             self.counts["fatal_storage_error"] += 1
             self.kill(run.machine)
         elif self.upgrades and _is_too_old(error):

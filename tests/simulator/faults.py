@@ -388,7 +388,6 @@ class Nemesis:
         machine = self._pick_leader_or_random()
         if machine is None:
             return None
-        machine.storage_may_fail = True
         disk = machine.disk
         disk.capacity = disk.used + self._random.randrange(2000)
 
@@ -404,7 +403,6 @@ class Nemesis:
             return None
         disk = machine.disk
         disk.capacity = disk.used + self._cluster.tuning.disk_reserve_bytes - 1
-        machine.storage_may_fail = True
 
         def undo() -> None:
             disk.capacity = 1 << 40

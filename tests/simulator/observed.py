@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.errors import InsufficientDiskSpace, StorageError, WatchersFailed
+from kvd.errors import DiskFull, InsufficientDiskSpace, WatchersFailed
 from kvd.raft.messages import ConfigChange, Entry, HardState, SnapshotMeta
 from kvd.replica.apply.applier import Applier, EntryResult
 from kvd.replica.apply.request import RequestId
@@ -139,7 +139,7 @@ class ObservedPersistence:
         def give_up_if_full(failure: Failure) -> None:
             # As in Storage, only the driver's saves wait for disk space.
             failure.trap(InsufficientDiskSpace)
-            raise StorageError(str(failure.value))
+            raise DiskFull(str(failure.value))
 
         return saved.addErrback(give_up_if_full)
 

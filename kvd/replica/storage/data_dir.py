@@ -23,8 +23,8 @@ from zlib import crc32
 import attrs
 
 from kvd.base.atomic_file import replace_file
-from kvd.base.disk import Disk, FileLock
-from kvd.errors import CorruptionError, Quarantined, StorageError, invariant
+from kvd.base.disk import DISK_FULL, Disk, FileLock
+from kvd.errors import CorruptionError, DiskFull, Quarantined, StorageError, invariant
 from kvd.replica.storage.directory_identity import (
     DIRECTORY_IDENTITY_BYTES_MAX,
     DirectoryIdentity,
@@ -84,7 +84,20 @@ def storage_error_from(error: OSError, path: str = "") -> StorageError:
     why = error.strerror or str(error) or "failed"
     if isinstance(error, PermissionError):
         why += "; it must be owned by the user that kvd runs as (use chown -R)"
-    return StorageError(why, path=where)
+    kind = DiskFull if error.errno in DISK_FULL else StorageError
+    return kind(why, path=where)
+
+
+def rename_file(disk: Disk, old: str, new: str) -> None:
+    """
+    Rename a file, which takes space in its directory or on a copy-on-write disk.
+
+    :raises DiskFull: nothing has changed.
+    """
+    try:
+        disk.rename(old, new)
+    except OSError as error:
+        raise storage_error_from(error, old) from error
 
 
 class DataDir:

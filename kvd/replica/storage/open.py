@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 
 import attrs
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 
 from kvd.base.disk import Disk
+from kvd.errors import DiskFull
 from kvd.replica.storage.data_dir import (
     DataDir,
     Identity,
@@ -42,6 +44,7 @@ def open_storage(
     settings: StorageSettings,
     random_bytes: Callable[[int], bytes],
     progress: Callable[[str], None],
+    wait_for_space: Callable[[DiskFull], Awaitable[None]] = fail,
 ) -> Deferred[OpenedStorage]:
     """
     Lock the data directory and recover its contents on the disk thread.
@@ -50,13 +53,14 @@ def open_storage(
 
     :param random_bytes: returns the given number of unpredictable bytes.
     :param progress: called on the reactor thread with a message for every 32 MiB read.
+    :param wait_for_space: called if the disk is full. When it completes, recovery
+        starts over, as in a new process. By default, the error is raised instead.
     :raises StorageError: the member must not start. The error names the file and
         offset.
     """
     data = DataDir(disk, settings)
-    steps = recover(disk, data, settings, random_bytes)
 
-    def run_recovery_step() -> str | RecoveryResult:
+    def run_recovery_step(steps: Iterator[str]) -> str | RecoveryResult:
         try:
             return next(steps)
         except StopIteration as end:
@@ -65,10 +69,22 @@ def open_storage(
         except OSError as error:
             raise storage_error_from(error) from error
 
+    async def recover_when_there_is_space() -> RecoveryResult:
+        while True:
+            steps = recover(disk, data, settings, random_bytes)
+            step = partial(run_recovery_step, steps)
+            try:
+                while isinstance(result := await worker.call(step), str):
+                    progress(result)
+            except DiskFull as error:
+                await wait_for_space(error)
+            else:
+                return result
+            await worker.call(data.release_locks)
+
     async def recover_and_open() -> OpenedStorage:
         try:
-            while isinstance(result := await worker.call(run_recovery_step), str):
-                progress(result)
+            result = await recover_when_there_is_space()
         except Exception:
             await worker.call(data.release_locks)
             await worker.stop()

@@ -15,6 +15,7 @@ from zlib_ng.zlib_ng import crc32
 from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import DISK_FULL, AppendFile, Disk
 from kvd.errors import (
+    DiskFull,
     InsufficientDiskSpace,
     InvariantViolated,
     KvdError,
@@ -258,12 +259,10 @@ class Storage:
     def record_snapshot_in_wal(self, meta: SnapshotMeta) -> None:
         """Record a durable snapshot in the WAL. Runs on the disk thread."""
         wal = self._require_wal()
-        if wal.deferred is not None:
-            return  # Recovery does without the record, as after a crash at this point.
         mark = SnapshotReference(meta.index, meta.term, resets=False)
         # Store the hard state and the next log index again, together with the snapshot
         # reference. Recovery from this snapshot then needs no earlier WAL records.
-        wal.save(
+        wal.save_if_possible(
             RaftStateRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1)
         )
 
@@ -349,11 +348,16 @@ class Storage:
     ) -> None:
         wal = self._require_wal()
         mark = None
-        if snapshot is not None:
-            if wal.deferred is None:
-                self._snapshots.install_received_snapshot(snapshot)
-            mark = SnapshotReference(snapshot.index, snapshot.term, resets=True)
-        wal.save(RaftStateRecord(hard_state, entries, mark), may_defer=may_defer)
+        try:
+            if snapshot is not None:
+                if wal.deferred is None:
+                    self._snapshots.install_received_snapshot(snapshot)
+                mark = SnapshotReference(snapshot.index, snapshot.term, resets=True)
+            wal.save(RaftStateRecord(hard_state, entries, mark))
+        except DiskFull as error:
+            if may_defer:
+                raise InsufficientDiskSpace(str(error)) from error
+            raise
 
     def _release_wal_segments(self, index: int) -> None:
         newest = self._snapshots.newest
@@ -453,7 +457,8 @@ class SnapshotFileWriter:
         self._storage.space.temporary_bytes += size
 
     def _rename(self, draft: TemporarySnapshotFile) -> None:
-        self._storage.rename_to_final_name(draft)
+        with self._discard_if_no_space(0):
+            self._storage.rename_to_final_name(draft)
         self._count_temporary(-self._temporary_bytes)
 
     def _finish_snapshot_file(self) -> TemporarySnapshotFile:
@@ -472,10 +477,10 @@ class SnapshotFileWriter:
         try:
             self._storage.make_space(size)
             yield
-        except InsufficientDiskSpace:
+        except (InsufficientDiskSpace, DiskFull) as error:
             self._storage.is_out_of_space = True
             self._discard_snapshot_file()
-            raise
+            raise InsufficientDiskSpace(str(error)) from error
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise

@@ -8,7 +8,7 @@ import attrs
 
 from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk
-from kvd.errors import CorruptionError, StorageError
+from kvd.errors import CorruptionError, DiskFull, StorageError
 from kvd.raft.messages import Configuration, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.data_dir import (
     DataDir,
@@ -30,7 +30,7 @@ from kvd.replica.storage.snapshots import (
     SnapshotFile,
 )
 from kvd.replica.storage.tail import last_synced_position
-from kvd.replica.storage.wal import Wal
+from kvd.replica.storage.wal import Wal, least_free_bytes
 
 NO_SNAPSHOT = SnapshotFile(
     "", SnapshotMeta(index=0, term=0, configuration=Configuration()), True, 0, 0, 0
@@ -86,11 +86,16 @@ def recover(
 
     :raises StorageError: the data has corruption that a power failure cannot explain,
         belongs to another member or an unsupported kvd, is unreadable, or is locked.
+    :raises DiskFull: recovery can start over once there is space.
     """
     identity = data.open()
     snapshots = SnapshotDirectory(disk, data.snap_dir, keep=settings.snapshots_keep)
     if identity is None:
         _check_data_dir_is_new(disk, data, snapshots)
+        # A bootstrap cannot pause, so it starts only if its few small files will fit.
+        for directory in (data.member_dir, data.wal_dir):
+            if disk.free_bytes(directory) < least_free_bytes(settings):
+                raise DiskFull("no space for a new member", path=directory)
         return RecoveryResult(RecoveredState(None), snapshots, None)
     # Delete incomplete snapshot files from the previous run.
     remove_files(disk, data.snap_dir, (TEMPORARY, RECEIVED_SUFFIX))
@@ -138,11 +143,15 @@ def recover(
     wal = Wal(disk, data.wal_dir, identity, settings, random_bytes)
     while wal.is_disk_full() and snapshots.purge(is_low=True):
         pass
-    wal.reopen_after_replay(replay, newest.meta.index)
-    # Append a WAL record, even an empty one. Its presence tells the next start that all
-    # earlier records were durable, so that corruption in them is not mistaken for a
-    # torn write.
-    wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
+    try:
+        wal.reopen_after_replay(replay, newest.meta.index)
+        # Append a WAL record, even an empty one. Its presence tells the next start that
+        # all earlier records were durable, so that corruption in them is not mistaken
+        # for a torn write.
+        wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
+    except DiskFull:
+        wal.close_file()
+        raise
     wal.write_sync_marker()
     recovered = RecoveredState(
         identity,

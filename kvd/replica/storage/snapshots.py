@@ -21,7 +21,7 @@ from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import AppendFile, Disk, ReadableDisk
 from kvd.errors import StorageError, invariant
 from kvd.raft.messages import Configuration, SnapshotMeta
-from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.data_dir import Identity, rename_file
 from kvd.replica.storage.records import FORMAT_VERSION, CorruptDataError, check_magic
 from kvd.replica.storage.segments import BufferedFile
 
@@ -282,7 +282,7 @@ class TemporarySnapshotFile:
         """
         Durably rename the finished snapshot from its temporary name to its final one.
         """
-        self._disk.rename(self._temporary, self.path)
+        rename_file(self._disk, self._temporary, self.path)
         self._disk.sync_directory(directory)
         content_at = len(self._header)
         return SnapshotFile(
@@ -398,9 +398,10 @@ class SnapshotDirectory:
             meta in self._received,
             "a WAL write refers to a snapshot that has not been received",
         )
-        received = self._received.pop(meta)
+        received = self._received[meta]
         path = received.path.removesuffix(RECEIVED_SUFFIX) + SNAPSHOT_SUFFIX
-        self._disk.rename(received.path, path)
+        rename_file(self._disk, received.path, path)
+        del self._received[meta]
         self._disk.sync_directory(self.directory)
         self._add_snapshot_file(attrs.evolve(received, path=path))
 

@@ -58,7 +58,7 @@ class SpaceManager:
             return None
         # No further write may come to seal a segment from before the budget shrank.
         size = min(wal.current_record_bytes, usage.wal_free_bytes)
-        if usage.wal_bytes and usage.segment_bytes < size and wal.deferred is None:
+        if usage.wal_bytes and usage.segment_bytes < size:
             wal.try_cut()
             return self.measure(wal, applied_index)
         return usage

@@ -6,23 +6,19 @@ from __future__ import annotations
 
 import sys
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import DISK_FULL, AppendFile, Disk
 from kvd.base.histogram import Histogram, Peak, exponential_bounds
-from kvd.errors import (
-    InsufficientDiskSpace,
-    InvariantViolated,
-    NoSpaceForSegment,
-    StorageError,
-    invariant,
-)
+from kvd.errors import DiskFull, InvariantViolated, StorageError, invariant
 from kvd.raft.messages import HardState
 from kvd.replica.node.settings import required_free_bytes
-from kvd.replica.storage.data_dir import Identity, StorageSettings
+from kvd.replica.storage.data_dir import Identity, StorageSettings, rename_file
 from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.records import (
     EMPTY_SAVE,
@@ -45,6 +41,11 @@ FSYNC_SECONDS = exponential_bounds(0.001, 14)
 _UNALLOCATED: Final = sys.maxsize
 
 
+def least_free_bytes(settings: StorageSettings) -> int:
+    """Return the free space below which even creating a small file might fail."""
+    return required_free_bytes(settings.reserve_bytes, 64)
+
+
 class Wal:
     """
     Appends records to the WAL segments. Methods block, so use the disk thread.
@@ -62,10 +63,14 @@ class Wal:
     Whenever a record does not fit, another ``ahead_bytes`` are preallocated. If that
     setting is 0, the file grows with each record.
 
+    An append or a rename that finds the disk full is undone, and raises ``DiskFull``.
+    That step stays ahead of all later ones, so its retry puts the same bytes at the
+    same offset. The WAL must not be used after any other error.
+
     :param random_bytes: returns the given number of unpredictable bytes.
     :ivar fsync_seconds: a histogram of the fsync duration of each record.
     :ivar slowest_sync: the longest fsync since this value was last read.
-    :ivar deferred: the record that is to be written again if the disk is full.
+    :ivar deferred: the record whose :meth:`save` must be repeated.
     :ivar written_bytes: the size of all records written since the WAL was opened.
     """
 
@@ -85,6 +90,7 @@ class Wal:
         self.slowest_sync = Peak()
         self.written_bytes = 0
         self.deferred: RaftStateRecord | None = None
+        self._steps: deque[Callable[[], None]] = deque()  # empty unless a disk is full
         self._directory = directory
         self.identity = identity
         self._settings = settings
@@ -151,23 +157,42 @@ class Wal:
         if replay.torn_at >= 0:
             self.cut()
 
-    def save(self, save: RaftStateRecord, *, may_defer: bool = False) -> None:
+    def save(self, save: RaftStateRecord) -> None:
         """
         Append one record of entries and hard state to the WAL, and fsync it.
 
-        :raises InsufficientDiskSpace: the disk is full, and ``may_defer`` is true.
-            Nothing else may be written until the same call has succeeded.
+        :raises DiskFull: nothing else may be saved until the same call has succeeded.
         """
         if self.deferred is None:
-            if self._size >= self._segment_bytes and not self.is_disk_full():
-                self.try_cut()
-            self.state.apply_record(save)
+            self._queue_record(save)
+            self.deferred = save
         else:
             invariant(save == self.deferred, "a WAL record overtook a deferred one")
-        self.deferred = save if may_defer else None
+        self._run_steps()
+        self.deferred = None
+
+    def save_if_possible(self, save: RaftStateRecord) -> None:
+        """Save a record that recovery can do without. A full disk may lose it."""
+        if not self._steps:
+            self._queue_record(save)
+            with suppress(DiskFull):
+                self._run_steps()
+
+    def _queue_record(self, save: RaftStateRecord) -> None:
+        if self._size >= self._segment_bytes and not self.is_disk_full():
+            self.try_cut()
+        self.state.apply_record(save)
+        self._steps.append(partial(self._write_record, save))
+
+    def _run_steps(self) -> None:
+        while self._steps:
+            self._steps[0]()
+            self._steps.popleft()
+
+    def _write_record(self, save: RaftStateRecord) -> None:
         start = self._size
         self._write(RecordType.SAVE, encode_record_body(save))
-        segment, self.deferred = self._segments[-1], None
+        segment = self._segments[-1]
         self.index.add(save, segment.path, self._salt, start, self._size)
         if save is not EMPTY_SAVE:
             self._record_synced_position()
@@ -223,8 +248,11 @@ class Wal:
 
     def try_cut(self) -> None:
         """Rotate the WAL, unless space, inodes or a disk quota have run out."""
-        with suppress(NoSpaceForSegment):
-            self.cut()
+        with suppress(DiskFull):
+            if self._steps:
+                self._run_steps()
+            else:
+                self.cut()
 
     def cut(self) -> None:
         """
@@ -233,13 +261,17 @@ class Wal:
         old = self._segments[-1]
         seal, chain = self._encode(RecordType.SEAL, b"")
         segment, salt = self._create_segment(sequence=old.sequence + 1, previous=chain)
+        self._steps.append(partial(self._seal_segment, seal))
+        self._steps.append(partial(self._activate_segment, segment, salt))
+        self._run_steps()
+
+    def _seal_segment(self, seal: bytes) -> None:
         file = self._open_file()
         self._trim_preallocated_space(file)
-        file.append(seal)
-        old.size = self._size + len(seal)
+        self._append(file, seal)
+        self._segments[-1].size = self._size + len(seal)
         file.sync()
-        file.close()
-        self._activate_segment(segment, salt)
+        self.close_file()
 
     @property
     def current_record_bytes(self) -> int:
@@ -291,13 +323,18 @@ class Wal:
         """
         Record a clean shutdown and close the WAL. Never called after an I/O error.
         """
-        if self.deferred is None:
-            self.save(EMPTY_SAVE)
-        file = self._open_file()
-        self._trim_preallocated_space(file)
-        file.close()
+        self.save_if_possible(EMPTY_SAVE)
+        if self._file is not None:
+            self._trim_preallocated_space(self._file)
+        self.close_file()
         self.write_sync_marker()
         self._disk.sync_directory(self._directory)
+
+    def close_file(self) -> None:
+        """Close the current segment if it is open, without writing anything."""
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
 
     def _encode(self, type_: RecordType, body: bytes) -> tuple[bytes, int]:
         """Encode the next WAL record, and return it with its header's CRC."""
@@ -335,19 +372,18 @@ class Wal:
         try:
             file.append(data)
         except OSError as error:
-            if self.deferred is None or error.errno not in DISK_FULL:
+            if error.errno not in DISK_FULL:
                 raise
-            # No fsync has failed, and the retry puts the same bytes at the same offset.
+            # No fsync has failed, so the rest of the file is known to be durable.
             path = self._segments[-1].path
             self._disk.truncate(path, self._size)
             file.close()
             self._file, self._allocated_end = self._disk.append_to(path), 0
-            raise InsufficientDiskSpace(f"{path}: {error.strerror}") from error
+            raise DiskFull(str(error.strerror), path=path) from error
 
     def is_disk_full(self) -> bool:
         """Return whether even creating a segment might fail."""
-        least = required_free_bytes(self._settings.reserve_bytes, 64)
-        return self._disk.free_bytes(self._directory) < least
+        return self._disk.free_bytes(self._directory) < least_free_bytes(self._settings)
 
     def _preallocate_space(self, file: AppendFile, size: int) -> None:
         end = max(self._allocated_end, self._size) + size
@@ -390,11 +426,11 @@ class Wal:
             if file is not None:
                 file.close()
                 self._disk.remove(path)
-            raise NoSpaceForSegment(str(error.strerror), path=path) from error
+            raise DiskFull(str(error.strerror), path=path) from error
         return file
 
     def _activate_segment(self, segment: Segment, salt: int) -> None:
-        self._disk.rename(segment.path + TEMPORARY, segment.path)
+        rename_file(self._disk, segment.path + TEMPORARY, segment.path)
         self._disk.sync_directory(self._directory)
         self._segments.append(segment)
         self._file = self._disk.append_to(segment.path)

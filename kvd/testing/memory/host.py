@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, Protocol, TypeVar
 
 import attrs
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from kvd.base.process.host import Embedded, StallWatchdog
@@ -84,7 +84,8 @@ class MemoryService(KvdService):
         super()._on_fatal_error(error)
 
     def _start_failed(self, failure: Failure) -> None:
-        if failure.value is not None:
+        is_stopped = self._stopping and isinstance(failure.value, CancelledError)
+        if failure.value is not None and not is_stopped:
             self._host.simulation.problems.append(failure.value)
         super()._start_failed(failure)
 

@@ -427,7 +427,7 @@ class StorageFixture:
             self.do(self.persistence.initialize(IDENTITY))
         return self
 
-    def recover(self):
+    def recover(self, **options):
         self.worker = FakeWorker()
         opening = open_storage(
             disk=self.disk,
@@ -435,6 +435,7 @@ class StorageFixture:
             settings=self.settings,
             random_bytes=self.random.randbytes,
             progress=self.progress.append,
+            **options,
         )
         opened = self.do(opening)
         self.persistence, self.recovered = opened.persistence, opened.recovered

@@ -229,7 +229,7 @@ def test_autopilot_heals_any_damaged_file(name, damage):
     cluster.check_writes()
 
 
-@pytest.mark.parametrize("number", [errno.EACCES, errno.ENOSPC, errno.EROFS])
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EROFS])
 def test_autopilot_keeps_intact_data_that_the_volume_prevents_it_from_using(number):
     def fail(path):
         raise OSError(number, "failed", path)
@@ -240,6 +240,21 @@ def test_autopilot_keeps_intact_data_that_the_volume_prevents_it_from_using(numb
     machine.disk.append_to = fail
     with pytest.raises(StorageError, match="failed"):
         cluster.run(10)
+    assert not machine.disk.copies()
+
+
+def test_autopilot_keeps_intact_data_on_a_full_volume_and_waits_for_space():
+    def fail(path):
+        raise OSError(errno.ENOSPC, "failed", path)
+
+    cluster = running_cluster()
+    machine = cluster.machines[0]
+    machine.kill()
+    machine.disk.append_to = fail
+    cluster.run(20)
+    assert machine.parts is None
+    del machine.disk.append_to
+    assert cluster.settle()
     assert not machine.disk.copies()
 
 
