@@ -52,6 +52,7 @@ class DiskSpaceGuard:
         self._measure = measure
         self._remaining_bytes = 1 << 62
         self._measure_below_bytes = 0
+        self._dropped_index = 0  # the highest index that has not been stored
         self.usage: DiskUsage | None = None
         self.is_low = False
         self.is_dropping_entries = False
@@ -123,12 +124,17 @@ class DiskSpaceGuard:
             self._subtract(len(data))
         return reason
 
-    def reserve_for_replicated(self, entries: Sequence[Entry], log: Log) -> int:
+    def reserve_for_replicated(
+        self, entries: Sequence[Entry], commit: int, log: Log
+    ) -> int:
         """
         Reserve disk space for a leader's entries, and return how many of them fit.
 
         A follower accepts more than a leader with the same disk would propose, or a put
-        could block the deletions behind it.
+        could block the deletions behind it. So could a dropped put that is still
+        uncommitted when it is sent again, which therefore counts as a deletion.
+
+        :param commit: the leader's commit index.
         """
         size = sum([len(entry.data) for entry in entries])
         if self._remaining_bytes - size >= self._reserve_bytes:
@@ -138,7 +144,8 @@ class DiskSpaceGuard:
             if entry.index <= log.offset or log.term(entry.index) == entry.term:
                 continue
             required = self._applier.required_entry_space(entry.kind, entry.data)
-            divisor = 2 if required is _FULL else 8
+            is_blocking = commit < entry.index <= self._dropped_index
+            divisor = 2 if required is _FULL and not is_blocking else 8
             spare = required_free_bytes(self._reserve_bytes, divisor)
             fits = self._remaining_wal_bytes() - len(entry.data) >= spare
             if not fits and required is not _NOTHING:
@@ -148,6 +155,7 @@ class DiskSpaceGuard:
                         "space is freed"
                     )
                 self.is_dropping_entries = True
+                self._dropped_index = max(self._dropped_index, entries[-1].index)
                 return count
             self.is_dropping_entries = False
             self._subtract(len(entry.data))

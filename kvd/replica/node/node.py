@@ -753,7 +753,9 @@ class Node:
             self._forwarding.change_rejected(message)
             return
         if type(message) is AppendEntries and (entries := message.entries):
-            count = self.disk_space.reserve_for_replicated(entries, self._raft.log)
+            count = self.disk_space.reserve_for_replicated(
+                entries, message.commit, self._raft.log
+            )
             if not count:  # The leader retries, as for any lost message.
                 return
             if count < len(entries):

@@ -207,6 +207,24 @@ def test_follower_with_a_full_disk_stops_appending_and_resumes_by_itself():
     assert isinstance(cluster.result(put(full, "/a", "2")), AppliedResult)
 
 
+@pytest.mark.parametrize("is_other_follower_down", [False, True])
+def test_puts_in_flight_when_the_followers_fill_up_do_not_block_deletions(
+    is_other_follower_down,
+):
+    cluster = FakeCluster(3).start()
+    leader, followers = cluster.leader, cluster.followers
+    if is_other_follower_down:
+        followers.pop().stop()
+    for one in followers:
+        one.disk.free = RESERVE // 4
+        report_free_space(one.node.disk_space, RESERVE // 4)
+    puts = [put(leader, "/a", str(number)) for number in range(3)]
+    assert cluster.result(delete(leader)).value.action == "delete"
+    assert all(isinstance(cluster.result(one), AppliedResult) for one in puts)
+    cluster.run(3.0)
+    assert cluster.result(put(leader, "/b", "1")).reason is UnavailableReason.NO_SPACE
+
+
 def test_leader_accepts_only_deletions_while_its_quorum_needs_a_nearly_full_disk():
     """A put that no quorum stores would block the deletions behind it."""
     cluster = FakeCluster(3).start()
