@@ -77,6 +77,9 @@ _SMALL_ENTRY_BYTES = 256
 # Caps the log size between snapshots, so that a huge snapshot-count cannot fill the
 # disk.
 _LOG_BYTES_MAX = 256 << 20
+# The Raft log shares a third of the spare memory with the clients, who get an eighth.
+_UNARCHIVED_DIVISOR = 8
+_UNARCHIVED_BYTES_MAX = 256 << 20
 # Maximum size of the committed entries in one Raft ``Ready`` batch. The node applies up
 # to eight batches per reactor iteration, which is about 4,000 small writes or 50 ms.
 # Without a limit, the 100,000 entries that may be pending after a restart would block
@@ -122,6 +125,13 @@ class Environment:
     client_port: Callable[..., ClientPort] = ClientPort
 
 
+def _unarchived_log_bytes(config: Config) -> int:
+    """Return the memory for Raft entries that wait for a slow backup archive."""
+    if not config.memory_limit_bytes:
+        return _UNARCHIVED_BYTES_MAX
+    return min(config.spare_memory_bytes // _UNARCHIVED_DIVISOR, _UNARCHIVED_BYTES_MAX)
+
+
 def node_settings(
     config: Config, identity: Identity, *, directory_id: int
 ) -> NodeSettings:
@@ -151,6 +161,7 @@ def node_settings(
         memory_log_bytes=max(
             _LOG_BYTES, 2 * config.snapshot_catchup_entries * _SMALL_ENTRY_BYTES
         ),
+        unarchived_log_bytes=_unarchived_log_bytes(config),
         catchup_entries=config.snapshot_catchup_entries,
         catchup_bytes=max(
             _CATCHUP_BYTES, config.snapshot_catchup_entries * _SMALL_ENTRY_BYTES

@@ -27,9 +27,6 @@ continuous backup has not uploaded them yet.
 If the backup is further behind, the Raft log is compacted regardless.
 """
 
-# Between snapshots, the archive may lag this many times as far.
-_UNARCHIVED_FACTOR: Final = 8
-
 
 class LogCompactor:
     """Compacts the Raft log, but keeps what the archive still needs."""
@@ -46,6 +43,7 @@ class LogCompactor:
         self._catchup_entries: Final = context.settings.catchup_entries
         self._catchup_bytes: Final[int] = context.settings.catchup_bytes
         self._memory_log_bytes: Final[int] = context.settings.memory_log_bytes
+        self._unarchived_bytes: Final[int] = context.settings.unarchived_log_bytes
         self._on_compacted: Final = on_compacted
         self._failed: Final = failed
         # The target index of a Raft log compaction that is being done in batches, or 0.
@@ -68,8 +66,8 @@ class LogCompactor:
                 meta.index, self._catchup_bytes
             )
             first = max(meta.index - self._catchup_entries, size_limit_index)
-        first = self._keep_unarchived(first, meta.index, UNARCHIVED_BYTES_MAX)
-        self._compact_to = first
+        bytes_max = min(UNARCHIVED_BYTES_MAX, self._unarchived_bytes)
+        self._compact_to = self._keep_unarchived(first, meta.index, bytes_max)
         self._compact_log_batch()
         # Keep the WAL back to the previous snapshot, in case the newest one is corrupt.
         if before is not None:
@@ -82,7 +80,7 @@ class LogCompactor:
         if log.bytes_between(log.offset, last) > limit:
             index = log.compaction_index_keeping_bytes(last, limit - limit // 4)
             self._compact_to = self._keep_unarchived(
-                index, last, _UNARCHIVED_FACTOR * UNARCHIVED_BYTES_MAX
+                index, last, self._unarchived_bytes
             )
         if self._compact_to:
             self._compact_log_batch()

@@ -42,6 +42,7 @@ class NodeSettings:
     :ivar snapshot_log_bytes: the size of applied entries that triggers a snapshot. A
         large store raises this threshold.
     :ivar memory_log_bytes: the size of the applied entries that are kept in memory.
+    :ivar unarchived_log_bytes: replaces that limit while the backup archive lacks them.
     :ivar snapshot_write_bytes: the target size of one snapshot write. With 0, chunks
         are combined only as needed to keep up with the log.
     :ivar catchup_entries: the number of entries before a snapshot that stay in memory
@@ -72,6 +73,7 @@ class NodeSettings:
     snapshot_count: int = 100_000
     snapshot_log_bytes: int = 32 << 20
     memory_log_bytes: int = 32 << 20
+    unarchived_log_bytes: int = 256 << 20
     snapshot_write_bytes: int = 256 << 10
     catchup_entries: int = 5_000
     catchup_bytes: int = 8 << 20

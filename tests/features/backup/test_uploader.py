@@ -10,6 +10,7 @@ from kvd.features.backup import schedule, timelines, uploader
 from kvd.features.backup.planner import RecoveryTarget
 from kvd.features.backup.stores import ArchiveUnreachable
 from kvd.replica.node import driver, log_compaction
+from kvd.server import components
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.ranges import iter_record_batches
 from kvd.store.protobuf.messages import KeyValue
@@ -105,6 +106,28 @@ def test_long_archive_outage_lets_the_raft_log_be_compacted_and_reports_a_gap(
     assert checksum(store.recover()) == checksum(live.leader)
     with pytest.raises(ArchiveError, match=r"does not cover.*last point before it"):
         store.recover(RecoveryTarget("time_ns", during))
+
+
+@pytest.mark.parametrize(("limit_mib", "is_kept"), [(256, False), (512, True)])
+def test_entries_that_wait_for_the_archive_are_bounded_by_the_memory_limit(
+    start, store, monkeypatch, limit_mib, is_kept
+):
+    # At this scale, the two limits allow 4 and 12 KiB.
+    monkeypatch.setattr(components, "_UNARCHIVED_DIVISOR", 8 << 12)
+    monkeypatch.setattr(components, "_LOG_BYTES", 1000)
+    monkeypatch.setattr(components, "_SMALL_ENTRY_BYTES", 1)
+    live = start(memory_limit_bytes=limit_mib << 20, snapshot_catchup_entries=10)
+    store.fault = "down"
+    client, log = live.cluster.v3_client(), live.leader.raft.log
+    for _ in range(8):
+        live.run(client.put("key", "v" * 1000))
+    live.advance(2)
+    assert live.leader.node.snapshots.newest is None
+    assert (log.bytes_between(log.offset, log.last) > 4096) is is_kept
+    store.fault = ""
+    live.advance(12)
+    assert len(read_timelines(store)) == (1 if is_kept else 2)
+    assert checksum(store.recover()) == checksum(live.leader)
 
 
 def test_writes_are_archived_while_a_slow_base_snapshot_is_uploaded(
