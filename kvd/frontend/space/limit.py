@@ -46,8 +46,6 @@ class QuotaLimit:
 
     :ivar own_bytes: this member's explicit or derived quota, or :data:`UNLIMITED`.
     :ivar enforced_bytes: the quota in force, which is at least ``own_bytes``.
-    :ivar target_bytes: the size within which compaction keeps the store. The smallest
-        disk in the cluster lowers it, even under an explicit quota.
     :ivar problem: why this member's memory is too small for the data, or empty.
     """
 
@@ -57,7 +55,7 @@ class QuotaLimit:
         self._configured_bytes: Final = UNLIMITED if quota < 0 else quota
         self._is_explicit: Final = bool(config.quota_backend_bytes)
         self.own_bytes = self._configured_bytes
-        self.enforced_bytes = self.target_bytes = self.own_bytes
+        self.enforced_bytes = self.own_bytes
         self.problem = ""
         self._inherited_bytes = 0
         # The quota for the disk never falls while the member runs, so that another
@@ -70,6 +68,16 @@ class QuotaLimit:
     def start(self) -> None:
         """Start serving this member's quota to its peers."""
         self._member.register_peer_rpc(_RPC, self._serve_query)
+
+    @property
+    def target_bytes(self) -> int:
+        """
+        The size within which compaction keeps the store.
+
+        The smallest disk in the cluster lowers it, even under an explicit quota.
+        """
+        disks = [peer.disk_bytes for peer in self._peers.values()]
+        return min(self._configured_bytes, self._disk_bytes(), *disks)
 
     def _disk_bytes(self) -> int:
         usage = self._member.disk_space.usage
@@ -96,7 +104,6 @@ class QuotaLimit:
         if isinstance(response, bytes):
             own, disk = int.from_bytes(response[:8]), int.from_bytes(response[8:])
             self._peers[peer] = _PeerQuota(own, disk or UNLIMITED)
-            self.target_bytes = min(self.target_bytes, disk or UNLIMITED)
         elif peer in self._peers:  # The disk of a member that is down limits nobody.
             self._peers[peer] = self._peers[peer]._replace(disk_bytes=UNLIMITED)
 
@@ -117,8 +124,6 @@ class QuotaLimit:
         :param used_bytes: the size of the live data and all history.
         """
         disk = self._disk_bytes()
-        disks = [peer.disk_bytes for peer in self._peers.values()]
-        self.target_bytes = min(self._configured_bytes, disk, *disks)
         if live_bytes > disk and not self._is_disk_too_small:
             _log.warn(
                 "the data exceeds the {mib} MiB that this member's disk is sure to "
