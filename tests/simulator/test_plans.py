@@ -8,7 +8,14 @@ from tests.simulator.faults import FAILOVER_FAULTS, STALL_FAULTS
 from tests.simulator.ledger import OLD
 from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
 from tests.simulator.simulated_member import Tuning
-from tests.simulator.simulation import FEATURE_SHARES, FINAL_CHECKS, SeedPlan, plan_of
+from tests.simulator.simulation import (
+    FEATURE_SHARES,
+    FINAL_CHECKS,
+    SeedPlan,
+    Simulation,
+    plan_of,
+    seeds_with,
+)
 from tests.simulator.upgrades import FIRST_RELEASE
 
 FLAGS = [field.name for field in attrs.fields(SeedPlan) if field.type == "bool"]
@@ -65,3 +72,11 @@ def test_share_of_one_flag_does_not_affect_the_rest_of_a_plan(monkeypatch):
     before = [attrs.evolve(plan_of(seed), wire=False) for seed in range(50)]
     monkeypatch.delitem(FEATURE_SHARES, "wire")
     assert [plan_of(seed) for seed in range(50)] == before
+
+
+def test_members_of_an_ordinary_seed_see_their_wal_on_a_separate_disk():
+    plan = plan_of(next(seeds_with(lambda plan: plan.has_wal_disk)))
+    simulation = Simulation(plan)
+    assert not simulation.run().problem
+    usages = [run.node.disk_space.usage for run in simulation.cluster.serving()]
+    assert {usage.is_shared for usage in usages} == {False}
