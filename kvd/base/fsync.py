@@ -11,6 +11,8 @@ from typing import Final
 _UNSUPPORTED: Final = frozenset(
     {errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL}
 )
+# Marks an error with a note, because compiled code cannot subclass OSError.
+_FAILED: Final = "an fsync reported this error, so written data may have been lost"
 
 
 def fsync(descriptor: int) -> None:
@@ -23,6 +25,14 @@ def fsync(descriptor: int) -> None:
 
     :raises OSError: the data may not be durable. Do not retry the call.
     """
+    try:
+        _flush_drive_cache_or_fsync(descriptor)
+    except OSError as error:
+        error.add_note(_FAILED)
+        raise
+
+
+def _flush_drive_cache_or_fsync(descriptor: int) -> None:
     full_fsync = getattr(fcntl, "F_FULLFSYNC", None)
     if full_fsync is not None:
         try:
@@ -38,6 +48,15 @@ def fsync(descriptor: int) -> None:
 def fdatasync(descriptor: int) -> None:
     """Like :func:`fsync`, but may skip metadata that reading the file does not need."""
     if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
-        os.fdatasync(descriptor)
+        try:
+            os.fdatasync(descriptor)
+        except OSError as error:
+            error.add_note(_FAILED)
+            raise
     else:
         fsync(descriptor)
+
+
+def is_fsync_failure(error: OSError) -> bool:
+    """Return whether :func:`fsync` or :func:`fdatasync` raised an error."""
+    return _FAILED in getattr(error, "__notes__", [])

@@ -24,6 +24,7 @@ import attrs
 
 from kvd.base.atomic_file import replace_file
 from kvd.base.disk import DISK_FULL, Disk, FileLock
+from kvd.base.fsync import is_fsync_failure
 from kvd.errors import CorruptionError, DiskFull, Quarantined, StorageError, invariant
 from kvd.replica.storage.directory_identity import (
     DIRECTORY_IDENTITY_BYTES_MAX,
@@ -84,7 +85,8 @@ def storage_error_from(error: OSError, path: str = "") -> StorageError:
     why = error.strerror or str(error) or "failed"
     if isinstance(error, PermissionError):
         why += "; it must be owned by the user that kvd runs as (use chown -R)"
-    kind = DiskFull if error.errno in DISK_FULL else StorageError
+    may_retry = error.errno in DISK_FULL and not is_fsync_failure(error)
+    kind = DiskFull if may_retry else StorageError
     return kind(why, path=where)
 
 

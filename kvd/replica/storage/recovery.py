@@ -149,7 +149,7 @@ def recover(
         # all earlier records were durable, so that corruption in them is not mistaken
         # for a torn write.
         wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
-    except DiskFull:
+    except (DiskFull, OSError):
         wal.close_file()
         raise
     wal.write_sync_marker()

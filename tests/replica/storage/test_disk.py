@@ -8,11 +8,12 @@ import stat
 import subprocess
 import sys
 from contextlib import suppress
+from itertools import count
 
 import pytest
 
 from kvd.base.disk import RealDisk
-from kvd.errors import StorageError
+from kvd.errors import DiskFull, StorageError
 from kvd.replica.storage.data_dir import take_lock
 from tests.replica.storage.disk_helpers import opened
 from tests.replica.storage.fakes import entries, meta_at, state
@@ -539,6 +540,35 @@ def test_failed_fsync_of_a_real_file_stops_the_storage(tmp_path, monkeypatch):
     with pytest.raises(StorageError, match="after an earlier failure"):
         worker.finish(persistence.save(None, entries(2, 2), None))
     worker.finish(persistence.close())
+
+
+def test_recovery_does_not_retry_an_fsync_that_reports_a_full_disk(
+    tmp_path, monkeypatch
+):
+    def sync(_):
+        if next(calls) == failing:
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "fsync", sync)
+    monkeypatch.setattr(os, "fdatasync", sync)
+    for number in count():
+        calls, failing, root = count(), -1, tmp_path / str(number)
+        persistence, _, worker = opened(root)
+        worker.finish(persistence.close())
+        (path,) = root.glob("d/member/wal/*.wal")
+        path.write_bytes(path.read_bytes() + b"torn")
+        calls, failing = count(), number
+        try:
+            persistence, _, worker = opened(root)
+        except DiskFull:
+            pytest.fail(f"recovery would start over after fsync {number}")
+        except StorageError:
+            continue
+        is_past_the_last = next(calls) <= number
+        worker.finish(persistence.close())
+        if is_past_the_last:
+            break
+    assert number > 10
 
 
 @pytest.mark.skipif(

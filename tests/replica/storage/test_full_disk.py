@@ -154,6 +154,19 @@ def test_recovery_that_finds_no_space_closes_the_wal():
     assert machine.disk.calls[-2:] == [("close", machine.segments()[-1])] * 2
 
 
+def test_recovery_that_cannot_delete_a_segment_closes_the_wal():
+    """On a copy-on-write file system, even a deletion needs space."""
+    machine = StorageFixture(segment_bytes=1, reserve_bytes=64_000).open()
+    machine.save(state(), entries(1, 3))
+    machine.write_snapshot(meta_at(3))
+    machine.disk.restart()
+    machine.disk.capacity = machine.disk.used
+    machine.disk.failing["remove"] = ENOSPC
+    with pytest.raises(DiskFull):
+        machine.recover()
+    assert machine.disk.calls[-1] == ("close", machine.segments()[-1])
+
+
 @pytest.mark.parametrize("full", [f"{DATA_DIR}/member", "/log"])
 def test_new_member_does_not_bootstrap_on_a_full_disk(full):
     machine = StorageFixture(wal_dir="/log", reserve_bytes=64_000)
