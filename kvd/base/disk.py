@@ -348,7 +348,8 @@ class RealDisk:
             missing.append(path)
             path = os.path.dirname(path)
         for directory in reversed(missing):
-            os.mkdir(directory, mode)
+            # Another process, such as a second member, may be creating it too.
+            os.makedirs(directory, mode, exist_ok=True)
             # Fsync the new directory before its parent. On a file system without a
             # journal, the parent's entry could otherwise be durable before the
             # directory itself.

@@ -279,6 +279,20 @@ def test_make_directory_fsyncs_each_new_directory_before_its_parent(
     assert len(synced) == 6
 
 
+def test_make_directory_tolerates_a_process_that_creates_the_same_parents(
+    disk, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(os, "fsync", lambda _: (tmp_path / "a/b").mkdir(exist_ok=True))
+    disk.make_directory(f"{tmp_path}/a/b/c")
+    assert (tmp_path / "a/b/c").is_dir()
+
+
+def test_make_directory_rejects_a_file(disk, path):
+    disk.create(path).close()
+    with pytest.raises(FileExistsError):
+        disk.make_directory(path)
+
+
 # -- Short reads and writes ------------------------------------------------------------
 
 
