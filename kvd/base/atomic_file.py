@@ -25,7 +25,7 @@ TEMPORARY: Final = ".tmp"
 _BUFFER_BYTES: Final = 64 << 10
 # Some network file systems cannot fsync a directory, and a directory that is only
 # writable cannot be opened. No other call would make the rename durable there.
-_CANNOT_SYNC_DIRECTORY: Final = frozenset({errno.EINVAL, errno.EACCES})
+_CANNOT_SYNC_DIRECTORY: Final = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EACCES})
 
 
 def replace_file(disk: Disk, path: str, data: bytes) -> None:

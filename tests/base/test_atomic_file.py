@@ -96,7 +96,7 @@ def test_failed_directory_fsync_is_reported():
         write_new(disk)
 
 
-@pytest.mark.parametrize("number", [errno.EINVAL, errno.EACCES])
+@pytest.mark.parametrize("number", [errno.EINVAL, errno.ENOTSUP, errno.EACCES])
 def test_file_can_be_written_to_a_directory_that_cannot_be_fsynced(number):
     disk = disk_with_old_file()
     disk.sync_directory = fail_with(number)
