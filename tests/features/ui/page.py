@@ -28,7 +28,7 @@ def add_page(port: Port) -> None:
     """Attach a web UI to a port, without starting metric sampling."""
     member = port.member
     member.driver = SimpleNamespace(is_restoring_snapshot=False, wal_write_seconds=0.0)
-    member.disk_space = SimpleNamespace(free_bytes=1 << 30)
+    member.disk_space = SimpleNamespace(free_bytes=1 << 30, usage=None)
     member.call_peer = lambda *_: fail(PeerError("this is the only member"))
     page = WebUi(
         member=port.site.member,

@@ -1,5 +1,7 @@
 """Fakes for lease tests: a member without Raft, and a minimal state machine."""
 
+from types import SimpleNamespace
+
 from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from twisted.internet.task import Clock
 
@@ -70,6 +72,7 @@ class FakeMember:
     """
 
     member_id, cluster_id, request_timeout_seconds = 1, 0xC, 7.0
+    disk_space = SimpleNamespace(usage=None)
 
     def __init__(self, machine=None, clock=None):
         self.machine = machine or FakeMachine()
