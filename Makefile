@@ -95,10 +95,10 @@ QUICK := raft replica/apply store/v2 store/mvcc store/protobuf store/membership 
 quick: lint imports ## lint and run the fast unit tests, in under a minute
 	@$(PYTEST) -n $(WORKERS) -m "not slow" $(QUICK:%=tests/%)
 
-BASIC := lint unit types imports seeds
+BASIC := unit lint types imports seeds
 test: $(TESTS) ## run the tests that need no root, system packages or compiler
 	@$(BIN)/python tools/checks.py build/test --jobs=2 $(BASIC) cluster
-	@echo "make test passed; make test-all adds etcd, the browser and the native build"
+	@echo "make test passed; make test-all adds slow tests, coverage, etcd and the browser"
 
 # Run three stages at a time. Tests of real processes mostly wait, so they start first,
 # next to the CPU-bound stages.
@@ -112,7 +112,7 @@ CAN_COMPILE := $(and $(shell command -v gcc),$(shell command -v python3-config))
 ELSEWHERE = $(if $(CAN_COMPILE),$(ON_NATIVE:%=--ignore=%))
 .PHONY: all-stages processes
 all-stages: processes lint types imports docs $(if $(CAN_COMPILE),compiled) simulation \
-	$(BASIC) unit-slow browser $(if $(CAN_COMPILE),on-native,conformance)
+	coverage $(BASIC) unit-slow browser $(if $(CAN_COMPILE),on-native,conformance)
 # Stages that start servers run one after another, because they derive ports from the
 # worker number. As a prerequisite, cluster would make integration start last.
 processes:
@@ -150,14 +150,9 @@ imports: $(TESTS) ## check that imports follow the package layers
 NOT_UNIT := simulator/scenarios conformance integration browser long
 UNIT := -n $(WORKERS) $(NOT_UNIT:%=--ignore=tests/%)
 SLOW := slow or system or netns
-unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
-	@rm -f .coverage .coverage.*
-	@$(BIN)/coverage run -m pytest $(UNIT) -m "not ($(SLOW))" $(COMPLETE:%=tests/%)
-	@$(BIN)/coverage combine -q
-	@$(BIN)/coverage report --fail-under=100 > /dev/null || \
-		{ $(BIN)/coverage report; exit 1; }
-	@echo "100 % branch coverage in the core packages"
-	@$(PYTEST) $(UNIT) -m "not ($(SLOW))" $(COMPLETE:%=--ignore=tests/%)
+# In make test-all, the tests of the core packages run only once, in make coverage.
+unit: $(TESTS) ## run the unit tests that take less than a second
+	@$(PYTEST) $(UNIT) -m "not ($(SLOW))" $(if $(ALL),$(COMPLETE:%=--ignore=tests/%))
 
 # make simulation runs the seeds below 250.
 seeds: $(TESTS) ## simulate clusters with random faults; SEEDS=20, SEED=N is the first
@@ -173,6 +168,14 @@ cluster: $(TESTS) ## test real three-member clusters with TLS and kill -9
 
 tools: ## as root on Debian, install the programs that the tests use; otherwise list them
 	@bash tests/tools.sh
+
+coverage: $(TESTS) ## check that the core packages' tests reach 100 % branch coverage
+	@rm -f .coverage .coverage.*
+	@$(BIN)/coverage run -m pytest $(UNIT) -m "not ($(SLOW))" $(COMPLETE:%=tests/%)
+	@$(BIN)/coverage combine -q
+	@$(BIN)/coverage report --fail-under=100 > /dev/null || \
+		{ $(BIN)/coverage report; exit 1; }
+	@echo "100 % branch coverage in the core packages"
 
 unit-slow: $(TESTS) ## run the unit tests that are slow, or need root or a system package
 	@$(PYTEST) $(UNIT) -m "$(SLOW)"

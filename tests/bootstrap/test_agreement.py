@@ -380,12 +380,14 @@ def run_random_scenarios():
     )
 
 
+@pytest.mark.slow
 def test_member_that_lost_its_data_never_bootstraps_again_in_random_scenarios():
     started, forgotten, differing = run_random_scenarios()
     assert started > 150
     assert forgotten == differing == 0
 
 
+@pytest.mark.slow
 def test_simulation_catches_the_bug_of_bootstrapping_while_peers_are_unreachable(
     monkeypatch,
 ):
@@ -421,6 +423,7 @@ def test_simulation_catches_the_bug_of_sending_the_data_directory_id_too_early(
     assert forgotten > 0
 
 
+@pytest.mark.slow
 def test_simulation_catches_the_bug_of_not_comparing_initial_member_lists(
     monkeypatch,
 ):

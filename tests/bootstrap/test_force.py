@@ -337,6 +337,7 @@ def test_force_new_cluster_fails_without_data(harness):
     assert harness.disk.list("/data/member") == ["snap", "wal"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_backup_contains_every_write_acknowledged_before_it_started(harness, seed):
     """Backups run at random moments while the member writes and takes snapshots."""
@@ -536,6 +537,7 @@ def storage_from_own_data(snapshot):
     return machine
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
 @pytest.mark.parametrize("start", [storage_from_own_data, storage_from_backup])
 def test_force_new_cluster_survives_a_power_failure_at_any_point(start, snapshot):

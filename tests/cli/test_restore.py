@@ -43,6 +43,7 @@ def all_keys(subject, revision=0):
     return subject.range(b"\0", b"\0", revision=revision)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compacted", [0, 2, 42, 43, 60, 127])
 def test_restore_preserves_history_leases_and_accounts(compacted):
     subject = populated_store()

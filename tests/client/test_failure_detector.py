@@ -34,6 +34,7 @@ def within(cluster, seconds, *pending):
     return results
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize(
     ("step", "seconds"), [(1, 1), (-1, 3)], ids=["follower", "leader"]
@@ -74,6 +75,7 @@ def test_writes_that_a_leaderless_member_rejects_are_applied_once_elsewhere(memb
     assert (len(queue.node.nodes), key.version) == (1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("paused", "seconds"), [(2, 5), (0, 1.2)], ids=["election", "pause"]
 )

@@ -85,6 +85,7 @@ def test_old_or_missing_interpreter_error_says_how_to_fix_it(
     assert "make run PYTHON=" in str(rejected.value)
 
 
+@pytest.mark.slow
 def test_incomplete_or_moved_virtual_environment_is_unusable(tmp_path):
     directory = tmp_path / "first" / ".venv"
     command = [sys.executable, "-m", "venv", "--without-pip", str(directory)]
@@ -153,6 +154,7 @@ def test_constraints_pin_every_dependency_to_an_allowed_version():
         assert pin in requirement.specifier, f"{requirement} excludes its pin, {pin}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ci", "outcome"), [("", "SKIPPED"), ("true", "FAILED")])
 def test_skipped_test_is_named_and_fails_only_in_ci(tmp_path, ci, outcome):
     test = tmp_path / "test_tool.py"

@@ -69,6 +69,7 @@ def test_wheel_built_from_sdist_has_the_same_files(source, wheel, tmp_path):
     assert names_in(made) == names_in(wheel)
 
 
+@pytest.mark.slow
 def test_wheel_is_named_txkvd_with_the_current_version(wheel):
     assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
 
@@ -96,11 +97,13 @@ def clone(source, tmp_path):
     return clone
 
 
+@pytest.mark.slow
 def test_release_has_a_plain_version_in_a_clone_without_tags(clone, tmp_path):
     wheel = built("wheel", clone, tmp_path / "wheel")
     assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
 
 
+@pytest.mark.slow
 def test_version_includes_the_commit_between_releases(clone, tmp_path, monkeypatch):
     """This applies to both the running version and a wheel, whatever the tags are."""
     (clone / "newsfragments" / "1.bugfix.rst").touch()

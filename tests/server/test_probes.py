@@ -39,6 +39,7 @@ def restart(cluster, member):
     cluster.advance(10)
 
 
+@pytest.mark.slow
 @each_direction
 @pytest.mark.parametrize(("size", "down"), [(2, 0), (3, 0), (3, 1), (5, 1)])
 def test_only_the_one_way_member_is_not_ready(firewall, direction, size, down):
@@ -56,6 +57,7 @@ def test_only_the_one_way_member_is_not_ready(firewall, direction, size, down):
         assert not failed_checks(cluster, broken)
 
 
+@pytest.mark.slow
 @each_direction
 def test_member_becomes_ready_beside_a_one_way_or_stopped_member(firewall, direction):
     with InMemoryCluster(3) as cluster:
@@ -94,6 +96,7 @@ def ui_headline(cluster, member):
     return cluster.result_of(response.json())["health"]["title"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_idle", [False, True])
 @pytest.mark.parametrize(("size", "stuck"), [(3, 1), (3, 2), (3, 3), (1, 1)])
 def test_stuck_disk_fails_readyz_only_if_the_others_commit_without_it(

@@ -227,6 +227,7 @@ def test_restart_recovers_from_the_snapshot(harness):
     harness.stop()
 
 
+@pytest.mark.slow
 def test_recovered_entries_are_freed_after_the_next_snapshot(harness):
     harness.start()
     harness.run()

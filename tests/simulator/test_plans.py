@@ -3,6 +3,7 @@
 from itertools import combinations, product
 
 import attrs
+import pytest
 
 from tests.simulator.faults import FAILOVER_FAULTS, STALL_FAULTS
 from tests.simulator.ledger import OLD
@@ -59,6 +60,7 @@ def missing_pairs(names, seeds):
     return missing
 
 
+@pytest.mark.slow
 def test_every_compatible_pair_of_features_occurs():
     assert missing_pairs(features_of(plan_of(0)), range(3000)) == INCOMPATIBLE
 

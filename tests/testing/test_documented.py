@@ -48,6 +48,7 @@ def run(directory, *arguments):
     return done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_documented_examples_pass_under_pytest(examples):
     strict = "error::kvd.testing.LeftoverWarning"
     output = run(examples, "-m", "pytest", "-q", "-W", strict, "-p", "no:cacheprovider")
@@ -55,6 +56,7 @@ def test_documented_examples_pass_under_pytest(examples):
     assert f"{TESTS} passed" in output
 
 
+@pytest.mark.slow
 def test_documented_test_cases_pass_under_trial(examples):
     trial = "from twisted.scripts.trial import run; run()"
     output = run(examples, "-c", trial, "test_greeting")
@@ -63,6 +65,7 @@ def test_documented_test_cases_pass_under_trial(examples):
     assert "LeftoverWarning" not in output
 
 
+@pytest.mark.slow
 def test_documented_example_passes_under_unittest(examples):
     output = run(examples, "test_over_http_too.py")
 

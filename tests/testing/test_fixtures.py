@@ -39,6 +39,7 @@ class Case(KvdTestMixin, unittest.TestCase):
         self.member.reactor.callLater(5, print)
 
 
+@pytest.mark.slow
 def test_unittest_mixin_closes_the_members_that_it_created():
     case = Case()
     with pytest.warns(LeftoverWarning, match="timers"):

@@ -163,6 +163,7 @@ print(member._server.pid, member._server.location.directory)
 """
 
 
+@pytest.mark.slow
 def test_unclosed_member_is_cleaned_up_at_interpreter_exit():
     done = subprocess.run(
         [sys.executable, "-c", FORGOTTEN],
@@ -193,6 +194,7 @@ assert not hasattr(kvd.testing, "Nothing")
 """
 
 
+@pytest.mark.slow
 def test_testing_package_imports_its_dependencies_only_when_they_are_used():
     subprocess.run([sys.executable, "-c", NEEDED], timeout=LIMIT_SECONDS, check=True)
 

@@ -72,6 +72,7 @@ def run(does, *before):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("does", ["hang_in_one_call", "hang_in_python"])
 def test_hung_process_prints_its_stack_and_exits(does):
     ended = run(does)
@@ -88,6 +89,7 @@ def test_hung_process_exits_even_as_pid_1():
     assert "in hang_in_one_call" in ended.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("does", ["wait", "work_in_turns", "end_slowly"])
 def test_watchdog_spares_a_process_that_is_sleeping_or_busy_but_responsive(does):
     ended = run(does)

@@ -22,6 +22,7 @@ def may_hold(kinds):
     return len(kinds) == 1 or kinds == "ss" or set(kinds) == {"r"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("choices", ["s", "rrw", "rssw"])
 def test_holders_are_the_longest_compatible_head_of_the_queue(
     member, run, other, choices

@@ -75,6 +75,7 @@ def deployment(monkeypatch):
                 cluster.result_of(candidate.stopService())
 
 
+@pytest.mark.slow
 def test_successor_starts_only_after_a_slow_service_has_stopped(deployment):
     first = deployment.candidate("a")
     deployment.candidate("b")
@@ -98,6 +99,7 @@ def test_stopped_candidate_does_not_delay_the_next_one(deployment):
     assert deployment.running() == ["c"]
 
 
+@pytest.mark.slow
 def test_leader_that_cannot_renew_stops_its_service_and_campaigns_again(deployment):
     deployment.candidate("a")
     deployment.kill_members()
@@ -131,6 +133,7 @@ def test_service_that_fails_to_start_gives_way(deployment, logged_failures):
     logged_failures.clear()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["leader", "standby"])
 def test_candidate_stops_in_time_while_the_cluster_is_unreachable(deployment, name):
     candidates = {name: deployment.candidate(name) for name in ("leader", "standby")}

@@ -92,6 +92,7 @@ def writes_after_two_starts(tmp_path):
     return *written[0], is_compacted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bump", "least", "most"),
     [("0", 128, 128), ("5", 133, 133), ("auto", 10**9, 2**31)],

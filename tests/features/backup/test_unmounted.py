@@ -46,6 +46,7 @@ def share(request, start, tmp_path, monkeypatch):
     return Share(tmp_path, request.param)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["nothing", "restart", "failover"])
 def test_backup_fails_while_its_share_is_unmounted_and_then_resumes(start, share, then):
     live = start(3 if then == "failover" else 1, backup_url=share.url)

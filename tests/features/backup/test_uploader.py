@@ -473,6 +473,7 @@ def test_only_the_backups_needed_to_cover_the_retention_period_are_kept(
     assert len(read_timelines(store)) <= 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_backups_taken_under_random_faults_restore_only_states_the_cluster_had(
     start, store, latency, monkeypatch, seed

@@ -43,6 +43,7 @@ def test_web_ui_opens_on_v2_for_a_v2_user(guarded, user):
     assert guarded.api("me", **as_user(user))["default_api"] == "v2"
 
 
+@pytest.mark.slow
 def test_web_ui_serves_no_v2_keys_while_v2_is_disabled():
     page = UiPort(enable_v2=False)
     page.put_now("/left", "over")

@@ -141,6 +141,7 @@ def test_stalled_request_is_overtaken_even_if_small_calls_make_progress(start_me
     assert (stalled.status, waiting.status) == (None, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["lost", "canceled", "timed out", "shed", "drained"])
 @pytest.mark.parametrize("iterations", [1, 3, 30])
 def test_all_reserved_memory_is_released_no_matter_how_requests_end(
@@ -179,6 +180,7 @@ def test_all_reserved_memory_is_released_no_matter_how_requests_end(
     assert member.ledger.used_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 40])
 def test_concurrent_range_streams_do_not_each_copy_a_large_chunk(
     start_member, connections
@@ -249,6 +251,7 @@ def test_stalled_backup_is_aborted_when_a_write_needs_the_history_that_it_retain
     assert member.v3.size < 3 * MIB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "options", "count"),
     [
@@ -315,6 +318,7 @@ def test_waiting_lock_or_election_call_counts_its_copies_of_the_request(
     assert member.ledger.used_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["Lock", "Campaign"])
 def test_call_that_is_joining_a_lock_queue_uses_no_more_memory_than_is_counted(
     start_member, method

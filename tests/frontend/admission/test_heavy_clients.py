@@ -26,6 +26,7 @@ def assert_served(member, calls):
     assert member.peak_bytes <= member.ledger.budget_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("connections", "has_auth"), [(1, True), (20, False)])
 def test_concurrent_large_puts_are_not_rejected_for_lack_of_memory(
     start_member, connections, has_auth
@@ -65,6 +66,7 @@ def test_concurrent_large_gets_are_not_rejected_for_lack_of_memory(
     assert_served(member, calls)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [200 * KIB, MIB])
 @pytest.mark.parametrize("method", ["Range", "Txn"])
 def test_many_clients_can_get_a_large_value_at_once_within_the_memory_budget(

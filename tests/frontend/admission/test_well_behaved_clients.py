@@ -145,6 +145,7 @@ def test_stream_accepts_large_requests_in_a_row(start_member):
     assert member.components.v3_api.watches.watcher_count == len(requests)
 
 
+@pytest.mark.slow
 def test_gateway_serves_a_large_transaction_response(start_member):
     member = start_member()
     member.call("Put", PUT)
@@ -221,6 +222,7 @@ BURSTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("burst", BURSTS)
 def test_burst_that_exceeds_the_budget_is_delayed_without_an_error(start_member, burst):
     connections, count, method, request = BURSTS[burst]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import inspect
 
+import pytest
+
 from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_sender import BATCH_BYTES
@@ -107,6 +109,7 @@ def test_error_in_a_chunked_response_resets_its_stream(logged_failures):
     logged_failures.clear()
 
 
+@pytest.mark.slow
 def test_repeatedly_pausing_and_resuming_a_streaming_handler_does_not_recurse():
     port = GrpcPort()
     client = client_with_large_windows(port)

@@ -117,6 +117,7 @@ def test_string_json_matches_the_reference_implementation(text):
     assert key_json.encode(key_json.quoted(text)) == slow_string(text).encode()
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
     st.sampled_from(["get", "set", "expire", "delete"]),

@@ -311,6 +311,7 @@ def test_watches_beyond_the_maximum_watcher_count_are_rejected(make_port):
     assert port.connect().send(watch()).output.startswith(b"HTTP/1.1 200")
 
 
+@pytest.mark.slow
 def test_10k_watchers_hold_no_buffers_and_are_released(make_port):
     """
     This checks only the frontend. The benchmarks measure the whole process's memory.

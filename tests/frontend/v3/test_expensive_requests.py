@@ -200,6 +200,7 @@ LONG_METHODS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", LONG_METHODS)
 def test_no_request_blocks_the_reactor_for_long_however_it_is_structured(path):
     member, method = Member(), METHODS[path]

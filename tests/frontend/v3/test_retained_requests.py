@@ -102,6 +102,7 @@ def test_duplicate_protobuf_fields_in_a_request_do_not_retain_memory(path, body)
     assert resident_bytes() - before < 20 << 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [WATCH, OBSERVE])
 def test_idle_grpc_stream_keeps_no_request_buffer_in_memory(member, path):
     client = GrpcClient(member.port)
@@ -117,6 +118,7 @@ def test_idle_grpc_stream_keeps_no_request_buffer_in_memory(member, path):
     assert retained_bytes(open_stream) < PADDING_BYTES / 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True])
 @pytest.mark.parametrize(
     ("path", "request_"),

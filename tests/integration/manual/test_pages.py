@@ -166,8 +166,9 @@ def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
     commands = plan(
         *re.search(r"checks.py .* --jobs=\d+ (.*)", plan("test"))[1].split()
     )
-    for stage in ("ruff", "mypy", "lint-imports", "coverage", "tests/integration"):
+    for stage in ("ruff", "mypy", "lint-imports", "tests/integration"):
         assert stage in commands
+    assert "--fail-under=100" in plan("all-stages", "ALL=yes")
 
 
 @pytest.mark.parametrize(("document", "chapter"), FOLLOWED)

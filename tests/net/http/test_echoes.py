@@ -110,6 +110,7 @@ def test_huge_member_list_is_rendered_over_several_iterations(make_port):
     assert [tuple(member["peerURLs"]) for member in members] == [urls] * 7
 
 
+@pytest.mark.slow
 def test_listing_huge_users_and_roles_does_not_block_the_reactor(make_port):
     """Each role and user is as large as the limits allow."""
     patterns = tuple(f"/{'<' * 90}{number}" for number in range(5000))

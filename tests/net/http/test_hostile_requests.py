@@ -268,6 +268,7 @@ FORMS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "form"), FORMS.values(), ids=FORMS)
 def test_huge_form_does_not_block_the_reactor(make_port, status, form):
     head = (

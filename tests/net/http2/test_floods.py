@@ -69,6 +69,7 @@ def test_frames_below_the_rate_limit_are_allowed(port):
     assert client.end == "open"
 
 
+@pytest.mark.slow
 def test_rapid_stream_resets_are_rate_limited(port):
     client = RawClient(port)
     for start in range(0, OVERHEAD_FRAMES_PER_SECOND, 1000):

@@ -23,6 +23,7 @@ def decoder(list_bytes_max: int = 1 << 20) -> HeaderDecoder:
     return HeaderDecoder(list_bytes_max)
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(FIELDS, st.sampled_from([None, 0, 100, 4096])), max_size=8))
 def test_decoder_round_trips_blocks_from_the_hpack_encoder(blocks):

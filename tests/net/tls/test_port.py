@@ -327,6 +327,7 @@ def test_last_handshake_of_a_burst_gets_more_time_too(certificates):
     last.end()
 
 
+@pytest.mark.slow
 def test_many_oversized_handshakes_are_aborted(certificates):
     clock = Clock()
     port = server(certificates, clock, pending_max=3000)

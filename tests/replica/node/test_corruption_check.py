@@ -110,6 +110,7 @@ def test_single_checksum_mismatch_does_not_stop_a_member():
     assert not any(differing(one).values())
 
 
+@pytest.mark.slow
 def test_checksum_mismatch_in_a_two_member_cluster_is_only_logged(log_lines):
     cluster = cluster_with_keys(2, state_check_seconds=LONG_PERIOD)
     flip_bit(cluster[1])
@@ -124,6 +125,7 @@ def test_checksum_mismatch_in_a_two_member_cluster_is_only_logged(log_lines):
     assert differing(cluster[2]) == {1: True}
 
 
+@pytest.mark.slow
 def test_corrupt_member_keeps_running_until_a_majority_reports_another_checksum(
     log_lines,
 ):
@@ -186,6 +188,7 @@ def test_corruption_checks_from_before_a_restart_are_not_evaluated_again():
     assert not any(differing(cluster.leader).values())
 
 
+@pytest.mark.slow
 def test_corruption_check_can_be_disabled():
     cluster = cluster_with_keys(3, state_check_seconds=0.0)
     cluster.run(2 * PERIOD)

@@ -84,6 +84,7 @@ def test_undecodable_forwarded_request_is_rejected_when_disk_space_is_low():
     assert guard.reserve_for_forwarded(EntryKind.NORMAL, b"")
 
 
+@pytest.mark.slow
 def test_proposals_between_disk_measurements_reduce_the_free_space_estimate():
     """Otherwise, a fast client could fill the disk before the next measurement."""
     guard = make_guard()

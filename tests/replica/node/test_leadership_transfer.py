@@ -104,6 +104,7 @@ def put(one, path="/k"):
     return one.node.propose("v2", encode_command(Command(Op.SET, path, "v")))
 
 
+@pytest.mark.slow
 def test_leader_keeps_leadership_and_warns_once_when_all_disks_are_full(log_lines):
     cluster = FakeCluster(3).start()
     leader, changes = cluster.leader, record_leader_changes(cluster)
@@ -177,6 +178,7 @@ def test_full_disk_does_not_change_the_target_of_a_leadership_transfer_in_progre
     assert roomy.node.status().raft.leader == leader.member_id
 
 
+@pytest.mark.slow
 def test_reelected_leader_with_a_full_disk_transfers_leadership_again_after_a_delay():
     cluster = FakeCluster(3).start()
     leader, changes = cluster.leader, record_leader_changes(cluster)
@@ -230,6 +232,7 @@ def test_leader_without_space_for_a_snapshot_stays_if_no_follower_needs_one():
     assert cluster.leader is leader
 
 
+@pytest.mark.slow
 def test_leadership_rarely_moves_if_no_member_can_save_the_snapshot_for_a_follower():
     cluster = FakeCluster(3, memory_log_bytes=2000).start()
     leader, peer = cluster.leader, cluster.followers[1]

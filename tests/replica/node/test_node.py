@@ -797,6 +797,7 @@ def large_cluster():
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("small_writes", [0, 6000])
 def test_follower_needs_one_snapshot_although_the_leader_takes_another(
     large_cluster, small_writes
@@ -829,6 +830,7 @@ def test_follower_needs_one_snapshot_although_the_leader_takes_another(
     assert log_bytes_in_memory(leader) < 100_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("count", "size", "needs_snapshot"),
     [(0, 0, False), (1500, 1, True), (1, 3_000_000, True)],

@@ -243,6 +243,7 @@ def test_result_callback_of_a_proposal_that_was_never_sent_is_dropped(is_cancell
     assert not proposals._observers
 
 
+@pytest.mark.slow
 def test_result_callbacks_of_lost_proposals_do_not_accumulate():
     proposals, results = make_tracker(), []
     request_ids = [proposals.next_request_id() for _ in range(OBSERVERS_MAX + 1)]

@@ -306,6 +306,7 @@ VALUES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
     st.lists(st.dictionaries(KEYS, VALUES, max_size=5), max_size=6),

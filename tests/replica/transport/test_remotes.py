@@ -225,6 +225,7 @@ def test_raft_message_on_an_outbound_bootstrap_connection_closes_it():
     assert one.messages == []
 
 
+@pytest.mark.slow
 def test_send_queue_of_an_inbound_connection_is_bounded():
     bound = 1 << 20
     cluster = leader_and_newcomer(

@@ -199,6 +199,7 @@ def test_lost_connection_aborts_the_snapshot_on_both_sides(log_lines):
     assert any("failed" in line for line in log_lines)
 
 
+@pytest.mark.slow
 def test_snapshot_transfer_aborts_when_the_sender_stalls():
     cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
@@ -214,6 +215,7 @@ def test_snapshot_transfer_aborts_when_the_sender_stalls():
     assert one.disk.readers[0].closed
 
 
+@pytest.mark.slow
 def test_snapshot_transfer_aborts_when_the_receiver_stalls(log_lines):
     cluster, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])

@@ -90,6 +90,7 @@ def test_new_candidate_is_elected_when_the_leader_is_partitioned(cluster):
     cluster.advance(30)
 
 
+@pytest.mark.slow
 def test_v3_lock_has_one_holder_under_random_faults(cluster):
     """
     Tokens must increase, and every client must get the lock. Failures print the seed.
@@ -128,6 +129,7 @@ def test_v3_lock_has_one_holder_under_random_faults(cluster):
     cluster.settle()
 
 
+@pytest.mark.slow
 def test_leader_task_is_canceled_on_lost_leadership_and_restarted_on_reelection(
     cluster,
 ):
@@ -175,6 +177,7 @@ def test_a_leader_that_is_canceled_resigns(member):
     assert member.result_of(election.leader()) is None
 
 
+@pytest.mark.slow
 def test_election_survives_a_raft_leader_failure(cluster):
     election = Election(cluster.v3_client(), "/cron", ttl=30)
     held = cluster.result_of(election.campaign("ours"))
@@ -233,6 +236,7 @@ def test_counter_barriers_and_queue_work_together(member):
     member.result_of(work())
 
 
+@pytest.mark.slow
 def test_long_sleeps_pass_instantly_in_virtual_time(member):
     client = member.client()
 

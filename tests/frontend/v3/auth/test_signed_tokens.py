@@ -105,6 +105,7 @@ def test_member_with_only_a_public_key_cannot_issue_tokens(keys):
     assert outcome == [RequestRejected]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "claims",
     [

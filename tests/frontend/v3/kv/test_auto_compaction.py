@@ -144,6 +144,7 @@ def test_default_keeps_as_much_history_as_live_data():
     assert store.history_mib_after(120) in {79, 80}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [

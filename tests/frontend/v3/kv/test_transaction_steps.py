@@ -66,6 +66,7 @@ def longest_step_lines(harness):
     return longest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "txn",
     [

@@ -472,6 +472,7 @@ def test_lease_restarts_at_its_full_ttl_when_the_raft_term_changes():
     assert remaining_ttl(member, 7) in {5, 6}
 
 
+@pytest.mark.slow
 def test_keep_alive_never_succeeds_after_a_revocation():
     member = start_member()
     for lease_id in range(1, 10_001):
@@ -670,6 +671,7 @@ def test_no_lease_expires_after_the_lease_timer_is_stopped():
     assert 7 in member.machine.lessor.leases
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [False, True])
 def test_revoked_leases_leave_no_state_behind(leads):
     member = start_member(leads=leads)

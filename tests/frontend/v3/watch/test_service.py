@@ -784,6 +784,7 @@ def test_stopping_the_watch_service_cancels_its_timers(harness):
     assert not harness.clock.getDelayedCalls()
 
 
+@pytest.mark.slow
 def test_large_revision_is_not_copied_for_each_watcher(harness):
     """Each of 20 slow watchers receives 3,000 deletions."""
     for number in range(3000):

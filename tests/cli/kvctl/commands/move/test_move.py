@@ -395,6 +395,7 @@ def test_migration_of_a_large_store_is_reported_as_unequal_if_a_write_is_rejecte
     assert not move.is_equal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("apis", "few_keys"), [((2,), 99), ((2, "/_x"), 99), ((3,), 99), ((3,), 50)]
 )
@@ -420,6 +421,7 @@ def test_expiring_leases_do_not_delay_the_switchover(clusters, apis, few_keys):
     assert "/13" not in keys(target)
 
 
+@pytest.mark.slow
 def test_copied_ttl_is_reduced_by_the_time_spent_reading_the_source(clusters):
     source, target = clusters.source, clusters.target
     for number in range(300):
