@@ -156,7 +156,7 @@ class Operator:
             if machine.removed:
                 self.unfinished.discard(what)
                 self._replace_dead(machine)
-            elif machine.run is not None and _has_data(machine.run):
+            elif machine.run is not None and _has_rejoined(machine.run):
                 self.unfinished.discard(what)
             else:
                 self._cluster.virtual_time.after(RETRY_SECONDS, poll)
@@ -450,3 +450,18 @@ class Operator:
 def _has_data(run: CheckedRun) -> bool:
     """Return True once a member has applied an entry, which takes a joiner a while."""
     return run.ready and run.node.applied_index > 0
+
+
+def _has_rejoined(run: CheckedRun) -> bool:
+    """
+    Return whether the cluster has accepted a member's new disk.
+
+    A member that lost its disk while joining can catch up, and still be rejected once
+    its peers apply the entry with the ID of its first directory.
+    """
+    if not _has_data(run):
+        return False
+    if not run.machine.lost_disk_while_joining:
+        return True
+    record = run.cluster.member(run.member_id)
+    return record is not None and record.directory_id == run.directory_id
