@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import zipfile
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -210,5 +211,31 @@ def test_compiled_modules_have_no_slice_bounds_with_side_effects():
         for call in ast.walk(bounds)
         if isinstance(call, ast.Call)
         and not re.fullmatch(harmless, ast.unparse(call.func))
+    ]
+    assert found == []
+
+
+def exception_variables_with_two_types(function):
+    nodes = list(ast.walk(function))
+    if not any(isinstance(it, ast.Await | ast.Yield | ast.YieldFrom) for it in nodes):
+        return []
+    caught = {
+        (node.name, ast.unparse(node.type))
+        for node in nodes
+        if isinstance(node, ast.ExceptHandler) and node.name
+    }
+    counts = Counter(name for name, _ in caught)
+    return [name for name, count in counts.items() if count > 1]
+
+
+def test_compiled_generators_do_not_catch_two_exception_types_in_one_variable():
+    """mypyc gives the variable the first type, and the second raises ``TypeError``."""
+    found = [
+        f"{path.name}: {function.name}: {name}"
+        for paths in compiled_modules().values()
+        for path in paths
+        for function in ast.walk(ast.parse(path.read_text()))
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef)
+        for name in exception_variables_with_two_types(function)
     ]
     assert found == []

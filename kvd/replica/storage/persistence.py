@@ -477,10 +477,10 @@ class SnapshotFileWriter:
         try:
             self._storage.make_space(size)
             yield
-        except (InsufficientDiskSpace, DiskFull) as error:
+        except (InsufficientDiskSpace, DiskFull) as no_space:
             self._storage.is_out_of_space = True
             self._discard_snapshot_file()
-            raise InsufficientDiskSpace(str(error)) from error
+            raise InsufficientDiskSpace(str(no_space)) from no_space
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise
