@@ -148,7 +148,8 @@ class SpaceClient(RandomClient):
     def _check_low_disks(self, runs: list[CheckedRun]) -> None:
         """Check that members with low disks replace a snapshot of compacted data."""
         reserve = self._cluster.tuning.disk_reserve_bytes
-        if sum(map(len, runs[0].v2.snapshot().chunks)) > reserve // 4:
+        # Members go by this estimate, which is slightly above the real size.
+        if runs[0].v2.encoded_size > reserve // 4:
             return  # The v2 keys and their history leave no space for a snapshot.
         before = max(run.node.applied_index for run in runs)
         revision = max(run.v3.revision for run in runs)
