@@ -344,6 +344,7 @@ class CheckedRun(Run):
                 identity.cluster_id,
                 cluster.version,
                 cluster.members() if known else (),
+                index=self.raft.applied_index,
                 feature_level=cluster.feature_level,
             )
 
