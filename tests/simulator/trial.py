@@ -298,6 +298,10 @@ class Trial:
         # A write from before the faults were reverted may still be in flight.
         if any(run.is_rejecting or run.core.is_persist_slow for run in members):
             return True
+        # A member notices only at its next measurement that a disk has space again.
+        guards = [run.node.disk_space for run in members]
+        if any(guard.is_low or guard.is_quorum_low for guard in guards):
+            return True
         return not members or len({run.node.applied_index for run in members}) > 1
 
     # -- Final checks ------------------------------------------------------------------
