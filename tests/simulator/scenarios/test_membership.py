@@ -211,6 +211,10 @@ def test_member_after_force_new_cluster_never_follows_a_leader_of_the_old_cluste
     forced = old.others(old.lead())[0].member_id
     old.cluster.force(old.machine(forced))
     for scenario in (new, old):
+        # Both joiners ask the forced member, and use the newest member list.
+        newest = new.lead().node.applied_index
+        while scenario.lead().node.applied_index <= newest:
+            scenario.put(scenario.lead(), "/key", "value")
         added = scenario.cluster.free_id()
         add_learner(scenario, added)
         while added not in voters(scenario):
