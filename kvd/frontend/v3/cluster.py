@@ -101,6 +101,9 @@ class ClusterService:
             raise RequestRejected(rpc_errors.MEMBER_NOT_FOUND)
         if not record.learner:
             raise RequestRejected(rpc_errors.MEMBER_NOT_LEARNER)
+        # Otherwise, Raft would ask the client to retry until the replica has caught up.
+        if record.is_read_replica:
+            raise RequestRejected(rpc_errors.READ_REPLICA)
         _raise_if_rejected(await self._audited_membership(caller).promote(request.ID))
         return self._member_list_response(pb.MemberPromoteResponse)
 

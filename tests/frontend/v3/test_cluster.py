@@ -13,7 +13,11 @@ from kvd.store.membership.codec import (
     encode_publish_request,
     encode_record,
 )
-from kvd.store.membership.feature_level import LEARNER_LIMIT, STAYING_LEARNERS
+from kvd.store.membership.feature_level import (
+    LEARNER_LIMIT,
+    READ_REPLICAS,
+    STAYING_LEARNERS,
+)
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import rpc_errors
 from kvd.store.protobuf import messages as pb
@@ -145,6 +149,20 @@ def test_member_added_as_a_learner_stays_one_until_it_is_promoted(harness):
     assert not any(
         m.isLearner for m in harness.call("MemberPromote", promotion).members
     )
+
+
+def test_promoting_a_lagging_read_replica_does_not_suggest_a_retry(harness):
+    cluster = harness.member.cluster
+    cluster.feature_level = READ_REPLICAS
+    request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
+    added = harness.call("MemberAdd", request).member
+    body = encode_publish_request(added.ID, "", ("http://c:1",), is_read_replica=True)
+    cluster.apply(index=0, time_ns=0, body=body)
+    harness.member.rejection = ReconfigurationRejected(
+        ConfigChangeRejection.NOT_CAUGHT_UP.value
+    )
+    promotion = pb.MemberPromoteRequest(ID=added.ID)
+    assert harness.call("MemberPromote", promotion) == rpc_errors.READ_REPLICA
 
 
 def test_adding_a_learner_requires_a_high_enough_cluster_feature_level(harness):
