@@ -136,6 +136,8 @@ PATHS: dict[str, Callable[[Server], object]] = {
     "v3 Put": lambda server: send_grpc(server, "Put"),
     "v3 Range": lambda server: send_grpc(server, "Range of one key"),
     "v3 Txn": lambda server: send_grpc(server, "Txn"),
+    "v3 STM read": lambda server: send_grpc(server, "STM read"),
+    "v3 STM commit": lambda server: send_grpc(server, "STM commit"),
     "v3 event": lambda server: v3_loads.fan_out(server, CONNECTIONS, ROUNDS),
 }
 

@@ -48,6 +48,20 @@ def new_put(key: bytes, lease: int = 0) -> pb.PutRequest:
     return pb.PutRequest(key=key, value=_VALUE, lease=lease)
 
 
+def _get(number: int) -> pb.RequestOp:
+    return pb.RequestOp(request_range=pb.RangeRequest(key=key_of(number)))
+
+
+def _is_older(number: int) -> pb.Compare:
+    """Return a comparison of a key's revision that always succeeds."""
+    return pb.Compare(
+        target=pb.Compare.MOD,
+        result=pb.Compare.LESS,
+        key=key_of(number),
+        mod_revision=1 << 40,
+    )
+
+
 CALLS: dict[str, tuple[str, pb.Message]] = {
     "Put": ("KV/Put", new_put(key_of(7))),
     "Range of one key": ("KV/Range", pb.RangeRequest(key=key_of(7))),
@@ -66,6 +80,16 @@ CALLS: dict[str, tuple[str, pb.Message]] = {
                 )
             ],
             success=[pb.RequestOp(request_put=new_put(key_of(7)))],
+        ),
+    ),
+    # The two transactions of etcd's software transactional memory (STM).
+    "STM read": ("KV/Txn", pb.TxnRequest(success=[_get(7)])),
+    "STM commit": (
+        "KV/Txn",
+        pb.TxnRequest(
+            compare=[_is_older(7), _is_older(8)],
+            success=[pb.RequestOp(request_put=new_put(key_of(7)))],
+            failure=[_get(7), _get(8)],
         ),
     ),
     "LeaseKeepAlive": ("Lease/LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=LEASE)),
