@@ -115,14 +115,20 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
 
 def evaluate_small_range(store: Store, request: RangeRequest) -> RangeResult | None:
     """
-    Evaluate a small, unsorted range request at the current revision immediately.
+    Evaluate one key, or a small and unsorted range of current keys, immediately.
 
     :returns: None if the request needs the incremental :func:`evaluate_range` instead.
     """
-    if request.revision > 0 or has_revision_filter(request) or needs_sorting(request):
+    if has_revision_filter(request) or needs_sorting(request):
+        return None
+    revision = request.revision
+    if revision > 0 and (
+        request.range_end or store.check_revision_readable(revision) is not None
+    ):
         return None
     if not request.range_end:
-        record = store.live.get(request.key)
+        key = request.key
+        record = store.record_at(key, revision) if revision > 0 else store.live.get(key)
         if record is None:
             return RangeResult([], 0, False)
         return RangeResult([] if request.count_only else [record], 1, False)

@@ -68,14 +68,11 @@ class Reader:
 
     def evaluate_small_range(self, request: RangeRequest) -> RangeResult | None:
         """
-        Evaluate a small, unsorted range request at the current revision immediately.
+        Evaluate one key, or a small and unsorted range of current keys, immediately.
 
         :returns: None if the request needs the incremental :meth:`evaluate_range`
             instead.
         """
-        # Count the Range RPC in the metrics here, because every Range RPC calls this
-        # method first.
-        self._counts.ranges += 1
         return evaluate_small_range(self.store, request)
 
     def evaluate_range(

@@ -23,7 +23,9 @@ from tests.frontend.v3.harness import ServiceHarness
 
 QUOTA_BYTES = 10 << 20
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True)
+# With a revision filter, even a small range is read in steps.
 READ = pb.RequestOp(request_range=EVERYTHING)
+READ.request_range.min_mod_revision = 1
 WRITE = pb.RequestOp(request_put=pb.PutRequest(key=b"written"))
 
 

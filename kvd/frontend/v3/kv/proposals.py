@@ -22,6 +22,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
+from kvd.frontend.v3.kv.validation import TxnSummary
 from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS, ProposalPermit
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import rpc_errors
@@ -29,7 +30,6 @@ from kvd.store.mvcc.results import (
     ApplyResult,
 )
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
-from kvd.store.mvcc.txn_costs import iter_txn_puts, txn_operations
 from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.wire import varint
 
@@ -135,12 +135,15 @@ class KeyProposer:
         _StallTimeout(context, acquiring).start()
         return acquiring.addCallback(propose_with_permit)
 
-    def txn_seconds(self, request: pb.TxnRequest, cost: int) -> float:
+    def txn_seconds(
+        self, request: pb.TxnRequest, summary: TxnSummary, cost: int
+    ) -> float:
         """Return a transaction's share of the apply budget, or 0 if it is cheap."""
-        keys = self._context.store.reader.txn_cost(request)
-        copies = sum([put.ignore_value for put in iter_txn_puts(request)])
-        seconds = self.copy_seconds(copies, cost) if copies else 0.0
-        if keys > _CHEAP_TXN_KEYS_MAX or _has_range_comparison(request):
+        keys = summary.operations
+        if summary.compares_interval or summary.deletes_interval:
+            keys = self._context.store.reader.txn_cost(request)
+        seconds = self.copy_seconds(summary.copies, cost) if summary.copies else 0.0
+        if keys > _CHEAP_TXN_KEYS_MAX or summary.compares_interval:
             seconds += max(keys * _KEY_SECONDS, APPLY_BUDGET_SECONDS / _SLOW_TXNS_MAX)
         return seconds
 
@@ -298,16 +301,3 @@ class _StallTimeout:
             raise RequestRejected(rpc_errors.TIMEOUT)
         self._timer.cancel()
         return result
-
-
-def nested_txns(txn: pb.TxnRequest) -> list[pb.TxnRequest]:
-    """List the transactions directly inside either branch of a transaction."""
-    operations = txn_operations(txn)
-    return [item.request_txn for item in operations if item.HasField("request_txn")]
-
-
-def _has_range_comparison(txn: pb.TxnRequest) -> bool:
-    """Return whether a transaction, or one inside it, compares a range of keys."""
-    if any(compare.range_end for compare in txn.compare[:]):
-        return True
-    return any(map(_has_range_comparison, nested_txns(txn)))

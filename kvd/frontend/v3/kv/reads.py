@@ -35,6 +35,7 @@ from kvd.frontend.v3.kv.responses import (
     repeated_field_response,
     small_range_response,
 )
+from kvd.frontend.v3.kv.validation import TxnSummary
 from kvd.frontend.v3.long_responses import AutoReleasedMemory
 from kvd.frontend.v3.pinned_reads import RevisionPinningReads
 from kvd.net.admission.memory_ledger import SMALL_BYTES
@@ -49,6 +50,7 @@ from kvd.store.mvcc.results import (
     TxnResult,
 )
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
+from kvd.store.mvcc.txn_costs import txn_operations
 from kvd.store.protobuf import messages as pb
 
 T = TypeVar("T")
@@ -122,6 +124,7 @@ class KeyReader:
         store = self._store
         if store.accounts.enabled:
             self._authorization.check(caller, request)
+        store.counts.ranges += 1
         found = store.reader.evaluate_small_range(request)
         if found is not None:
             header = self._headers.encode_header_field(store.revision)
@@ -182,33 +185,50 @@ class KeyReader:
     # -- Transactions ------------------------------------------------------------------
 
     def read_only_txn(
-        self,
-        caller: Caller,
-        request: pb.TxnRequest,
-        ranges: list[pb.RangeRequest],
-        size: int,
-        *,
-        serializable: bool,
+        self, caller: Caller, request: pb.TxnRequest, summary: TxnSummary
     ) -> Encoded | Deferred[Encoded]:
-        """
-        Execute a transaction that has only ``ranges``, without the Raft log.
-
-        :param size: the memory that the parsed request takes.
-        """
-        read = partial(self._serve_read_only_txn, size, caller, request, ranges)
-        return read() if serializable else self._read_linearizably(read)
+        """Execute a transaction that has no writes, without the Raft log."""
+        read = partial(self._serve_read_only_txn, summary.operations, caller, request)
+        return read() if summary.is_serializable else self._read_linearizably(read)
 
     def _serve_read_only_txn(
-        self,
-        size: int,
-        caller: Caller,
-        request: pb.TxnRequest,
-        ranges: list[pb.RangeRequest],
+        self, operations: int, caller: Caller, request: pb.TxnRequest
     ) -> Encoded | Deferred[Encoded]:
+        ranges = _range_requests(request)
+        if operations == len(ranges) == len(request.success) == 1:
+            response = self._serve_small_range_in_txn(caller, request, ranges[0])
+            if response is not None:
+                return response
         begin = partial(self._evaluate_read_only_txn, caller, request)
         track = partial(self._abort_if_blocking_compaction, ranges)
-        return self._responses.build(
-            size + self._estimate_result_bytes(ranges), begin, track
+        size = operations * OPERATION_BYTES + self._estimate_result_bytes(ranges)
+        return self._responses.build(size, begin, track)
+
+    def _serve_small_range_in_txn(
+        self, caller: Caller, txn: pb.TxnRequest, request: pb.RangeRequest
+    ) -> bytes | None:
+        """
+        Serve a transaction that is only one range, as etcd's STM sends for every read.
+
+        :returns: None if the range needs the general path.
+        """
+        store = self._store
+        if store.accounts.enabled:
+            self._authorization.check(caller, txn)
+        found = store.reader.evaluate_small_range(request)
+        if found is None or not is_small_response(
+            found.records, self._chunking_threshold_bytes()
+        ):
+            return None
+        store.counts.ranges += 1
+        header = encode_operation_header(store.revision)
+        response = small_range_response(header, request, found)
+        return (
+            self._headers.encode_header_field(store.revision)
+            + TXN_SUCCEEDED
+            + encode_message_field(
+                TXN_RESPONSES, encode_message_field(_RANGE_OPERATION, response)
+            )
         )
 
     def _evaluate_read_only_txn(
@@ -376,6 +396,17 @@ class KeyReader:
 
 def _is_put_without_prev_kv(result: OperationResult) -> bool:
     return isinstance(result, PutResult) and result.previous is None
+
+
+def _range_requests(txn: pb.TxnRequest) -> list[pb.RangeRequest]:
+    """List the ranges in all branches of a read-only transaction."""
+    found: list[pb.RangeRequest] = []
+    for operation in txn_operations(txn):
+        if operation.HasField("request_txn"):
+            found += _range_requests(operation.request_txn)
+        else:
+            found.append(operation.request_range)
+    return found
 
 
 def _range_results(txn: TxnResult) -> list[PendingRange]:

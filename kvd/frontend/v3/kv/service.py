@@ -3,8 +3,8 @@ The KV service: ranges, puts, deletions, transactions and compactions.
 
 Each method is followed by its steps, in the order in which they run::
 
-    validate -> authorize -> read locally (key_reads.py)          -> respond
-                          -> or propose (key_proposals.py), apply -> respond
+    validate -> authorize -> read locally (reads.py)          -> respond
+                          -> or propose (proposals.py), apply -> respond
 
 Every step of a unary call returns a ``UnaryResult``, or raises ``RequestRejected``.
 """
@@ -24,7 +24,7 @@ from kvd.frontend.v3.calls import (
     as_value_or_deferred,
 )
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.kv.proposals import KeyProposer, encode_entry, nested_txns
+from kvd.frontend.v3.kv.proposals import KeyProposer, encode_entry
 from kvd.frontend.v3.kv.range_streams import RangeStream
 from kvd.frontend.v3.kv.reads import OPERATION_BYTES, KeyReader
 from kvd.frontend.v3.kv.responses import (
@@ -33,6 +33,7 @@ from kvd.frontend.v3.kv.responses import (
     put_response,
 )
 from kvd.frontend.v3.kv.validation import (
+    TxnSummary,
     check_delete,
     check_put,
     check_range,
@@ -47,8 +48,6 @@ from kvd.store.mvcc.results import (
     DeleteResult,
     PutResult,
 )
-from kvd.store.mvcc.rpc_errors import Rejection
-from kvd.store.mvcc.txn_costs import txn_operations
 from kvd.store.protobuf import messages as pb
 
 _PUT: Final = pb.field_tag(pb.Request, "put")
@@ -153,8 +152,8 @@ class Keys:
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
             put_all = partial(self._put_only_txn, encoded, put_list_cost(puts))
             return self._authorization.call_if_permitted(caller, request, put_all)
-        operations = check_txn(request, operations_max=self._operations_max)
-        txn = partial(self._txn_within_budget, encoded, operations * OPERATION_BYTES)
+        summary = check_txn(request, operations_max=self._operations_max)
+        txn = partial(self._txn_within_budget, encoded, summary)
         return self._authorization.call_if_permitted(caller, request, txn)
 
     def _put_only_txn(
@@ -164,44 +163,41 @@ class Keys:
         return self._proposer.propose(caller, entry, self._reader.txn_response, cost)
 
     def _txn_within_budget(
-        self, encoded: bytes, size: int, caller: Caller, request: pb.TxnRequest
+        self,
+        encoded: bytes,
+        summary: TxnSummary,
+        caller: Caller,
+        request: pb.TxnRequest,
     ) -> UnaryResult:
         """
         Execute a validated transaction. A large one waits for memory in encoded form.
-
-        :param size: the memory that the parsed request and its results take.
         """
+        # The memory that the parsed request and its results take.
+        size = summary.operations * OPERATION_BYTES
+        shed_error = SHED_WRITE_ERROR if summary.writes else SHED_ERROR
         if size <= SMALL_BYTES:
-            result = self._txn(size, caller, request)
+            result = self._txn(summary, caller, request)
             # A write that was proposed at once no longer holds its parsed request.
             if size <= _UNCHARGED_BYTES or not isinstance(result, Deferred):
                 return result
-            return self._responses.reserve_or_abort(size, result, _shed_error(request))
+            return self._responses.reserve_or_abort(size, result, shed_error)
         return self._responses.execute_within_budget(
             size + len(encoded),
             lambda: as_value_or_deferred(
-                self._txn(size, caller, pb.TxnRequest.FromString(encoded))
+                self._txn(summary, caller, pb.TxnRequest.FromString(encoded))
             ),
-            _shed_error(request),
+            shed_error,
         )
 
-    def _txn(self, size: int, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
+    def _txn(
+        self, summary: TxnSummary, caller: Caller, request: pb.TxnRequest
+    ) -> UnaryResult:
         """Execute a transaction: locally if it is read-only, else through Raft."""
-        ranges = _ranges_if_read_only(request)
-        if ranges is None:
-            return self._writing_txn(caller, request)
-        # etcd sends nested transactions through Raft, so they are always linearizable.
-        is_local = all(item.serializable for item in ranges) and not nested_txns(
-            request
-        )
-        return self._reader.read_only_txn(
-            caller, request, ranges, size, serializable=is_local
-        )
-
-    def _writing_txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
+        if not summary.writes:
+            return self._reader.read_only_txn(caller, request, summary)
         respond = self._reader.txn_response
         cost = txn_cost(request, self._store)
-        seconds = self._proposer.txn_seconds(request, cost)
+        seconds = self._proposer.txn_seconds(request, summary, cost)
         if seconds:
             return self._proposer.propose_slow(
                 caller,
@@ -234,26 +230,3 @@ class Keys:
         return self._collector.when_freed(request.revision).addCallback(
             lambda _: header
         )
-
-
-def _shed_error(txn: pb.TxnRequest) -> Rejection:
-    return SHED_WRITE_ERROR if _ranges_if_read_only(txn) is None else SHED_ERROR
-
-
-def _ranges_if_read_only(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
-    """Return all ranges in a transaction, or None if it has any other operation."""
-    ranges: list[pb.RangeRequest] = []
-    for operation in txn_operations(txn):
-        kind = operation.WhichOneof("request")
-        if kind == "request_range":
-            ranges.append(operation.request_range)
-            continue
-        nested = (
-            _ranges_if_read_only(operation.request_txn)
-            if kind == "request_txn"
-            else None
-        )
-        if nested is None:
-            return None
-        ranges += nested
-    return ranges

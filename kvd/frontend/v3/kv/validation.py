@@ -75,56 +75,93 @@ def check_delete(request: pb.DeleteRangeRequest) -> None:
         raise RequestRejected(rpc_errors.EMPTY_KEY)
 
 
-def check_txn(request: pb.TxnRequest, *, operations_max: int) -> int:
+class TxnSummary:
+    """
+    What validation found in a transaction, so that later steps need not walk it again.
+
+    It covers both branches and all nested transactions, and holds no part of them.
+
+    :ivar operations: the number of comparisons and operations.
+    :ivar copies: the number of puts with ``ignore_value``.
+    :ivar writes: whether there is a put or a deletion.
+    :ivar is_serializable: whether all ranges are serializable and nothing is nested.
+        etcd sends nested transactions through Raft, so they are always linearizable.
+    :ivar compares_interval: whether a comparison has a ``range_end``.
+    :ivar deletes_interval: whether a deletion has a ``range_end``.
+    """
+
+    def __init__(self) -> None:
+        self.operations = 0
+        self.copies = 0
+        self.writes = False
+        self.is_serializable = True
+        self.compares_interval = False
+        self.deletes_interval = False
+
+
+def check_txn(request: pb.TxnRequest, *, operations_max: int) -> TxnSummary:
     """
     Validate a transaction, including its nested transactions.
 
     :param operations_max: maximum length of each list. Nested transactions get what
         remains of this limit.
-    :returns: the number of its comparisons and operations.
     :raises RequestRejected: the transaction is invalid, or writes a key twice.
     """
-    left = max(3 * operations_max, ALL_OPERATIONS_MAX)
-    count = left - _check_txn(request, operations_max, left, DEPTH_MAX)
+    summary = TxnSummary()
+    total_max = max(3 * operations_max, ALL_OPERATIONS_MAX)
+    _check_txn(request, summary, operations_max, total_max, DEPTH_MAX)
+    if not summary.writes:
+        return summary
     for branch in (request.success[:], request.failure[:]):
         # Most branches have a single operation, which cannot conflict with itself.
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
             _collect_changed_keys(branch)
-    return count
+    return summary
 
 
 def _check_txn(
-    request: pb.TxnRequest, operations_max: int, left: int, depth: int
-) -> int:
+    request: pb.TxnRequest,
+    summary: TxnSummary,
+    operations_max: int,
+    total_max: int,
+    depth: int,
+) -> None:
     """
-    Validate a transaction, except for duplicate keys.
+    Validate a transaction, except for duplicate keys, and add it to ``summary``.
 
-    :param left: the remaining budget of comparisons and operations, including nested
-        ones.
+    :param total_max: the limit on all comparisons and operations in the summary.
     :param depth: the remaining nesting depth, including this transaction.
-    :returns: the budget that is left afterward.
     """
     compares, success, failure = request.compare, request.success, request.failure
     longest = max(len(compares), len(success), len(failure))
-    left -= len(compares) + len(success) + len(failure)
-    if longest > operations_max or left < 0 or not depth:
+    summary.operations += len(compares) + len(success) + len(failure)
+    if longest > operations_max or summary.operations > total_max or not depth:
         raise RequestRejected(rpc_errors.TOO_MANY_OPS)
     for compare in compares[:]:
         _check_compare(compare)
+        summary.compares_interval |= bool(compare.range_end)
     for operation in success[:] + failure[:]:
         kind = operation.WhichOneof("request")
         if kind == "request_range":
-            check_range(operation.request_range)
+            read = operation.request_range
+            check_range(read)
+            summary.is_serializable &= read.serializable
         elif kind == "request_put":
-            check_put(operation.request_put)
+            put = operation.request_put
+            check_put(put)
+            summary.writes = True
+            summary.copies += put.ignore_value
         elif kind == "request_delete_range":
-            check_delete(operation.request_delete_range)
+            deletion = operation.request_delete_range
+            check_delete(deletion)
+            summary.writes = True
+            summary.deletes_interval |= bool(deletion.range_end)
         elif kind == "request_txn":
+            summary.is_serializable = False
             inner = operation.request_txn
-            left = _check_txn(inner, operations_max - longest, left, depth - 1)
+            _check_txn(inner, summary, operations_max - longest, total_max, depth - 1)
         else:
             raise RequestRejected(rpc_errors.KEY_NOT_FOUND)
-    return left
 
 
 def _check_compare(compare: pb.Compare) -> None:

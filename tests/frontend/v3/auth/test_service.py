@@ -418,9 +418,14 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     assert outcome[0].header.revision == 2
 
 
-def test_range_is_denied_if_permission_is_revoked_before_the_read(cluster):
+@pytest.mark.parametrize("ranges_in_txn", [0, 1, 2])
+def test_range_is_denied_if_permission_is_revoked_before_the_read(
+    cluster, ranges_in_txn
+):
     cluster.become("ann")
-    outcome = cluster.start("Range", pb.RangeRequest(key=b"/w/1"))
+    read = pb.RangeRequest(key=b"/w/1")
+    txn = pb.TxnRequest(success=[pb.RequestOp(request_range=read)] * ranges_in_txn)
+    outcome = cluster.start(*(("Txn", txn) if ranges_in_txn else ("Range", read)))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.apply_change("user_revoke_role", revoke)
     cluster.member.iterate()

@@ -496,3 +496,36 @@ def test_a_write_whose_response_is_too_large_is_reported_as_applied(
     no_change = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
     error = harness.call("Txn", pb.TxnRequest(success=[no_change, read]))
     assert error.status == rpc_errors.Status.RESOURCE_EXHAUSTED
+
+
+@pytest.mark.parametrize("revision", [-1, 0, 1, 2, 3, 4, 5, 6, 7])
+@pytest.mark.parametrize(
+    "read",
+    [
+        {"key": b"a"},
+        {"key": b"deleted"},
+        {"key": b"missing"},
+        {"key": b"a", "keys_only": True, "serializable": True},
+        {"key": b"a", "count_only": True},
+        {"key": b"a", "min_mod_revision": 5},
+        EVERYTHING | {"limit": 1},
+        EVERYTHING | {"sort_order": pb.RangeRequest.DESCEND},
+    ],
+)
+def test_transaction_of_one_range_agrees_with_the_general_path(harness, read, revision):
+    for key in (b"a", b"deleted", b"a", b"b"):
+        put(harness, key, b"value")
+    harness.call("DeleteRange", pb.DeleteRangeRequest(key=b"deleted"))
+    harness.call("Compact", pb.CompactionRequest(revision=2))
+    reads = [operation(range=pb.RangeRequest(**read, revision=revision))]
+    counts = harness.v3.counts
+    general = harness.call("Txn", pb.TxnRequest(success=reads, failure=reads))
+    counted = counts.ranges
+    assert harness.call("Txn", pb.TxnRequest(success=reads)) == general
+    assert counts.ranges == 2 * counted
+
+
+def test_range_in_the_failure_branch_is_not_read_without_a_failed_comparison(harness):
+    reads = [operation(range=pb.RangeRequest(key=b"a"))]
+    response = harness.call("Txn", pb.TxnRequest(failure=reads))
+    assert (response.succeeded, len(response.responses)) == (True, 0)
