@@ -26,6 +26,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from bench.table import BenchFailed
+from kvd.testing import ServerFailed
 from tests.support.servers import HOST, Server, free_ports, kill_all
 
 Inject = Callable[[Server], AbstractContextManager[None]]
@@ -149,9 +150,11 @@ class _PeerNetwork:
             if [local[-4:], remote[-4:]] == ports
         }
         for member in self._members:
-            for link in (
-                Path(f"/proc/{member.pid}/fd").iterdir() if member.running else ()
-            ):
+            try:
+                links = list(Path(f"/proc/{member.pid}/fd").iterdir())
+            except (ServerFailed, FileNotFoundError):  # The member has exited.
+                continue
+            for link in links:
                 with suppress(FileNotFoundError):
                     if str(link.readlink()) in sockets:
                         return member
